@@ -27,6 +27,7 @@ PARTS: Final = frozenset(
     {
         "__init__",
         "__main__",
+        "bare_worker",
         "cluster",
         "dockers",
         "fleet",

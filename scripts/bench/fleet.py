@@ -3,6 +3,7 @@
 Reads one command a line on standard input and answers with a line of JSON each:
 
     join COUNT TOKEN HOST:PORT   admit so many nodes through the bootstrap port, and start their sessions
+    join-bare COUNT TOKEN HOST:PORT   the same of workers that have nothing but their sessions (`bare_worker.py`)
     connected                    answer once every worker has had a new session since the last `connected`
     started COUNT                answer once so many tasks were started since the last `started`
     fetched COUNT                fail unless so many payloads of secrets and configs were asked for since the last one
@@ -25,6 +26,7 @@ from typing import Final
 
 import grpc.aio
 
+from scripts.bench.bare_worker import STARTS, BareWorker
 from scripts.cluster import until
 from swarmpy import log as logging
 from swarmpy.addresses import Address, bootstrap_address, parse_address
@@ -55,9 +57,8 @@ from swarmpy.worker.timers import Timers
 
 ADMISSIONS_AT_ONCE: Final = 8
 REFUSED_PAUSE_S: Final = 0.2
-PATIENCE_S: Final = 300.0
+PATIENCE_S: Final = 900.0
 ADDRESS: Final = "127.0.0.1"
-STARTS: Final = "starts"
 FETCHES: Final = "fetches"
 
 
@@ -124,19 +125,35 @@ class SimulatedWorker:
             introduction=Introduction(describe=self._describe, addr=ADDRESS, data_addr=ADDRESS, boot_id="simulated"),
             managers=identity.managers,
         )
-        self.sessions_seen = 0
+
+    @property
+    def sessions(self) -> int:
+        return self.session.sessions
+
+    @property
+    def is_connected(self) -> bool:
+        return bool(self.session.connected_to)
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.runner.run())
+            group.create_task(self.session.run(self))
 
     def dial(self, address: str) -> grpc.aio.Channel:
         return manager_channel(self._identity, address)
 
     async def _describe(self) -> NodeDescription:
-        capabilities = frozenset(Capability) - {Capability.DATA_PLANE, Capability.CONTAINER}
-        return NodeDescription(
-            hostname=self._name,
-            platform=Platform(os="linux", arch="x86_64"),
-            resources=Resources(nano_cpus=8 * 10**9, memory_bytes=16 * 10**9),
-            capabilities=tuple(sorted(c.value for c in capabilities)),
-        )
+        return description(self._name)
+
+
+def description(name: str) -> NodeDescription:
+    capabilities = frozenset(Capability) - {Capability.DATA_PLANE, Capability.CONTAINER}
+    return NodeDescription(
+        hostname=name,
+        platform=Platform(os="linux", arch="x86_64"),
+        resources=Resources(nano_cpus=8 * 10**9, memory_bytes=16 * 10**9),
+        capabilities=tuple(sorted(c.value for c in capabilities)),
+    )
 
 
 async def _no_data_plane() -> DataPlane:
@@ -153,36 +170,37 @@ class Fleet:
     logs: LogStore
     state_dir: Path
     starts: Counter[str] = field(default_factory=Counter)
-    workers: list[SimulatedWorker] = field(default_factory=list)
+    workers: dict[SimulatedWorker | BareWorker, int] = field(default_factory=dict)
+    """With how many sessions each had had at the last `connected`."""
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
-    async def join(self, count: int, token: str, manager: Address) -> None:
-        """Admit `count` workers as any node is admitted, then start them all."""
+    async def join(self, count: int, token: str, manager: Address, *, bare: bool) -> None:
+        """Admit `count` workers as any node is admitted, and start each."""
         slots = asyncio.Semaphore(ADMISSIONS_AT_ONCE)
 
-        async def one(number: int) -> SimulatedWorker:
+        async def one(name: str) -> None:
             async with slots:
-                admission = await admitted(manager, token, f"sim-{number:05}")
-            identity = identity_of(admission, manager)
-            name = f"sim-{number:05}"
-            return SimulatedWorker(identity, name, self.timers, self.clock, self.logs, self.starts, self.state_dir)
+                identity = identity_of(await admitted(manager, token, name), manager)
+            worker = (
+                BareWorker(identity, description(name), self.starts)
+                if bare
+                else SimulatedWorker(identity, name, self.timers, self.clock, self.logs, self.starts, self.state_dir)
+            )
+            self.workers[worker] = 0
+            self.tasks.append(self.group.create_task(worker.run()))
 
         async with asyncio.TaskGroup() as group:
-            joining = [group.create_task(one(number)) for number in range(count)]
-        self.workers = [task.result() for task in joining]
-        for worker in self.workers:
-            self.tasks.append(self.group.create_task(worker.runner.run()))
-            self.tasks.append(self.group.create_task(worker.session.run(worker)))
+            for number in range(count):
+                group.create_task(one(f"sim-{number:05}"))
 
     async def connected(self) -> None:
         """Wait until every worker has had another session since the last call."""
 
         async def all_new() -> bool:
-            return all(w.session.connected_to and w.session.sessions > w.sessions_seen for w in self.workers)
+            return all(worker.is_connected and worker.sessions > seen for worker, seen in self.workers.items())
 
         await until(all_new, what="every worker has a new session", deadline_s=PATIENCE_S)
-        for worker in self.workers:
-            worker.sessions_seen = worker.session.sessions
+        self.workers = {worker: worker.sessions for worker in self.workers}
 
     async def started(self, count: int) -> None:
         """Wait until `count` tasks were started since the last call."""
@@ -236,8 +254,9 @@ def identity_of(admission: Admission, manager: Address) -> Identity:
 
 def obey(fleet: Fleet, words: list[str]) -> Awaitable[None]:
     match words:
-        case ["join", count, token, manager]:
-            return fleet.join(int(count), token, parse_address(manager, "the manager's address"))
+        case [("join" | "join-bare") as verb, count, token, manager]:
+            address = parse_address(manager, "the manager's address")
+            return fleet.join(int(count), token, address, bare=verb == "join-bare")
         case ["connected"]:
             return fleet.connected()
         case ["started", count]:

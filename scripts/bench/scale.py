@@ -32,7 +32,7 @@ from swarmpy.model.states import NodeState
 
 REGISTER_TARGET_S: Final = 10.0
 TASKS_TARGET_S: Final = 20.0
-LONG_S: Final = 600.0
+LONG_S: Final = 1000.0
 CALL_S: Final = 60.0
 
 

@@ -1,0 +1,135 @@
+"""A worker of which only the session is there, so that thousands of them leave the processors to the managers.
+
+It has a certificate and a connection of its own, beats as it is told, and reports each task that it is given as running
+and ready, with one batch in flight as a real worker has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections import Counter
+from typing import Any, Final
+
+import grpc.aio
+
+from swarmpy.api.v1 import dispatcher_pb2 as pb
+from swarmpy.api.v1 import dispatcher_pb2_grpc, types_pb2
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.node import NodeDescription
+from swarmpy.rpc.dial import manager_channel
+from swarmpy.rpc.status import to_error
+from swarmpy.security.identity import Identity
+from swarmpy.worker.session import messages
+from swarmpy.worker.session.manager_choice import ManagerChoice
+from swarmpy.worker.session.session import RETRY_CAP_S, Call
+
+STARTS: Final = "starts"
+_HEARTBEAT: Final = messages.heartbeat()
+
+
+class BareWorker:
+    """`sessions` counts those that were opened; the tasks that it starts are counted in `counts`."""
+
+    def __init__(self, identity: Identity, description: NodeDescription, counts: Counter[str]) -> None:
+        self._identity, self._description, self._counts = identity, description, counts
+        self._managers = identity.managers
+        self._running: set[str] = set()
+        self._untold: dict[str, int] = {}
+        self._sequence = self._acknowledged = 0
+        self._beat_due = False
+        self._wake = asyncio.Event()
+        self.sessions = 0
+        self.is_connected = False
+
+    async def run(self) -> None:
+        """Keep a session open until cancelled."""
+        choice = ManagerChoice()
+        while True:
+            before = self.sessions
+            async with manager_channel(self._identity, choice.next(self._managers)) as channel:
+                error = await self._once(dispatcher_pb2_grpc.DispatcherStub(channel).Session())
+            if choice.ended(error, self._managers, settled=self.sessions > before):
+                await asyncio.sleep(random.uniform(0, RETRY_CAP_S))
+
+    async def _once(self, call: Call) -> SwarmError:
+        """Hold one session; return why it ended."""
+        writer = asyncio.create_task(self._write(call))
+        try:
+            message: Any
+            while (message := await call.read()) is not grpc.aio.EOF:
+                self._take(message)
+        except grpc.RpcError as error:
+            return to_error(error)
+        finally:
+            self.is_connected = False
+            writer.cancel()
+            await asyncio.wait([writer])
+            call.cancel()
+        return SwarmError(Code.UNAVAILABLE, "the manager ended the session")
+
+    def _take(self, message: pb.ManagerMessage) -> None:
+        match message.WhichOneof("message"):
+            case "welcome":
+                self._managers = tuple(message.welcome.managers)
+                self._sequence = self._acknowledged = 0
+                self.sessions += 1
+                self.is_connected = True
+                self._beat(self.sessions, message.welcome.heartbeat_period_s)
+            case "status_ack":
+                self._acknowledged = message.status_ack.sequence
+            case "assignments":
+                self._running.difference_update(message.assignments.removed_tasks)
+                for task in message.assignments.tasks:
+                    self._obey(task)
+        if self._untold:
+            self._wake.set()
+
+    def _obey(self, task: pb.AssignedTask) -> None:
+        state = min(task.desired_state, types_pb2.TASK_STATE_SHUTDOWN)
+        if state > task.state:
+            self._untold[task.id] = state
+        if state == types_pb2.TASK_STATE_RUNNING and task.id not in self._running:
+            self._running.add(task.id)
+            self._counts[STARTS] += 1
+
+    def _beat(self, session: int, period_s: float) -> None:
+        if self.is_connected and session == self.sessions:
+            self._beat_due = True
+            self._wake.set()
+            asyncio.get_running_loop().call_later(period_s, self._beat, session, period_s)
+
+    async def _write(self, call: Call) -> None:
+        addr = self._identity.node_addr
+        hello = messages.hello(
+            self._description, addr=addr, data_addr=addr, boot_id="bare", statuses={}, applied=(0, ())
+        )
+        try:
+            await call.write(hello)
+            while True:
+                await self._wake.wait()
+                self._wake.clear()
+                if self._untold and self._sequence == self._acknowledged:
+                    await call.write(self._statuses())
+                if self._beat_due:
+                    self._beat_due = False
+                    await call.write(_HEARTBEAT)
+        except (grpc.RpcError, asyncio.InvalidStateError):
+            return  # the stream is over, and the reader learns why
+
+    def _statuses(self) -> pb.WorkerMessage:
+        self._sequence += 1
+        message, now_s = pb.WorkerMessage(status=pb.StatusBatch(sequence=self._sequence)), time.time()
+        for task_id, state in self._untold.items():
+            status = message.status.reports.add(task_id=task_id).status
+            status.state, status.at = state, now_s
+            if state == types_pb2.TASK_STATE_RUNNING:
+                status.message, status.pid, status.ready, status.ready_since = (
+                    "started",
+                    len(self._running),
+                    True,
+                    now_s,
+                )
+        self._untold.clear()
+        return message

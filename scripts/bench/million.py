@@ -1,0 +1,83 @@
+"""A million tasks on 5,000 nodes from create to RUNNING, with three managers, all on this machine.
+
+    python -m scripts.bench million [--tasks 1000000] [--services 100] [--workers 5000] [--managers 3]
+
+The managers are real ones with the usual settings. The workers are sessions in one other process
+(`scripts.bench.bare_worker`). The run fails if another manager comes to lead, or if a node is taken for dead.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import sys
+import time
+from collections.abc import Mapping
+from typing import Final
+
+from scripts.bench.idle import cpu_s
+from scripts.bench.report import Row, report, table
+from scripts.bench.scale import CALL_S, LONG_S, FleetProcess, resident_mb, simulated_workers, spread_spec
+from scripts.cluster import Cluster, until
+from swarmpy.client import Client
+
+TARGET_S_A_MILLION: Final = 300.0
+
+
+async def all_running(client: Client, fleet: FleetProcess, services: int, replicas: int) -> None:
+    """Create the services, and wait until the store has all their tasks RUNNING."""
+    specs = [spread_spec(f"many{number}", replicas) for number in range(services)]
+    created = [(await client.services.create(spec, timeout_s=CALL_S)).service.id for spec in specs]
+    await fleet.tell("started", services * replicas)
+
+    async def in_the_store() -> bool:
+        while created and (await client.services.get(created[-1], timeout_s=CALL_S)).status.running == replicas:
+            created.pop()
+        return not created
+
+    await until(in_the_store, what="all tasks are RUNNING", deadline_s=LONG_S)
+
+
+def spent_s(pids: Mapping[str, int]) -> dict[str, float]:
+    return {name: cpu_s([pid]) for name, pid in pids.items()}
+
+
+async def measure(tasks: int, services: int, workers: int, managers: int) -> bool:
+    """Print the figures; return whether the cluster stayed as it was."""
+    async with Cluster(managers=managers) as cluster, simulated_workers() as fleet:
+        leader = await cluster.leader()
+        token = await leader.client.cluster.join_tokens()
+        joined_s = await fleet.tell("join-bare", workers, token.tokens.worker, token.addr)
+        await fleet.tell("connected")
+        print(f"{workers} workers joined in {joined_s:.0f} s (rate-limited)", flush=True)
+        pids = {f"{'leader' if n is leader else 'follower'} {n.name}": n.manager_pid() for n in cluster.managers}
+        pids["workers"] = fleet.pid
+        before_s, began_s = spent_s(pids), time.perf_counter()
+        await all_running(leader.client, fleet, services, tasks // services)
+        took_s, after_s = time.perf_counter() - began_s, spent_s(pids)
+        rows: list[Row] = [
+            (name, 1e6 * (after_s[name] - before_s[name]) / tasks, resident_mb(pid)) for name, pid in pids.items()
+        ]
+        stayed = await cluster.leader() is leader and "nodes_down" not in leader.log()
+    table(["process", "processor us a task", "resident MB"], rows)
+    target_s = TARGET_S_A_MILLION * tasks / 1e6
+    print(f"{tasks} tasks of {services} services from create to RUNNING: {took_s:.1f} s (target {target_s:g} s)")
+    report("million_tasks", took_s, None, "s", tasks=tasks, workers=workers, managers=managers, target=target_s)
+    return stayed
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--tasks", type=int, default=1_000_000)
+    parser.add_argument("--services", type=int, default=100)
+    parser.add_argument("--workers", type=int, default=5000)
+    parser.add_argument("--managers", type=int, default=3)
+    given = parser.parse_args()
+    if asyncio.run(measure(given.tasks, given.services, given.workers, given.managers)):
+        return 0
+    print("another manager came to lead, or nodes were taken for dead", file=sys.stderr)
+    return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
