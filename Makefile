@@ -7,7 +7,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 # More than cores: for much of their time the tests with real processes wait.
-JOBS ?= 4
+JOBS ?= 6
 
 # Where it is set, as in many images, each process of each test would compile the project anew.
 unexport PYTHONDONTWRITEBYTECODE
@@ -35,7 +35,7 @@ dev: $(STAMP) ## Make .venv with everything in it
 demo: $(STAMP) ## Start a cluster of five nodes on this machine and show what it does (KEEP=1 leaves it running)
 	@$(BIN)/python -m scripts.demo $(if $(filter-out 0,$(KEEP)),--keep) $(if $(DEMO_PORT),--port $(DEMO_PORT))
 
-test: $(STAMP) ## Run all tests, JOBS=4 at a time (what needs root or a missing program is skipped, saying so)
+test: $(STAMP) ## Run all tests, JOBS=6 at a time (what needs root or a missing program is skipped, saying so)
 	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -q
 
 e2e: $(STAMP) ## Run only the tests with real processes

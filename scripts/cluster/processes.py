@@ -102,7 +102,7 @@ def command_of(pid: int) -> str:
 
 def _serves(pid: int, state_dir: Path) -> bool:
     """Whether this is swarmpyd or a child of it, and not a client that names the directory too."""
-    words = proc.read(pid, "cmdline").split(b"\0")
+    words = proc.read(pid, "cmdline").rstrip(b"\0").split(b"\0")  # those that are forked have much room left
     argument = str(state_dir).encode()
     if argument not in words and b"--state-dir=" + argument not in words:
         return False

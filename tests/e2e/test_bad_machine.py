@@ -116,9 +116,10 @@ async def on_small_disk() -> AsyncIterator[tuple[Swarm, Path]]:
 
 async def test_a_manager_without_space_refuses_writes_and_serves_reads(on_small_disk: tuple[Swarm, Path]) -> None:
     swarm, disk = on_small_disk
-    await swarm.create(process("web", "sleep", "1000", replicas=2))
+    replicas = 16  # each slot waits longer with each end of its task
+    await swarm.create(process("web", "sleep", "1000", replicas=replicas))
     await swarm.create(process("small", "sleep", "1000", replicas=0))
-    before = {task.id: task.pid for task in await swarm.running("web", 2)}
+    before = {task.id: task.pid for task in await swarm.running("web", replicas)}
 
     error = await written_until_refused(swarm)
     assert error.code is Code.RESOURCE_EXHAUSTED
@@ -128,11 +129,11 @@ async def test_a_manager_without_space_refuses_writes_and_serves_reads(on_small_
         "and no restart is needed then"
     )
     assert {listed.service.name for listed in await swarm.client.services.list()} == {"small", "web"}
-    assert {task.id: task.pid for task in await swarm.running("web", 2)} == before
+    assert {task.id: task.pid for task in await swarm.running("web", replicas)} == before
     assert (await written_until_refused(swarm)).code is Code.RESOURCE_EXHAUSTED
     for size_bytes in (50_000, 8_000, 1):
         assert (await written_until_refused(swarm, "small", size_bytes)).code is Code.RESOURCE_EXHAUSTED
-    before.popitem()
+    before = dict([before.popitem()])
 
     async def leads_on() -> bool:
         """End tasks until that cannot be written down any more: it takes less room than what was refused."""
@@ -156,7 +157,7 @@ async def test_a_manager_without_space_refuses_writes_and_serves_reads(on_small_
 
     await until(created, what="writes are taken again")
     await swarm.running("more", 1)
-    assert before.items() < {task.id: task.pid for task in await swarm.running("web", 2)}.items()
+    assert before.items() < {task.id: task.pid for task in await swarm.running("web", replicas)}.items()
 
 
 async def test_a_node_without_space_rejects_tasks_and_keeps_those_it_has(on_small_disk: tuple[Swarm, Path]) -> None:

@@ -34,7 +34,7 @@ CREATE = (
     "--mode",
     "global",
     "--update-monitor",
-    "0s",
+    "100ms",
     "--restart-delay",
     "1s",
 )

@@ -53,6 +53,12 @@ def pools() -> Iterator[Pools]:
     pools.close()
 
 
+@pytest.fixture
+def undisturbed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have pools take numbers that no task of another test listens at, on every address and so on theirs."""
+    monkeypatch.setattr(module, "PORTS", range(61000, 65000))
+
+
 def test_each_target_gets_a_free_port_of_its_own(pools: Pools) -> None:
     pool = pools()
     picked = pool.pick([WEB, ServicePort(target=9000)]) + pool.pick([WEB])
@@ -80,6 +86,7 @@ def test_a_worker_that_goes_gives_its_blocks_back(pools: Pools) -> None:
     assert pools(seed=1).pick([WEB])[0].port // BLOCK == port.port // BLOCK
 
 
+@pytest.mark.usefixtures("undisturbed")
 def test_what_somebody_else_has_bound_is_passed_over(pools: Pools) -> None:
     expected = pools(seed=3).pick([WEB])[0].port
     pools.close()
@@ -96,6 +103,7 @@ def test_a_port_is_not_given_again_while_balancers_may_know_it(pools: Pools) -> 
     assert first.port not in given
 
 
+@pytest.mark.usefixtures("undisturbed")
 async def test_after_a_while_it_is_free_again(pools: Pools) -> None:
     pool = pools()
     picked = pool.pick([ServicePort(target=t) for t in range(1, BLOCK + 1)])

@@ -147,9 +147,10 @@ def test_a_kernel_without_a_part_of_it(kernel: Kernel) -> None:
 
 def test_a_kernel_that_is_silent() -> None:
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    ours.settimeout(0.001)
-    with theirs, NetfilterSocket(ours) as sock, pytest.raises(SwarmError, match="has not answered") as refused:
-        sock.commit(two())
+    with theirs, NetfilterSocket(ours) as sock:
+        ours.settimeout(0.001)
+        with pytest.raises(SwarmError, match="has not answered") as refused:
+            sock.commit(two())
     assert refused.value.code == Code.DEADLINE_EXCEEDED
 
 
