@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from swarmpy.security.identity import Identity  # the command line dials without one
 
 MAX_MESSAGE_BYTES: Final = 64 * 1024 * 1024
+WINDOW_BYTES: Final = 4 * 1024 * 1024
+"""What may be on its way unread: enough for 40 MB/s between continents."""
 
 Options = tuple[tuple[str, int | str], ...]
 
@@ -28,6 +30,11 @@ COMMON: Final[Options] = (
     ("grpc.enable_http_proxy", 0),
     # A connection of its own: one from the pool may be to a server that has just ended, or wait out its back-off.
     ("grpc.use_local_subchannel_pool", 1),
+    # A fixed window. To find one gRPC would answer a message after a pause with a ping, which doubles its cost.
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", WINDOW_BYTES),
+    ("grpc.http2.max_frame_size", WINDOW_BYTES // 4),
+    ("grpc.enable_channelz", 0),  # statistics that nobody serves
 )
 # A peer that vanished without a word is noticed in 10 s even on a stream on which nothing is sent.
 NETWORK: Final[Options] = (
