@@ -93,9 +93,9 @@ class Rig:
         self.key = ListenKey("127.0.0.1", sock.getsockname()[1])
         await self.balancer.listen(self.key, sock, SERVICE, ServicePort(TARGET, app_protocol=protocol))
 
-    def ready(self, backends: Sequence[Backend], withdrawn: Sequence[str] = ()) -> None:
+    def ready(self, backends: Sequence[Backend]) -> None:
         """Make `backends` the ready ones."""
-        self.balancer.apply({}, {SERVICE: tuple(backends)}, withdrawn)
+        self.balancer.apply({}, {SERVICE: tuple(backends)})
 
     async def open(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connect a client; it is closed with the rig if the test does not."""

@@ -82,10 +82,10 @@ class FakeBalancer:
         self,
         services: Mapping[str, ServiceEndpoint],
         backends: Mapping[str, tuple[Backend, ...]],
-        withdrawn: Collection[str],
     ) -> None:
         assert services.keys() == backends.keys()
-        self.calls.append(f"apply {sorted(services)} withdrawn {sorted(withdrawn)}")
+        ready = [backend.task_id for some in backends.values() for backend in some]
+        self.calls.append(f"apply {sorted(services)} ready {ready}")
         self.backends.update(backends)
 
     def remove_service(self, service_id: str) -> None:

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from types import MappingProxyType
+from typing import Final
 
 from swarmpy.model.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
 from swarmpy.worker.dataplane.neighbours import NO_MOVES, Moves, NeighbourTable
+
+_ORDER: Final = attrgetter("slot", "task_id")
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,12 +82,12 @@ class EndpointTable:
         gone = [b.task_id for s in update.removed_services for b in self._ready.get(s, ())]
         gone += [t for t in update.removed_backends if t in self._backends]
         leaving = [self._backends.pop(t) for t in dict.fromkeys(gone)]
-        coming = [b for b in update.backends if self._backends.get(b.task_id) != b]
+        coming = [b for b in {b.task_id: b for b in update.backends}.values() if self._backends.get(b.task_id) != b]
         replaced = [self._backends[b.task_id] for b in coming if b.task_id in self._backends]
         redefined = {s.service_id for s in update.services if self._services.get(s.service_id) != s}
         self._services.update((s.service_id, s) for s in update.services)
         self._backends.update((b.task_id, b) for b in coming)
-        touched = redefined | self._regroup(leaving, replaced, coming)
+        touched = redefined | self._regroup([*leaving, *replaced], coming)
         before = {b.task_id for b in (*leaving, *replaced)}
         return Change(
             changed=frozenset(touched & self._services.keys()),
@@ -93,21 +98,17 @@ class EndpointTable:
             moves=self.neighbours.apply(update),
         )
 
-    def _regroup(self, leaving: Iterable[Backend], replaced: Iterable[Backend], coming: Iterable[Backend]) -> set[str]:
-        """Rebuild the ready lists of the services that these backends were or are of; return the services."""
-        edits: defaultdict[str, dict[str, Backend | None]] = defaultdict(dict)
-        for backend in (*leaving, *replaced):
-            edits[backend.service_id][backend.task_id] = None
+    def _regroup(self, going: Sequence[Backend], coming: Sequence[Backend]) -> set[str]:
+        """Change the ready lists of the services that these backends were or are of; return the services."""
+        touched = {b.service_id for b in (*going, *coming)}
+        ready = {service_id: list(self._ready.pop(service_id, ())) for service_id in touched}
+        for backend in going:
+            members = ready[backend.service_id]
+            del members[bisect_left(members, _ORDER(backend), key=_ORDER)]
         for backend in coming:
-            edits[backend.service_id][backend.task_id] = backend
-        for service_id, edit in edits.items():
-            kept = {b.task_id: b for b in self._ready.get(service_id, ())} | edit
-            members = [b for b in kept.values() if b is not None]
-            if members:
-                self._ready[service_id] = _by_slot(members)
-            else:
-                self._ready.pop(service_id, None)
-        return set(edits)
+            insort(ready[backend.service_id], backend, key=_ORDER)
+        self._ready.update((service_id, tuple(members)) for service_id, members in ready.items() if members)
+        return touched
 
     def _replace(self, update: EndpointsUpdate) -> Change:
         services = {s.service_id: s for s in update.services}
@@ -115,7 +116,7 @@ class EndpointTable:
         grouped: defaultdict[str, list[Backend]] = defaultdict(list)
         for backend in backends.values():
             grouped[backend.service_id].append(backend)
-        ready = {service_id: _by_slot(members) for service_id, members in grouped.items()}
+        ready = {service_id: tuple(sorted(members, key=_ORDER)) for service_id, members in grouped.items()}
         redefined = frozenset(s for s, endpoint in services.items() if self._services.get(s) != endpoint)
         change = Change(
             changed=redefined.union(s for s in services if self.ready(s) != ready.get(s, ())),
@@ -128,7 +129,3 @@ class EndpointTable:
         self.revision = update.revision
         self._services, self._backends, self._ready = services, backends, ready
         return change
-
-
-def _by_slot(backends: Iterable[Backend]) -> tuple[Backend, ...]:
-    return tuple(sorted(backends, key=lambda b: (b.slot, b.task_id)))

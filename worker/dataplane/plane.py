@@ -263,7 +263,6 @@ class DataPlane:
             self._balancer.apply(
                 {s: self._table.services[s] for s in change.changed},
                 {s: self._table.ready(s) for s in change.changed},
-                change.withdrawn,
             )
             for service_id in change.removed:
                 self._balancer.remove_service(service_id)

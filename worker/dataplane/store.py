@@ -18,6 +18,8 @@ from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.protocol import TaskNamespace
 
 INTERVAL_S: Final = 1.0
+BACKENDS_A_SECOND: Final = 10_000
+"""With more than so many the interval is longer: to write them then takes a hundredth of a core."""
 RETRY_S: Final = 10.0
 VERSION: Final = 1
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -66,7 +68,7 @@ class EndpointStore:
         while True:
             await self._dirty.wait()
             self._dirty.clear()
-            await self._clock.sleep(INTERVAL_S if await self._write() else RETRY_S)
+            await self._clock.sleep(await self._write())
 
     async def flush(self) -> None:
         """Write now if a write is due."""
@@ -74,7 +76,8 @@ class EndpointStore:
             self._dirty.clear()
             await self._write()
 
-    async def _write(self) -> bool:
+    async def _write(self) -> float:
+        """Write; return the seconds until the next write."""
         saved = self._take()
         self._begun += 1
         try:
@@ -91,11 +94,11 @@ class EndpointStore:
                     path=str(self._path),
                     error=str(error),
                 )
-            return False
+            return RETRY_S
         if self._failing:
             self._failing = False
             log.info("the endpoints are saved again", path=str(self._path))
-        return True
+        return max(INTERVAL_S, len(saved.endpoints.backends) / BACKENDS_A_SECOND)
 
     async def _in_thread(self, saved: Saved) -> None:
         # A thread that ends, not the loop's executor: beside an idle thread, each system call on a descriptor of

@@ -5,7 +5,7 @@ Whoever comes by IPv6 is led to the same port by IPv4. So the kernel alone decid
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 from swarmpy.model.endpoints import Backend, HostPort, PublishMode, ServiceEndpoint, ServicePort, Transport
@@ -22,7 +22,6 @@ class Leading(Protocol):
         self,
         services: Mapping[str, ServiceEndpoint],
         backends: Mapping[str, tuple[Backend, ...]],
-        withdrawn: Collection[str],
     ) -> None: ...
 
     def remove_service(self, service_id: str) -> None: ...
@@ -42,7 +41,7 @@ class TaskPorts:
         services = {_name(port): ServiceEndpoint(_name(port), _name(port)) for port in self._ports - before}
         if services:
             backends = {_name(port): (self._behind(port),) for port in self._ports - before}
-            self._balancer.apply(services, backends, ())
+            self._balancer.apply(services, backends)
         for port in before - self._ports:
             self._balancer.remove_service(_name(port))
         return self._ports != before

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import socket
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from swarmpy.clock import Clock
@@ -63,7 +63,6 @@ class Balancer:
         self._shared.flowless.set()
         self._listeners: dict[ListenKey, Listener | Relay] = {}
         self._services: dict[str, Service] = {}
-        self._service_of: dict[str, str] = {}
         self._ending: set[Service] = set()
         self._retry_at_s = 0.0
         self._idle_at_s = 0.0
@@ -73,25 +72,16 @@ class Balancer:
 
     # -- endpoints
 
-    def apply(
-        self,
-        services: Mapping[str, ServiceEndpoint],
-        backends: Mapping[str, tuple[Backend, ...]],
-        withdrawn: Collection[str],
-    ) -> None:
+    def apply(self, services: Mapping[str, ServiceEndpoint], backends: Mapping[str, tuple[Backend, ...]]) -> None:
         """Bring an endpoints update into force.
 
         Args:
             services: the services that changed, by id; a port's new protocol holds for new connections.
-            backends: the whole ready list of each service that changed, by service id, ordered by slot.
-            withdrawn: task ids that this update withdrew; none of them gets another connection.
+            backends: the whole ready list of each service that changed, by service id, ordered by slot. Those that
+                are not in it any more are withdrawn, and get no other connection.
         """
         for service_id, ready in backends.items():
             self._set_backends(self._service(service_id), ready)
-        for task_id in withdrawn:
-            service = self._services.get(self._service_of.get(task_id, ""))
-            if service is not None and service.service_id not in backends:
-                self._set_backends(service, tuple(b for b in service.backends if b.task_id != task_id))
         for listener in self._listeners.values() if services else ():
             changed = services.get(listener.pool.service.service_id)
             if changed is not None:
@@ -118,11 +108,7 @@ class Balancer:
         return service
 
     def _set_backends(self, service: Service, backends: tuple[Backend, ...]) -> None:
-        for old in service.backends:
-            self._service_of.pop(old.task_id, None)
         service.backends = backends
-        for new in backends:
-            self._service_of[new.task_id] = service.service_id
         for pool in service.pools.values():
             pool.set_backends(backends)
 

@@ -104,7 +104,7 @@ async def test_an_update_reaches_names_balancer_and_listeners(tmp_path: Path) ->
     async with running(tmp_path) as node:
         node.plane.configure(ME)
         node.plane.apply(WEB)
-        assert node.balancer.calls == ["apply ['web'] withdrawn []"], "in force before anything else runs"
+        assert node.balancer.calls == ["apply ['web'] ready ['t1', 't2']"], "in force before anything else runs"
         assert node.plane.applied() == Applied(revision=5, opening=True)
         await settle()
         prefix = candidates("n1")[0]
@@ -180,7 +180,7 @@ async def test_a_withdrawn_task_is_busy_until_the_balancer_says_otherwise(tmp_pa
         node.plane.apply(WEB)
         node.balancer.busy_tasks = frozenset({"t1"})
         node.plane.apply(EndpointsUpdate(revision=6, removed_backends=("t1",)))
-        assert node.balancer.calls[-1] == "apply ['web'] withdrawn ['t1']"
+        assert node.balancer.calls[-1] == "apply ['web'] ready ['t2']"
         assert node.plane.applied() == Applied(revision=6, busy=("t1",), opening=True)
 
 
@@ -190,7 +190,7 @@ async def test_a_removed_service_leaves_nothing(tmp_path: Path) -> None:
         node.plane.apply(WEB)
         await settle()
         node.plane.apply(EndpointsUpdate(revision=6, removed_services=("web",)))
-        assert node.balancer.calls[-2:] == ["apply [] withdrawn ['t1', 't2']", "remove web"]
+        assert node.balancer.calls[-2:] == ["apply [] ready []", "remove web"]
         await settle()
         assert node.listening == set()
 

@@ -86,7 +86,7 @@ async def test_plain_connections(seed: int) -> None:
             tasks = [group.create_task(clients()) for _ in range(10)]
             while not all(task.done() for task in tasks):
                 chosen = rng.sample(backends, rng.randint(0, 4))
-                r.ready(chosen, [b.task_id for b in backends if b not in chosen])
+                r.ready(chosen)
                 await settle()
                 await r.clock.advance(0.01)
                 r.ready(backends)
@@ -140,7 +140,7 @@ async def test_http_clients(seed: int) -> None:
             tasks = [group.create_task(client(r)) for _ in range(30)]
             while not all(task.done() for task in tasks):
                 chosen = rng.sample(backends, 2)
-                r.ready(chosen, [b.task_id for b in backends if b not in chosen])
+                r.ready(chosen)
                 await settle()
         await eventually(lambda: r.row().active == 0 and not r.peers.connections())
         assert r.balancer.busy() == frozenset()

@@ -80,7 +80,7 @@ async def test_answers_to_head_have_no_body() -> None:
         for _ in range(3):
             writer.write(GET.replace(b"GET", b"HEAD"))
             assert (await read_reply(reader, bodiless=True)).status == "HTTP/1.1 200 OK"
-        r.ready([two], withdrawn=["one"])
+        r.ready([two])
         assert r.balancer.busy() == frozenset()
         writer.write(GET)
         assert (await read_reply(reader)).body == b"x" * 9
@@ -99,7 +99,7 @@ async def test_an_upgraded_connection_is_carried_as_bytes() -> None:
         writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n")
         assert (await read_reply(reader)).status.startswith("HTTP/1.1 101")
         assert await reader.readexactly(5) == b"hello"
-        r.ready([], withdrawn=["t"])
+        r.ready([])
         assert r.balancer.busy() == {"t"}
         data = b"\x00\xff" * 500_000
         writer.write(data)
@@ -328,7 +328,7 @@ async def test_a_port_may_change_its_protocol() -> None:
     async with rig(AppProtocol.TCP) as r:
         r.ready([await r.peers.start("t", serving(b"t"))])
         changed = ServiceEndpoint(SERVICE, "web", ports=(ServicePort(TARGET, app_protocol=HTTP),))
-        r.balancer.apply({SERVICE: changed}, {}, ())
+        r.balancer.apply({SERVICE: changed}, {})
         reader, writer = await r.open()
         writer.write(GET)
         assert (await read_reply(reader)).body == b"t 0"

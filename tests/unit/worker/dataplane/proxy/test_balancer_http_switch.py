@@ -34,7 +34,7 @@ async def test_an_idle_client_is_detached_at_once_and_served_by_the_next_backend
         reader, writer = await r.open()
         writer.write(request_bytes)
         assert (await read_reply(reader)).body.startswith(b"old")
-        r.ready([new], withdrawn=["old"])
+        r.ready([new])
         assert r.balancer.busy() == frozenset()
         await eventually(lambda: r.peers.connections() == 0)
         assert r.row().active == 1
@@ -54,7 +54,7 @@ async def test_a_request_in_flight_is_answered_by_the_withdrawn_backend() -> Non
         reader, writer = await r.open()
         writer.write(GET)
         await eventually(lambda: r.peers.connections() == 1)
-        r.ready([await r.peers.start("new", serving(b"new"))], withdrawn=["old"])
+        r.ready([await r.peers.start("new", serving(b"new"))])
         assert r.balancer.busy() == {"old"}
         release.set()
         assert (await read_reply(reader)).body == b"old"
@@ -214,7 +214,7 @@ async def test_rolling_through_backends_under_load_loses_no_request() -> None:
                 await eventually(lambda goal: answers > goal, answers + 50)
                 gone = current.pop(0)
                 current.append(await r.peers.start(f"b{n}", slow(b"b%d" % n)))
-                r.ready(current, withdrawn=[gone.task_id])
+                r.ready(current)
                 await eventually(lambda task_id: task_id not in r.balancer.busy(), gone.task_id)
                 await r.peers.stop(gone.task_id)
             await eventually(lambda goal: answers > goal, answers + 200)

@@ -197,7 +197,7 @@ async def test_a_withdrawn_backend_gets_nothing_new_and_is_busy_until_its_last_c
         connections = [await r.open() for _ in range(2)]
         for reader, writer in connections:
             await ping(reader, writer)
-        r.ready([new], withdrawn=["old"])
+        r.ready([new])
         assert r.balancer.busy() == {"old"}
         for reader, writer in connections:
             await ping(reader, writer)
@@ -217,7 +217,7 @@ async def test_a_withdrawn_backend_gets_nothing_new_and_is_busy_until_its_last_c
 async def test_a_backend_without_connections_is_never_busy() -> None:
     async with rig() as r:
         r.ready([backend("a", free_port()), backend("b", free_port())])
-        r.ready([], withdrawn=["a", "b"])
+        r.ready([])
         assert r.balancer.busy() == frozenset()
         await asyncio.sleep(0)
         assert r.busy_calls == []
@@ -229,7 +229,7 @@ async def test_a_backend_that_is_ready_again_is_not_busy_any_more() -> None:
         r.ready([one])
         reader, writer = await r.open()
         await ping(reader, writer)
-        r.ready([], withdrawn=["t"])
+        r.ready([])
         r.ready([one])
         assert r.balancer.busy() == frozenset()
         await ping(reader, writer)
@@ -248,17 +248,6 @@ async def test_removing_the_service_withdraws_its_backends() -> None:
         await r.balancer.unlisten(r.key)
         assert r.balancer.busy() == {"t"}
         await ping(reader, writer)
-        await hang_up(writer)
-        await eventually(lambda: not r.balancer.busy())
-
-
-async def test_a_task_withdrawn_by_id_alone_is_withdrawn() -> None:
-    async with rig() as r:
-        r.ready([await r.peers.start("t", echo)])
-        reader, writer = await r.open()
-        await ping(reader, writer)
-        r.balancer.apply({}, {}, ["t", "unknown"])
-        assert r.balancer.busy() == {"t"}
         await hang_up(writer)
         await eventually(lambda: not r.balancer.busy())
 

@@ -80,8 +80,8 @@ async def test_a_backend_that_a_kept_connection_moves_to_is_told_too() -> None:
         address = await listen(made, AppProtocol.HTTP, 1)
         reader, writer = await asyncio.open_connection(*address)
         expected = preamble(1, writer.get_extra_info("sockname"), address) + REQUEST
-        for backends, withdrawn in (([one], ()), ([two], ("one",))):
-            made.ready(backends, withdrawn)
+        for ready in (one, two):
+            made.ready([ready])
             writer.write(REQUEST)
             assert await reader.readexactly(len(ANSWER)) == ANSWER
         writer.close()

@@ -82,8 +82,8 @@ class Rig:
         self._echoes.append(Echo(name))
         return self._echoes[-1]
 
-    def ready(self, echoes: Sequence[Echo], withdrawn: Sequence[str] = ()) -> None:
-        self.balancer.apply({}, {SERVICE: tuple(echo.backend for echo in echoes)}, withdrawn)
+    def ready(self, echoes: Sequence[Echo]) -> None:
+        self.balancer.apply({}, {SERVICE: tuple(echo.backend for echo in echoes)})
 
     def client(self, address: str = "127.0.0.1") -> socket.socket:
         sock = socket.socket(_family(address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
@@ -179,7 +179,7 @@ async def test_a_withdrawn_backend_may_still_answer_and_gets_nothing_new() -> No
         assert await r.ask(asked_before, b"quick") == b"a quick"
         a.asked.pop()
 
-        r.ready([b], ["a"])
+        r.ready([b])
         assert r.balancer.busy() == {"a"}, "one question is open"
         assert await r.ask(asks, b"next") == b"b next"
         assert await r.ask(asked_before, b"next") == b"b next"
@@ -195,7 +195,7 @@ async def test_a_backend_without_open_questions_is_not_busy() -> None:
         r.ready([a])
         client = r.client()
         await r.ask(client, b"1")
-        r.ready([b], ["a"])
+        r.ready([b])
         assert not r.balancer.busy()
         assert await r.ask(client, b"2") == b"b 2"
 
@@ -207,7 +207,7 @@ async def test_a_backend_at_which_nobody_listens_is_passed_over() -> None:
         gone_backend = gone.backend
         r._echoes.remove(gone)
         gone.close()
-        r.balancer.apply({}, {SERVICE: (gone_backend, there.backend)}, ())
+        r.balancer.apply({}, {SERVICE: (gone_backend, there.backend)})
         client = r.client()
         assert await r.ask(client, b"1") == b"there 1", "the refused datagram goes to the next one"
         assert r.row("gone").failed == 1
