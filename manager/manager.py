@@ -87,7 +87,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.seed import SEED_FILE
 from swarmpy.node_file import read_node_file
 from swarmpy.rpc.dial import SERVER, server_options
-from swarmpy.rpc.server import Boundary
+from swarmpy.rpc.server import Boundary, serving
 from swarmpy.rpc.tls import live_server_credentials
 from swarmpy.security.identity import Identity
 from swarmpy.security.live import LiveIdentity
@@ -215,6 +215,7 @@ class Manager:
                 group.create_task(self._lock.run())
                 group.create_task(LevelGuard(self._store, self._settings.feature_level).run())
                 group.create_task(self._compaction.run())
+                group.create_task(garbage.collect_by_size(lambda: len(self._dispatcher.connected()), self._clock))
                 bootstrap_server = BootstrapServer(self._authority.root, self._admit, self._clock)
                 joining = bootstrap_address(self._settings.listen)
                 await stack.enter_async_context(bootstrap_server.serve(self._live.current, joining))
@@ -302,7 +303,7 @@ class Manager:
         renewals = CAServicer(self._authority, lambda _: self._settings.identity.name, _as_stored)
         node_pb2_grpc.add_CAServicer_to_server(renewals, server)
         server.add_insecure_port(f"unix:{path}")
-        async with _started(server):
+        async with serving(server, STOP_GRACE_S):
             access.give_group(str(path))
             path.chmod(0o660)
             yield
@@ -345,7 +346,7 @@ class Manager:
                 Code.FAILED_PRECONDITION,
                 f"cannot listen on {listen} for nodes: is another program (or another manager) using the port?",
             ) from error
-        async with _started(server):
+        async with serving(server, STOP_GRACE_S):
             yield
 
     def _add_control(self, server: grpc.aio.Server) -> None:
@@ -389,12 +390,3 @@ class Manager:
 
 async def _as_stored() -> None:
     """Take what is stored here for current."""
-
-
-@asynccontextmanager
-async def _started(server: grpc.aio.Server) -> AsyncIterator[None]:
-    await server.start()
-    try:
-        yield
-    finally:
-        await server.stop(STOP_GRACE_S)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import islice
+from collections import OrderedDict
 
 import structlog
 
@@ -32,8 +32,8 @@ class Allocator:
         self._without_subnet: dict[str, None] = {}
         self._networks: dict[str, None] = {}
         self._services: dict[str, None] = {}
-        self._tasks: dict[str, None] = {}
-        self._containers: dict[str, None] = {}
+        self._tasks: OrderedDict[str, None] = OrderedDict()
+        self._containers: OrderedDict[str, None] = OrderedDict()
         self._freed = False
 
     async def run(self) -> None:
@@ -43,11 +43,13 @@ class Allocator:
                 self._start_over(self._store.view())
                 try:
                     while True:
-                        await self._work()
-                        first = await next_or_deadline(watch, self._clock, self._deadline_s())
-                        for commit in (*(() if first is None else (first,)), *watch.drain()):
+                        if self._has_work():
+                            await self._work()
+                        elif (first := await next_or_deadline(watch, self._clock, self._deadline_s())) is not None:
+                            self._take(first)
+                        for commit in watch.drain():
                             self._take(commit)
-                        self._wake()
+                        self._wake()  # also after work: who was woken may be gone, and has left something for the next
                 except CompactedError as error:
                     log.warning("allocator_fell_behind", reason=error.message)
 
@@ -64,12 +66,12 @@ class Allocator:
         self._without_subnet = dict.fromkeys(n.id for n in networks if not n.subnet)
         self._networks = dict(self._without_subnet)
         self._services = dict.fromkeys(s.id for s in services if not addresses.is_allocated(s))
-        self._containers = {}
+        self._containers.clear()
         for container in view.all(ATTACHMENTS):
             addresses.hold(container.addresses)
             if not container.is_allocated:
                 self._containers[container.id] = None
-        self._tasks = {}
+        self._tasks.clear()
         for task in view.all(TASKS):
             if task.state is TaskState.NEW:
                 self._tasks[task.id] = None
@@ -147,34 +149,32 @@ class Allocator:
         if self._steps.addresses.forget_rested(now_s):
             self._networks.update(self._without_subnet)
 
+    def _has_work(self) -> bool:
+        return bool(self._networks or self._services or self._tasks or self._containers or self._freed)
+
     async def _work(self) -> None:
-        while self._networks or self._services or self._tasks or self._containers or self._freed:
-            if self._freed:
-                # A number may have become free: whoever waits for one may get it.
-                self._freed = False
-                waiting = [s.id for s in self._store.view().all(SERVICES) if s.allocation_problem]
-                self._services.update(dict.fromkeys(waiting))
-            networks, services, self._networks, self._services = list(self._networks), list(self._services), {}, {}
-            tasks, containers = _first(self._tasks), _first(self._containers)
-            for start in range(0, len(networks), MAX_CHANGES):
-                left = await self._store.update(self._steps.networks(networks[start : start + MAX_CHANGES]))
-                self._networks.update(dict.fromkeys(left))
-            for start in range(0, len(services), MAX_CHANGES):
-                left = await self._store.update(self._steps.services(services[start : start + MAX_CHANGES]))
-                self._services.update(dict.fromkeys(left))
-            if tasks:
-                left = await self._store.update(self._steps.tasks(tasks))
-                self._tasks.update(dict.fromkeys(left))
-            if containers:
-                left = await self._store.update(self._steps.containers(containers))
-                self._containers.update(dict.fromkeys(left))
-            # Who was woken may be gone by now: what it left is for the next one.
-            self._wake()
+        """Do some of it: the watch is to be read in between, or it falls behind."""
+        if self._freed:
+            # A number may have become free: whoever waits for one may get it.
+            self._freed = False
+            waiting = [s.id for s in self._store.view().all(SERVICES) if s.allocation_problem]
+            self._services.update(dict.fromkeys(waiting))
+        networks, services, self._networks, self._services = list(self._networks), list(self._services), {}, {}
+        tasks, containers = _first(self._tasks), _first(self._containers)
+        for start in range(0, len(networks), MAX_CHANGES):
+            left = await self._store.update(self._steps.networks(networks[start : start + MAX_CHANGES]))
+            self._networks.update(dict.fromkeys(left))
+        for start in range(0, len(services), MAX_CHANGES):
+            left = await self._store.update(self._steps.services(services[start : start + MAX_CHANGES]))
+            self._services.update(dict.fromkeys(left))
+        if tasks:
+            left = await self._store.update(self._steps.tasks(tasks))
+            self._tasks.update(dict.fromkeys(left))
+        if containers:
+            left = await self._store.update(self._steps.containers(containers))
+            self._containers.update(dict.fromkeys(left))
 
 
-def _first(rows: dict[str, None]) -> list[str]:
-    """Take out the first rows, as many as one transaction may change."""
-    first = list(islice(rows, MAX_CHANGES))
-    for row_id in first:
-        del rows[row_id]
-    return first
+def _first(rows: OrderedDict[str, None]) -> list[str]:
+    """Take out the first rows, as many as one transaction may change; a plain dict would look at all that it had."""
+    return [rows.popitem(last=False)[0] for _ in range(min(len(rows), MAX_CHANGES))]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -15,7 +15,9 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed
 from swarmpy.manager.dispatcher.drain import Watermark
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
-from swarmpy.manager.dispatcher.heartbeats import MISSED_BEATS, MISSED_BEATS_AFTER_TAKEOVER, Heartbeats
+from swarmpy.manager.dispatcher.heartbeats import MISSED_BEATS, MISSED_BEATS_AFTER_TAKEOVER, Heartbeats, period_for
+from swarmpy.manager.dispatcher.orphans import Orphans
+from swarmpy.manager.dispatcher.pacing import Pacing
 from swarmpy.manager.dispatcher.session import WorkerSession, keys_of, place_of
 from swarmpy.manager.dispatcher.statuses import StatusWriter
 from swarmpy.manager.store.commit import Change, Commit
@@ -26,14 +28,13 @@ from swarmpy.manager.store.view import View
 from swarmpy.manager.store.watch import CompactedError, Watch
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
 
 log = structlog.get_logger()
 
-ORPHAN_AFTER_S: Final = 24 * 3600.0
-ORPHAN_SCAN_S: Final = 60.0
 ENDPOINT_PACE_S: Final = 0.0003  # a round of endpoint updates costs about this much per session
+ROUSED_AT_ONCE: Final = 100
 LOOK_FOR_SILENCE_S: Final = 0.25
 LATE_S: Final = 1.0  # a look that comes later than this was held up, and so were the beats
 
@@ -61,23 +62,24 @@ class Dispatcher:
         self.endpoints = EndpointSet(store.view())
         self.watermark = Watermark()
         self._heartbeats = Heartbeats()
+        self._pacing = Pacing(clock)
         self._sessions: dict[str, WorkerSession] = {}
-        # Nodes without a row, on which tasks may have been left.
-        self._removed: set[str] = set()
+        self._orphans = Orphans(store, clock)
         self._publish_due = asyncio.Event()
         self._watch: Watch | None = None
 
     async def run(self) -> None:
         """Follow the store until cancelled; ends every session when it goes."""
         # What an earlier term left queued belongs to sessions that are over.
-        self.statuses = StatusWriter(self._store)
+        self.statuses, self._pacing = StatusWriter(self._store), Pacing(self._clock)
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._follow())
                 group.create_task(self.statuses.run())
+                group.create_task(self._pacing.run())
                 group.create_task(self._publish_endpoints())
                 group.create_task(self._mark_silent_nodes())
-                group.create_task(self._mark_orphans())
+                group.create_task(self._orphans.run())
         finally:
             self._watch = None
             self._end_all(self._refusal("this manager does not lead any more: try another one"))
@@ -86,6 +88,11 @@ class Dispatcher:
     def spec(self) -> ClusterSpec:
         """The cluster's settings as they are now."""
         return next((cluster.spec for cluster in self._store.view().all(CLUSTERS)), ClusterSpec())
+
+    @property
+    def heartbeat_period_s(self) -> float:
+        """What a session that begins now is asked for."""
+        return period_for(len(self._heartbeats), self.spec.heartbeat_period_s)
 
     @property
     def view(self) -> View:
@@ -97,7 +104,7 @@ class Dispatcher:
     def session_of(self, node_id: str) -> WorkerSession | None:
         return self._sessions.get(node_id)
 
-    def connected(self) -> Iterable[str]:
+    def connected(self) -> Collection[str]:
         """Return the ids of the nodes that have a session."""
         return self._sessions.keys()
 
@@ -184,14 +191,14 @@ class Dispatcher:
         self.endpoints = EndpointSet(view)
         self.watermark = Watermark()
         self._heartbeats = Heartbeats()
-        self._removed = {t.node_id for t in view.all(TASKS) if t.node_id} - {n.id for n in view.all(NODES)}
-        now_s, period_s = self._clock.monotonic(), self.spec.heartbeat_period_s
-        for node in view.all(NODES):
-            if node.state is not NodeState.DOWN:
-                self._heartbeats.beat(node.id, now_s, period_s, grace=MISSED_BEATS_AFTER_TAKEOVER)
-                if Capability.DATA_PLANE in node.description.capabilities:
-                    # Until it reports, a live node's data plane may still send connections anywhere.
-                    self.watermark.report(node.id, 0, ())
+        self._orphans.start_over(view)
+        live = [node for node in view.all(NODES) if node.state is not NodeState.DOWN]
+        now_s, period_s = self._clock.monotonic(), period_for(len(live), self.spec.heartbeat_period_s)
+        for node in live:
+            self._heartbeats.beat(node.id, now_s, period_s, grace=MISSED_BEATS_AFTER_TAKEOVER)
+            if Capability.DATA_PLANE in node.description.capabilities:
+                # Until it reports, a live node's data plane may still send connections anywhere.
+                self.watermark.report(node.id, 0, ())
         self._watch = watch
 
     def _end_all(self, error: SwarmError) -> None:
@@ -233,11 +240,10 @@ class Dispatcher:
 
         Those that are connecting again have as long as the others.
         """
-        if change.after is None:
+        before, after = change.before, change.after
+        if after is None or (before is not None and before.spec.heartbeat_period_s == after.spec.heartbeat_period_s):
             return
-        now_s, period_s = self._clock.monotonic(), change.after.spec.heartbeat_period_s
-        if change.before is not None and change.before.spec.heartbeat_period_s == period_s:
-            return
+        now_s, period_s = self._clock.monotonic(), self.heartbeat_period_s
         for node_id in self._heartbeats.watched():
             session = self._sessions.get(node_id)
             if session is None or session.heartbeat_period_s != period_s:
@@ -269,11 +275,11 @@ class Dispatcher:
     def _mark(self, node_id: str, task_id: str) -> None:
         session = self._sessions.get(node_id)
         if session is not None:
-            session.mark(task_id)
+            self._pacing.mark(session, task_id)
 
     def _take_node(self, change: Change[Node]) -> None:
         if change.after is None:
-            self._removed.add(change.id)
+            self._orphans.removed.add(change.id)
             self._end(change.id, node_removed())
             self._forget(change.id)
         elif change.after.state is NodeState.DOWN and change.id not in self._sessions:
@@ -306,8 +312,11 @@ class Dispatcher:
             await self._publish_due.wait()
             self._publish_due.clear()
             self.endpoints.publish()
-            for session in self._sessions.values():
-                session.rouse()
+            sessions = [one for one in self._sessions.values() if one.wants_endpoints or one.has_stopping]
+            for start in range(0, len(sessions), ROUSED_AT_ONCE):
+                for session in sessions[start : start + ROUSED_AT_ONCE]:
+                    session.rouse()
+                await asyncio.sleep(0)
             await self._clock.sleep(len(self._sessions) * ENDPOINT_PACE_S)
 
     async def _mark_silent_nodes(self) -> None:
@@ -319,7 +328,7 @@ class Dispatcher:
                 await self._clock.sleep(wait_s)
                 if self._clock.monotonic() - now_s - wait_s > LATE_S:
                     # This process itself stood still: beats wait to be read, and nobody is silent for that.
-                    await self._clock.sleep(self.spec.heartbeat_period_s)
+                    await self._clock.sleep(self.heartbeat_period_s)
                 continue
             before, silent = self._heartbeats.cut_off, self._heartbeats.expired(now_s)
             if self._heartbeats.cut_off and not before:
@@ -351,30 +360,9 @@ class Dispatcher:
 
         await self._store.update_each(node_ids, write)
 
-    async def _mark_orphans(self) -> None:
-        while True:
-            await self._clock.sleep(ORPHAN_SCAN_S)
-            now_s = self._clock.now()
-            view = self._store.view()
-            gone = [n for n in view.all(NODES) if n.state is NodeState.DOWN and n.updated_at < now_s - ORPHAN_AFTER_S]
-            lost = [t.id for n in gone for t in _unstopped(view, n.id) if not t.is_wanted]  # others run on, maybe
-            left = self._left_behind(view)
-            for task_ids, message in ((lost, "its node is gone for a day"), (left, "its node was removed")):
-                await self._store.update_each(task_ids, partial(_orphan, now_s, message))
-
-    def _left_behind(self, view: View) -> list[str]:
-        """Return the tasks on removed nodes that nobody wants: the orchestrator would take any other for failed."""
-        tasks = {node_id: _unstopped(view, node_id) for node_id in self._removed}
-        self._removed = {node_id for node_id, some in tasks.items() if some}
-        return [task.id for some in tasks.values() for task in some if not task.is_wanted]
-
 
 def _manager_addr(node: Node | None) -> str:
     return node.manager.addr if node is not None and node.manager is not None else ""
-
-
-def _unstopped(view: View, node_id: str) -> list[Task]:
-    return [task for task in view.find(TASKS, "node_id", node_id) if not task.state.is_stopped]
 
 
 def _note(node_id: str, level: int, said: Mapping[str, Any]) -> Callable[[Transaction], None]:
@@ -390,10 +378,3 @@ def _mark_down(node_id: str, message: str, now_s: float, tx: Transaction) -> Non
     node = tx.get(NODES, node_id)
     if node is not None and node.state is not NodeState.DOWN:
         tx.update(NODES, msgspec.structs.replace(node, state=NodeState.DOWN, message=message, updated_at=now_s))
-
-
-def _orphan(now_s: float, message: str, tx: Transaction, task_id: str) -> None:
-    task = tx.get(TASKS, task_id)
-    if task is not None and not task.state.is_stopped:
-        lost = msgspec.structs.replace(task, state=TaskState.ORPHANED, status_at=now_s, ready=False, message=message)
-        tx.update(TASKS, lost)

@@ -15,6 +15,14 @@ MISSED_BEATS_TOGETHER: Final = 15
 """What most nodes may miss that fall silent at once: a switch that starts anew takes so long."""
 FEWEST_TOGETHER: Final = 3
 
+MOST_BEATS_A_SECOND: Final = 250
+"""Of all nodes together: so many take a twentieth of a core."""
+
+
+def period_for(nodes: int, wanted_s: float) -> float:
+    """Return the seconds between a node's heartbeats: as the cluster wants, or more where too many nodes live."""
+    return max(wanted_s, float(nodes // MOST_BEATS_A_SECOND))
+
 
 class Heartbeats:
     """A deadline for each node, in monotonic seconds. Beats are cheap: the heap is put right when it is read.
@@ -36,6 +44,10 @@ class Heartbeats:
         self._silences: dict[str, tuple[int, float]] = {}  # by node, how often in a row, and when last
         self._heard: dict[str, tuple[float, float]] = {}  # by node, when last, and how often it beats
         self.cut_off = 0
+
+    def __len__(self) -> int:
+        """Return how many nodes have a deadline."""
+        return len(self._deadlines)
 
     def beat(self, node_id: str, now_s: float, period_s: float, *, grace: int = MISSED_BEATS) -> None:
         """Note that `node_id` lives at `now_s` and promised to beat every `period_s` seconds."""

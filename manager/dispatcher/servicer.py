@@ -95,7 +95,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         session = WorkerSession(
             new_id(self._random_bytes),
             name.node_id,
-            heartbeat_period_s=self._dispatcher.spec.heartbeat_period_s,
+            heartbeat_period_s=self._dispatcher.heartbeat_period_s,
             endpoints_revision=hello.endpoints_applied.revision if is_known else 0,
             wants_endpoints=has_plane,
             managers=self._dispatcher.managers(),

@@ -59,12 +59,13 @@ class WorkerSession:
         self.session_id = session_id
         self.node_id = node_id
         self.heartbeat_period_s = heartbeat_period_s
+        self.wants_endpoints = wants_endpoints
         self.boot_id = boot_id
         self.heard_at_s = 0.0
         self.ended: SwarmError | None = None
         self._assigning = Assigning(node_id)
+        self._holds_tasks = False
         self._endpoints_sent = endpoints_revision
-        self._wants_endpoints = wants_endpoints
         self._managers_sent = managers
         self._place_sent: tuple[NodeRole, int] | None = None
         self._keys_sent: Ring = ()
@@ -80,7 +81,19 @@ class WorkerSession:
     def mark(self, task_id: str) -> None:
         """Note that what the worker knows of this task is out of date."""
         self._assigning.mark(task_id)
-        self._wake.set()
+        self._look_again()
+
+    @property
+    def has_tasks_to_tell(self) -> bool:
+        return self._assigning.is_due
+
+    def hold_tasks(self) -> None:
+        """Tell nothing of tasks until `release_tasks`; all else is told as before."""
+        self._holds_tasks = True
+
+    def release_tasks(self) -> None:
+        self._holds_tasks = False
+        self._look_again()
 
     def acknowledge(self, sequence: int) -> None:
         """Note that the status batches up to `sequence` are committed."""
@@ -163,13 +176,14 @@ class WorkerSession:
         if self._acknowledged > self._ack_sent:
             self._ack_sent = self._acknowledged
             yield pb.ManagerMessage(status_ack=pb.StatusAck(sequence=self._ack_sent))
-        for assignments in self._assigning.take(view, endpoints.revision):
-            yield pb.ManagerMessage(assignments=assignments)
-        self._look_again()  # the rest is made when this was sent
+        if not self._holds_tasks:
+            for assignments in self._assigning.take(view, endpoints.revision):
+                yield pb.ManagerMessage(assignments=assignments)
+            self._look_again()  # the rest is made when this was sent
         yield from self._take_cluster(view, managers)
         yield from self._take_keys(view)
         yield from self._take_security(view)
-        if self._wants_endpoints:
+        if self.wants_endpoints:
             for update in endpoints.since(self._endpoints_sent):
                 self._endpoints_sent = update.revision
                 yield pb.ManagerMessage(endpoints=pb.EndpointsBatch(update=update.data))
@@ -241,7 +255,7 @@ class WorkerSession:
         self._look_again()
 
     def _look_again(self) -> None:
-        if self._assigning.is_due:
+        if not self._holds_tasks and self._assigning.is_due:
             self._wake.set()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -24,8 +24,7 @@ MOST_WAITING_BYTES: Final = 32 << 20
 IN_FLIGHT: Final = 4
 
 
-@dataclass(frozen=True)
-class Report:
+class Report(NamedTuple):
     """What one worker says of one of its tasks."""
 
     task_id: str
@@ -49,7 +48,7 @@ def accepts(task: Task | None, node_id: str, status: TaskStatus) -> bool:
     """Tell whether a report changes its task: a state never moves back, and a stopped task does not change."""
     if task is None or task.node_id != node_id or task.state.is_stopped:
         return False
-    return TaskState.ACCEPTED <= status.state >= task.state and task.status != status
+    return TaskState.ACCEPTED <= status.state >= task.state and (status.state > task.state or task.status != status)
 
 
 class StatusWriter:

@@ -26,7 +26,7 @@ from swarmpy.manager.membership.plan import (
 )
 from swarmpy.manager.raft.types import ConfChange, ConfChangeKind, MemberChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import CompactedError, next_or_deadline
 from swarmpy.model.cluster import Cluster
@@ -67,7 +67,7 @@ class Members:
     async def _look(self) -> bool:
         """Do the next thing, if there is one; return whether to look again at once."""
         view, status = self._store.view(), self._group.status()
-        nodes, cluster = list(view.all(NODES)), next(iter(view.all(CLUSTERS)), None)
+        nodes, cluster = list(view.find(NODES, "group", MANAGERS)), next(iter(view.all(CLUSTERS)), None)
         if cluster is None or not status.peers:
             return False
         self._note_silence()

@@ -23,6 +23,7 @@ MAX_CHANGES: Final = 200
 _OF_SERVICE: Final = 2
 """Rows that change with a status at most: the service's, and that of a version which is put back."""
 
+_PART: Final = 50 * MAX_CHANGES
 _CREATION_STEP_S: Final = 1e-6
 
 
@@ -37,6 +38,12 @@ class Decision:
     groups: tuple[PlaceActions, ...]
     status: UpdateStatus | None = None
     ended: tuple[Run, ...] = ()
+
+    def parts(self) -> Iterator[Decision]:
+        """Give it in parts of a size that can be copied for each transaction, the service's row with the first."""
+        yield Decision(self.service, self.groups[:_PART], self.status, self.ended)
+        for start in range(_PART, len(self.groups), _PART):
+            yield Decision(self.service, self.groups[start : start + _PART])
 
 
 def apply(

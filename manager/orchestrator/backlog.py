@@ -80,10 +80,10 @@ class Backlog:
         before, after = change.before, change.after
         task = after if after is not None else before
         assert task is not None, "a change has a row before or after"
-        service_id, place = task.service_id, task.place
-        awaited = service_id in self.rolling or place in self.waiting.get(service_id, ())
+        service_id = task.service_id
+        awaited = service_id in self.rolling or (service_id in self.waiting and task.place in self.waiting[service_id])
         if awaited or _opens_a_gap(before, after):
-            self.places[service_id].add(place)
+            self.places[service_id].add(task.place)
 
     def task_on_changed_node(self, task: Task) -> None:
         if task.state <= TaskState.RUNNING:

@@ -96,7 +96,7 @@ class Orchestrator:
             await asyncio.sleep(0)
 
     def _absorb(self, commits: Iterable[Commit]) -> None:
-        backlog = self._backlog
+        backlog, has_successors = self._backlog, False
         for commit in commits:
             for service_change in commit.of(SERVICES):
                 backlog.service_changed(service_change)
@@ -105,11 +105,12 @@ class Orchestrator:
             for node_change in commit.of(NODES):
                 if matters_to_tasks(node_change.before, node_change.after):
                     self._look_at_node(node_change.id)
-                if may_take_over(node_change.before, node_change.after):
-                    for node in self._store.view().all(NODES):
-                        if node.state is NodeState.DOWN:
-                            self._look_at_node(node.id)
+                has_successors |= may_take_over(node_change.before, node_change.after)
                 backlog.node_changed(node_change)
+        if has_successors:
+            for node in self._store.view().all(NODES):
+                if node.state is NodeState.DOWN:
+                    self._look_at_node(node.id)
 
     def _look_at_node(self, node_id: str) -> None:
         """Have the tasks of a node judged anew."""
@@ -167,13 +168,14 @@ class Orchestrator:
     async def _write(self, decision: Decision, watch: Watch) -> None:
         """Carry a decision out, a transaction after another; meanwhile keep up with the watch."""
         done: Counter[str] = Counter()
-        left: Decision | None = decision
-        while left is not None:
-            actions, left = await self._store.update(
-                partial(apply, decision=left, now=self._clock.now(), new_id=self._new_id)
-            )
-            done.update(_name(action) for action in actions)
-            self._absorb(watch.drain())
+        for part in decision.parts():
+            left: Decision | None = part
+            while left is not None:
+                actions, left = await self._store.update(
+                    partial(apply, decision=left, now=self._clock.now(), new_id=self._new_id)
+                )
+                done.update(_name(action) for action in actions)
+                self._absorb(watch.drain())
         if done or decision.status is not None:
             name = decision.service.name if decision.service is not None else "(removed)"
             update = decision.status.message if decision.status is not None else ""

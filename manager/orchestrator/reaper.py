@@ -91,12 +91,11 @@ class Reaper:
         if task is None:
             if before is not None:
                 self._template_left(before)
-        elif before is None or (
-            (task.state.is_stopped or task.desired_state is TaskState.REMOVE)
-            and (before.state, before.desired_state) != (task.state, task.desired_state)
-        ):
-            # A new task pushes the place's oldest out; one that stopped may go itself.
-            self._places.add((task.service_id, task.place))
+        elif task.state.is_stopped or task.desired_state is TaskState.REMOVE:
+            if before is None or (before.state, before.desired_state) != (task.state, task.desired_state):
+                self._places.add((task.service_id, task.place))  # it may go itself
+        elif before is None and self._store.view().count(TASKS, "place", f"{task.service_id}/{task.place}") > 1:
+            self._places.add((task.service_id, task.place))  # a new task pushes the place's oldest out
 
     def _template_left(self, task: Task) -> None:
         """Note that a template may have lost its last task: of a service that is gone, or of an old version."""

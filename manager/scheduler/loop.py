@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 import structlog
@@ -38,7 +39,9 @@ MAX_CHANGES: Final = 200
 WRITES_AT_ONCE: Final = 8
 GROUP_SLICE: Final = 1000
 SLICES_IN_TURN: Final = 10
-"""So much of a large group is placed before others have their turn: all nodes are looked at once for it."""
+"""So much of a large group is placed before others have their turn."""
+LOOK_HOLDS_S: Final = 5.0
+"""How long one look at all nodes serves the tasks of a group that come one after the other; failures there age."""
 
 Item = TypeVar("Item")
 
@@ -48,6 +51,15 @@ def is_waiting(task: Task) -> bool:
     return task.state is TaskState.PENDING and task.desired_state <= TaskState.RUNNING
 
 
+class _Look(NamedTuple):
+    """A look at all nodes for one demand: as of so many changes of the fleet, and until a monotonic time."""
+
+    dealer: Dealer
+    demand: Demand
+    changes: int
+    until_s: float
+
+
 class Scheduler:
     """Runs on the leader. What it knows of the nodes is rebuilt from the store whenever it starts."""
 
@@ -55,11 +67,12 @@ class Scheduler:
         self._store = store
         self._clock = clock
         self._fleet = Fleet()
-        self._groups: dict[str, dict[str, None]] = {}
+        self._groups: dict[str, OrderedDict[str, None]] = {}  # taken from the front, for which a dict is slow
         self._due: dict[str, None] = {}
         self._demands: dict[str, Demand] = {}
         self._beside: set[str] = set()  # versions whose tasks go where those of another service are
         self._room_appeared = False
+        self._look: _Look | None = None
 
     async def run(self) -> None:
         """Schedule until cancelled."""
@@ -87,6 +100,7 @@ class Scheduler:
 
     def _start_over(self) -> None:
         self._fleet, self._groups, self._due, self._demands, self._beside = Fleet(), {}, {}, {}, set()
+        self._look = None
         view = self._store.view()
         for node in view.all(NODES):
             self._fleet.set_node(node)
@@ -104,8 +118,10 @@ class Scheduler:
             self._fleet.note_failure(task, min(task.status_at, now_s))
 
     def _add(self, task: Task) -> None:
-        self._groups.setdefault(task.service_version_id, {})[task.id] = None
-        self._due[task.service_version_id] = None
+        key = task.service_version_id
+        if key not in self._groups:
+            self._groups[key] = OrderedDict()
+        self._groups[key][task.id] = self._due[key] = None
 
     def _drop(self, task: Task) -> None:
         group = self._groups.get(task.service_version_id)
@@ -164,8 +180,6 @@ class Scheduler:
 
     async def _place_group(self, version_id: str, watch: Watch) -> bool:
         """Place tasks of a group until it is the others' turn; return whether some are left that may find a node."""
-        dealer: Dealer | None = None
-        changes = 0
         for _ in range(SLICES_IN_TURN):
             some, demand = self._waiting(version_id, GROUP_SLICE), self._demand(version_id)
             if not some or demand is None:
@@ -175,16 +189,15 @@ class Scheduler:
                 some = self._waiting(version_id)
                 placement = place_pinned(demand, {task.id: task.pinned_to for task in some}, self._fleet.nodes)
             else:
-                if dealer is None or changes != self._fleet.changes:
-                    most = min(len(self._groups[version_id]), SLICES_IN_TURN * GROUP_SLICE)
-                    dealer, changes = Dealer(demand, self._fleet.nodes, most, self._clock.now()), self._fleet.changes
-                placement = dealer.deal([task.id for task in some])
+                placement = self._dealer(demand).deal([task.id for task in some])
                 if placement.waiting:
                     # The tasks of a group are alike: where one finds no node, none of the others does.
                     (reason,) = placement.waiting
                     some = self._waiting(version_id)
                     waiting = [task.id for task in some if task.id not in placement.nodes]
                     placement = replace(placement, waiting={reason: waiting})
+            if some[0].pinned_to or placement.waiting:
+                self._look = None  # tasks go to nodes past the dealer
             if placement.waiting and not demand.is_start_first:
                 placement = succeed(demand, placement, self._older(some, placement))
             await self._assign(version_id, demand, placement)
@@ -192,6 +205,14 @@ class Scheduler:
             if placement.waiting or version_id not in self._groups:
                 return False
         return True
+
+    def _dealer(self, demand: Demand) -> Dealer:
+        """Return what deals a group's next tasks: the one that dealt the last, if nothing else has happened since."""
+        look, changes, now_s = self._look, self._fleet.changes, self._clock.monotonic()
+        if look is None or look.demand is not demand or look.changes != changes or now_s > look.until_s:
+            dealer = Dealer(demand, self._fleet.nodes, self._clock.now())
+            look = self._look = _Look(dealer, demand, changes, now_s + LOOK_HOLDS_S)
+        return look.dealer
 
     def _older(self, tasks: Iterable[Task], placement: Placement) -> dict[str, Seat]:
         """Return, for tasks that run only once an older one of their place has stopped, where that one is."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -25,7 +26,7 @@ class Placement:
 
 def place(demand: Demand, task_ids: Sequence[str], nodes: Mapping[str, NodeInfo], now_s: float) -> Placement:
     """Give tasks of one service version their nodes, as `Dealer` does; `nodes` is not changed."""
-    return Dealer(demand, nodes, len(task_ids), now_s).deal(task_ids)
+    return Dealer(demand, nodes, now_s).deal(task_ids)
 
 
 class Dealer:
@@ -41,10 +42,9 @@ class Dealer:
     nothing changes on the nodes but by the tasks that were dealt.
     """
 
-    def __init__(self, demand: Demand, nodes: Mapping[str, NodeInfo], most: int, now_s: float) -> None:
+    def __init__(self, demand: Demand, nodes: Mapping[str, NodeInfo], now_s: float) -> None:
         """
         Args:
-            most: how many tasks will be placed at most.
             now_s: wall seconds, for the failures' age.
         """
         self._demand = demand
@@ -56,7 +56,7 @@ class Dealer:
                 self._refused[reason] += 1
                 if not demand.spread_over:
                     continue
-            left = room(demand, info, most) if reason is None else 0
+            left = room(demand, info, sys.maxsize) if reason is None else 0
             places.append((standing(demand, info, left, now_s), shares_of(demand, info)))
         self._open = [place for place, _ in places if not place.is_full]
         self._group = grouped(places)

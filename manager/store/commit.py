@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any, Generic, cast
+from collections.abc import Sequence
+from typing import Any, Generic
 
 import msgspec
 
@@ -28,14 +28,19 @@ class Commit(msgspec.Struct, frozen=True, gc=False):
     """One applied transaction: its net changes, each row once. Revisions have no gaps.
 
     `replaced_bytes` is the size of the rows that it has replaced or removed, which only its readers keep in memory.
+    `tables` follows from the changes.
     """
 
     revision: int
     changes: tuple[Change[Any], ...]
     replaced_bytes: int = 0
+    tables: frozenset[Table[Any]] = frozenset()
 
-    def of(self, table: Table[T]) -> Iterator[Change[T]]:
-        """Give the changes of one table."""
-        for change in self.changes:
-            if change.table is table:
-                yield cast("Change[T]", change)
+    def __post_init__(self) -> None:
+        msgspec.structs.force_setattr(self, "tables", frozenset({change.table for change in self.changes}))
+
+    def of(self, table: Table[T]) -> Sequence[Change[T]]:
+        """Return the changes of one table."""
+        if table not in self.tables:
+            return ()
+        return self.changes if len(self.tables) == 1 else [change for change in self.changes if change.table is table]

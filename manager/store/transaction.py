@@ -47,7 +47,7 @@ class OverlayTransaction:
     def __init__(self, overlay: Overlay, limits: Limits) -> None:
         self._overlay, self._limits = overlay, limits
         self._size_bytes = 0
-        self._encoded: dict[tuple[Table[Any], str], EncodedChange] = {}
+        self._encoded: dict[Key, EncodedChange] = {}
         self.revision = overlay.revision + 1
         self._touched: dict[Key, tuple[Any, int | None]] = {}
         self._done = False
@@ -75,7 +75,7 @@ class OverlayTransaction:
     def create(self, table: Table[T], obj: T) -> T:
         if self._overlay.get(table, obj.id) is not None:
             raise SwarmError(Code.ALREADY_EXISTS, f"a {table.noun} with the id {obj.id} exists already")
-        return self._write(table, obj)
+        return self._write(table, obj, None)
 
     def update(self, table: Table[T], obj: T) -> T:
         stored = self._overlay.get(table, obj.id)
@@ -87,12 +87,14 @@ class OverlayTransaction:
                 f"{table.noun} {obj.id} was changed meanwhile (version {stored.version}, the change is of "
                 f"version {obj.version}): read it again and repeat the change",
             )
-        return self._write(table, obj)
+        return self._write(table, obj, stored)
 
     def delete(self, table: Table[T], row_id: str) -> None:
-        if self._overlay.get(table, row_id) is None:
+        stored = self._overlay.get(table, row_id)
+        if stored is None:
             raise not_found(f"{table.noun} {row_id} does not exist: it may have been removed already")
-        self._touch(table, row_id)
+        key = self._touch(table, row_id, stored)
+        self._encoded[key] = encode_change(table, row_id, None)
         self._overlay.write(table, row_id, None, self.revision)
 
     def rollback(self) -> None:
@@ -101,43 +103,37 @@ class OverlayTransaction:
         for (table, row_id), (row, revision) in self._touched.items():
             self._undo(table, row_id, row, revision)
 
-    def finish(self) -> dict[tuple[Table[Any], str], EncodedChange]:
+    def finish(self) -> dict[Key, EncodedChange]:
         """End the transaction and return its net changes by table and id, encoded."""
         self._done = True
-        changes: dict[tuple[Table[Any], str], EncodedChange] = {}
-        for (table, row_id), (before, revision) in list(self._touched.items()):
-            after = self._overlay.get(table, row_id)
-            if before is None and after is None:
-                del self._touched[(table, row_id)]
-                self._undo(table, row_id, before, revision)
-            else:
-                key = (table, row_id)
-                changes[key] = encode_change(table, row_id, None) if after is None else self._encoded[key]
-        return changes
+        in_vain = [key for key, (before, _) in self._touched.items() if before is None and not self._overlay.get(*key)]
+        for key in in_vain:
+            del self._encoded[key]
+            self._undo(*key, *self._touched.pop(key))
+        return self._encoded
 
-    def _write(self, table: Table[T], obj: T) -> T:
+    def _write(self, table: Table[T], obj: T, stored: T | None) -> T:
         for by in table.indexes:
             if by.unique:
-                key = by.key(obj)
-                if any(other.id != obj.id for other in self._overlay.find(table, by.name, key)):
+                name = by.key(obj)
+                if any(other.id != obj.id for other in self._overlay.find(table, by.name, name)):
                     raise SwarmError(
                         Code.ALREADY_EXISTS,
-                        f"a {table.noun} with the {by.name} {key!r} exists already: choose another",
+                        f"a {table.noun} with the {by.name} {name!r} exists already: choose another",
                     )
-        self._touch(table, obj.id)
+        key = self._touch(table, obj.id, stored)
         row: T = msgspec.structs.replace(obj, version=self.revision)  # type: ignore[type-var]  # rows are structs
         self._overlay.write(table, obj.id, row, self.revision)
-        change = self._encoded[(table, obj.id)] = encode_change(table, obj.id, row)
+        change = self._encoded[key] = encode_change(table, obj.id, row)
         self._size_bytes += len(memoryview(change.row))
         return row
 
-    def _touch(self, table: Table[Any], row_id: str) -> None:
+    def _touch(self, table: Table[Any], row_id: str, stored: Any) -> Key:
         assert not self._done, "a transaction is over once its function has returned"
-        if (table, row_id) not in self._touched:
-            self._touched[(table, row_id)] = (
-                self._overlay.get(table, row_id),
-                self._overlay.pending(table, row_id),
-            )
+        key = table, row_id
+        if key not in self._touched:
+            self._touched[key] = stored, self._overlay.pending(table, row_id)
+        return key
 
     def _undo(self, table: Table[Any], row_id: str, row: Any, revision: int | None) -> None:
         if revision is None:

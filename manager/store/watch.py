@@ -92,7 +92,7 @@ class Watch:
         finally:
             self._waiter = None
 
-    def published(self, revision: int, tables: set[Table[Any]]) -> None:
+    def published(self, revision: int, tables: frozenset[Table[Any]]) -> None:
         """Be told of a new commit and the tables it touched. While nothing is pending, others are passed over."""
         if self._pending or revision <= self._read:
             return
@@ -113,10 +113,11 @@ class Watch:
             self._waiter.set_result(None)
 
     def _filtered(self, commit: Commit) -> Commit | None:
-        changes = tuple(change for change in commit.changes if change.table in self._tables)
-        if not changes:
+        if commit.tables.isdisjoint(self._tables):
             return None
-        return commit if len(changes) == len(commit.changes) else Commit(commit.revision, changes)
+        if commit.tables <= self._tables:
+            return commit
+        return Commit(commit.revision, tuple(change for change in commit.changes if change.table in self._tables))
 
 
 class History:
@@ -157,9 +158,8 @@ class History:
             dropped = self._commits.popleft()
             self._changes -= 1 + len(dropped.changes)
             self._replaced_bytes -= dropped.replaced_bytes
-        tables = {change.table for change in commit.changes}
         for watch in self._watches:
-            watch.published(commit.revision, tables)
+            watch.published(commit.revision, commit.tables)
 
     def restart(self, revision: int) -> None:
         """Forget everything: the state was replaced as a whole and is now at `revision`."""

@@ -36,7 +36,7 @@ class BareWorker:
         self._identity, self._description, self._counts = identity, description, counts
         self._managers = identity.managers
         self._running: set[str] = set()
-        self._untold: dict[str, int] = {}
+        self._untold: dict[str, types_pb2.TaskState.ValueType] = {}
         self._sequence = self._acknowledged = 0
         self._beat_due = False
         self._wake = asyncio.Event()

@@ -12,6 +12,7 @@ Reads one command a line on standard input and answers with a line of JSON each:
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import os
 import random
@@ -25,6 +26,7 @@ from pathlib import Path
 from typing import Final
 
 import grpc.aio
+import uvloop
 
 from scripts.bench.bare_worker import STARTS, BareWorker
 from scripts.cluster import until
@@ -289,8 +291,9 @@ async def serve(state_dir: Path) -> None:
 def main() -> None:
     logging.configure("fleet", level="error")
     raise_open_files_limit()
+    gc.disable()  # all workers would stand still together, which no real ones do
     with tempfile.TemporaryDirectory(prefix="swarmpy-fleet-") as directory:
-        asyncio.run(serve(Path(directory)))
+        uvloop.run(serve(Path(directory)))
 
 
 if __name__ == "__main__":

@@ -44,9 +44,12 @@ class TaskStatus(Model, frozen=True):
 
         There is one for each task, in memory, in messages and in the log.
         """
-        texts = {name: getattr(self, name) for name in ("message", "error", "not_ready_reason")}
-        short = {name: _in_short(text) for name, text in texts.items()}
-        return msgspec.structs.replace(self, **short) if short != texts else self
+        return msgspec.structs.replace(
+            self,
+            message=_in_short(self.message),
+            error=_in_short(self.error),
+            not_ready_reason=_in_short(self.not_ready_reason),
+        )
 
     @property
     def size_bytes(self) -> int:

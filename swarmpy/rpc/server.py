@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Any, Final, NoReturn, TypeAlias
 
 import grpc
@@ -79,6 +79,16 @@ class Boundary(grpc.aio.ServerInterceptor):
                 await _abort(context, method, error)
 
         return call
+
+
+@contextlib.asynccontextmanager
+async def serving(server: grpc.aio.Server, grace_s: float) -> AsyncIterator[None]:
+    """Have a server take calls as long as the block lasts; those under way have `grace_s` more."""
+    await server.start()
+    try:
+        yield
+    finally:
+        await server.stop(grace_s)
 
 
 async def _abort(context: Context, method: str, error: Exception) -> NoReturn:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.store import HISTORY_CHANGES, Store
 from swarmpy.manager.store.tables import T, Table
 from swarmpy.manager.store.transaction import Transaction
 
@@ -77,10 +77,12 @@ class FakeProposer:
 
 
 @asynccontextmanager
-async def running_store(proposer: FakeProposer | None = None) -> AsyncIterator[Store]:
+async def running_store(
+    proposer: FakeProposer | None = None, *, history_changes: int = HISTORY_CHANGES
+) -> AsyncIterator[Store]:
     """Give a store that takes updates, over `proposer` or a FakeProposer that commits at once."""
     log = proposer or FakeProposer()
-    store = Store(log)
+    store = Store(log, history_changes=history_changes)
     log.attach(store.apply)
     async with asyncio.TaskGroup() as group:
         running = group.create_task(store.run())

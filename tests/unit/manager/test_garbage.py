@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import weakref
 
@@ -10,6 +11,7 @@ from swarmpy.manager.store.snapshot import Snapshot
 from swarmpy.manager.store.state import State
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.model.task import Task
+from tests.support.clock import FakeClock, settle
 
 
 class Ring:
@@ -42,3 +44,15 @@ def test_the_copy_of_a_table_is_nothing_that_the_collector_looks_at() -> None:
     copy = state.rows(TASKS).copy()
     assert snapshot.counts["tasks"] == len(copy) == 100
     assert not gc.is_tracked(copy)
+
+
+async def test_collections_are_rarer_while_there_are_many_sessions() -> None:
+    usual, clock, sessions = gc.get_threshold(), FakeClock(), [5000]
+    collecting = asyncio.create_task(garbage.collect_by_size(lambda: sessions[0], clock))
+    await settle()
+    assert gc.get_threshold() == (50_000, *usual[1:])
+    sessions[0] = 3
+    await clock.advance(garbage.LOOK_S)
+    assert gc.get_threshold() == usual
+    collecting.cancel()
+    await asyncio.wait([collecting])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+from structlog.testing import capture_logs
 
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.store.store import Store
@@ -115,3 +116,15 @@ async def test_services_of_any_size_are_allocated_together() -> None:
         async with leading(Allocator(store, FakeClock())):
             await settle()
             assert sorted(published(store, f"s{n}")[0] for n in range(8)) == list(range(30000, 30008))
+
+
+async def test_the_watch_is_read_while_many_tasks_wait() -> None:
+    async with running_store(history_changes=1000) as store:
+        await put(store, SERVICES, web("a"))
+        for start in range(0, 2000, 200):
+            await put(store, TASKS, *(new_task(f"t{number}", "a") for number in range(start, start + 200)))
+        with capture_logs() as logged:
+            async with leading(Allocator(store, FakeClock())):
+                await settle(500)
+        assert {row.state for row in store.view().all(TASKS)} == {TaskState.PENDING}
+        assert logged == [], "it has not fallen behind"

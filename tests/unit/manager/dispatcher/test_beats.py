@@ -9,8 +9,12 @@ import pytest
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
+from swarmpy.manager.store.tables import NODES
+from swarmpy.model.node import Node
 from swarmpy.model.states import NodeState
-from tests.support.dispatching import dispatching
+from tests.support.cluster import leading
+from tests.support.dispatching import ScriptedWorker, dispatching
+from tests.support.store import put
 
 
 async def test_a_node_whose_session_is_held_up_may_beat_beside_it(tmp_path: Path) -> None:
@@ -24,3 +28,21 @@ async def test_a_node_whose_session_is_held_up_may_beat_beside_it(tmp_path: Path
         await desk.until(lambda: desk.dispatcher.session_of("n1") is None)
         with pytest.raises(grpc.aio.AioRpcError, match="no session with this manager"):
             await stub.Beat(pb.BeatRequest(), metadata=(("node", "n1"),))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "state", "period_s"),
+    [(700, NodeState.READY, 2.0), (1250, NodeState.READY, 5.0), (1250, NodeState.DOWN, 2.0)],
+)
+async def test_very_many_live_nodes_beat_more_rarely(
+    tmp_path: Path, nodes: int, state: NodeState, period_s: float
+) -> None:
+    async with dispatching(tmp_path, leads=False) as desk:
+        rows = [Node(id=f"other{number}", state=state) for number in range(nodes)]
+        for start in range(0, nodes, 200):
+            await put(desk.store, NODES, *rows[start : start + 200])
+        async with leading(desk.dispatcher):
+            worker = ScriptedWorker(desk.session())
+            await worker.hello(welcome=False)
+            assert (await worker.next("welcome")).heartbeat_period_s == period_s
+            worker.call.cancel()

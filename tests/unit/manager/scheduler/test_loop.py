@@ -324,3 +324,13 @@ def test_a_node_that_comes_back_holds_what_it_held() -> None:
     assert (fleet.nodes["a"].tasks, fleet.nodes["a"].nano_cpus) == (1, 3 * 10**9)
     fleet.release("t")
     assert (fleet.nodes["a"].tasks, fleet.nodes["a"].nano_cpus) == (0, 4 * 10**9)
+
+
+async def test_tasks_that_come_one_by_one_go_round_the_tasks_that_others_got_meanwhile() -> None:
+    async with scheduling(*(make_node(name) for name in "abc")) as store:
+        await put(store, SERVICE_VERSIONS, msgspec.structs.replace(make_version(), id="db.1", service_id="db"))
+        for row in (pending(1), pending(1, "db"), pending(2), pending(3)):
+            await put(store, TASKS, row)
+            await settle()
+        assert task(store, 1, "db").node_id == "b"
+        assert [task(store, number).node_id for number in (1, 2, 3)] == ["a", "c", "b"]

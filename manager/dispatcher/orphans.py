@@ -1,0 +1,60 @@
+"""Marks tasks ORPHANED of which nobody will ever report an end: their node was removed, or is gone for a day."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from swarmpy.clock import Clock
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import View
+from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.task import Task
+
+ORPHAN_AFTER_S: Final = 24 * 3600.0
+ORPHAN_SCAN_S: Final = 60.0
+
+
+class Orphans:
+    """Looks for them once a minute. `removed` are nodes without a row, on which tasks may have been left."""
+
+    def __init__(self, store: Store, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+        self.removed: set[str] = set()
+
+    def start_over(self, view: View) -> None:
+        self.removed = {t.node_id for t in view.all(TASKS) if t.node_id} - {n.id for n in view.all(NODES)}
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        while True:
+            await self._clock.sleep(ORPHAN_SCAN_S)
+            now_s = self._clock.now()
+            view = self._store.view()
+            gone = [n for n in view.all(NODES) if n.state is NodeState.DOWN and n.updated_at < now_s - ORPHAN_AFTER_S]
+            lost = [t.id for n in gone for t in _unstopped(view, n.id) if not t.is_wanted]  # others run on, maybe
+            left = self._left_behind(view)
+            for task_ids, message in ((lost, "its node is gone for a day"), (left, "its node was removed")):
+                await self._store.update_each(task_ids, partial(_orphan, now_s, message))
+
+    def _left_behind(self, view: View) -> list[str]:
+        """Return the tasks on removed nodes that nobody wants: the orchestrator would take any other for failed."""
+        tasks = {node_id: _unstopped(view, node_id) for node_id in self.removed}
+        self.removed = {node_id for node_id, some in tasks.items() if some}
+        return [task.id for some in tasks.values() for task in some if not task.is_wanted]
+
+
+def _unstopped(view: View, node_id: str) -> list[Task]:
+    return [task for task in view.find(TASKS, "node_id", node_id) if not task.state.is_stopped]
+
+
+def _orphan(now_s: float, message: str, tx: Transaction, task_id: str) -> None:
+    task = tx.get(TASKS, task_id)
+    if task is not None and not task.state.is_stopped:
+        lost = msgspec.structs.replace(task, state=TaskState.ORPHANED, status_at=now_s, ready=False, message=message)
+        tx.update(TASKS, lost)

@@ -1,0 +1,94 @@
+"""Messages with tasks go at once while they are few, and in turns, and fuller, while they are many."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+from swarmpy.manager.dispatcher.drain import Watermark
+from swarmpy.manager.dispatcher.endpoints import EndpointSet
+from swarmpy.manager.dispatcher.pacing import AT_ONCE, FEWEST_A_ROUND, MOST_A_ROUND, ROUND_S, Pacing
+from swarmpy.manager.dispatcher.session import WorkerSession
+from swarmpy.manager.store.state import State
+from swarmpy.manager.store.view import AppliedView
+from tests.support.clock import FakeClock, settle
+from tests.support.cluster import leading
+
+VIEW = AppliedView(State())
+ENDPOINTS = EndpointSet(VIEW)
+
+
+def told(session: WorkerSession) -> list[str]:
+    """Return what a session sends now: tasks by their ids, all else by its kind."""
+    found: list[str] = []
+    for message in session.take(VIEW, ENDPOINTS, Watermark(), ()):
+        found += message.assignments.removed_tasks or [message.WhichOneof("message") or ""]
+    return found
+
+
+@dataclass
+class Paced:
+    pacing: Pacing
+    clock: FakeClock
+    sessions: list[WorkerSession]
+
+    def mark_all(self, task_id: str) -> None:
+        for session in self.sessions:
+            self.pacing.mark(session, task_id)
+
+    def served(self) -> list[int]:
+        return [number for number, session in enumerate(self.sessions) if told(session)]
+
+    async def rounds(self, count: int) -> None:
+        await settle()
+        for _ in range(count):
+            await self.clock.advance(ROUND_S)
+
+
+@asynccontextmanager
+async def paced(nodes: int) -> AsyncIterator[Paced]:
+    sessions = [
+        WorkerSession("s", f"n{number}", heartbeat_period_s=2.0, endpoints_revision=0, wants_endpoints=False)
+        for number in range(nodes)
+    ]
+    assert all(told(session) == ["assignments"] for session in sessions), "each begins with its complete set"
+    clock = FakeClock()
+    pacing = Pacing(clock)
+    async with leading(pacing):
+        yield Paced(pacing, clock, sessions)
+
+
+async def test_a_task_for_each_of_a_thousand_nodes_is_told_at_once_again_and_again() -> None:
+    async with paced(AT_ONCE) as some:
+        for task_id in ("a", "b"):
+            some.mark_all(task_id)
+            assert {tuple(told(session)) for session in some.sessions} == {(task_id,)}
+            await some.rounds(5 * AT_ONCE // MOST_A_ROUND)
+
+
+async def test_further_nodes_wait_in_line_and_get_all_that_came_meanwhile() -> None:
+    async with paced(AT_ONCE + FEWEST_A_ROUND + 1) as some:
+        some.mark_all("a")
+        assert some.served() == list(range(AT_ONCE))
+        last = some.sessions[-1]
+        some.pacing.mark(last, "b")
+        last.acknowledge(1)
+        assert told(last) == ["status_ack"], "only tasks wait"
+        await some.rounds(1)
+        assert some.served() == list(range(AT_ONCE, AT_ONCE + FEWEST_A_ROUND))
+        await some.rounds(1)
+        assert told(last) == ["a", "b"]
+
+
+async def test_the_line_moves_slowly_while_tasks_keep_coming_and_quickly_afterwards() -> None:
+    async with paced(2 * AT_ONCE) as some:
+        some.mark_all("a")
+        some.served()
+        for number in range(5):
+            some.mark_all(f"more{number}")
+            await some.rounds(1)
+            assert len(some.served()) == FEWEST_A_ROUND
+        await some.rounds(4 * AT_ONCE // MOST_A_ROUND)
+        some.served()
+        assert not any(session.has_tasks_to_tell for session in some.sessions)
