@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import precondition
+from swarmpy.model.node import RUNC
 
 Say = Callable[[bytes], Awaitable[None]]
 _PROGRAM: Final = "buildah"
@@ -32,6 +33,9 @@ class Buildah:
             raise precondition("images are built by buildah, which is not installed: apt-get install buildah")
         self._program = program
         self._environ = _without_missing_logins(environ)
+        if runc := shutil.which(RUNC, path=environ.get("PATH")):
+            # By itself it takes crun if that is installed, also where crun refuses the machine's control groups.
+            self._environ.setdefault("BUILDAH_RUNTIME", runc)
         self._say = say
 
     async def work(self, *arguments: str) -> None:
