@@ -24,7 +24,7 @@ from swarmpy.node_file import read_node_file
 from swarmpy.process import raise_open_files_limit
 from swarmpy.rpc.dial import SERVER
 from swarmpy.rpc.refusing import Refusing
-from swarmpy.rpc.server import Boundary
+from swarmpy.rpc.server import Boundary, serving
 from swarmpy.security.identity import Identity
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.engine import Engine
@@ -157,11 +157,8 @@ class Worker:
 
             server.add_generic_rpc_handlers((ClusterReads(self._channel),))
         server.add_insecure_port(f"unix:{path}")
-        await server.start()
-        try:
+        async with serving(server, STOP_GRACE_S):
             access.give_group(str(path))
             path.chmod(0o660)
             yield
-        finally:
-            await server.stop(STOP_GRACE_S)
             path.unlink(missing_ok=True)
