@@ -26,7 +26,7 @@ async def update(api: ContainerApi, ref: str, change: Callable[[ContainerConfig]
         raise InvalidSpecError(problems)
     if record.is_running and (config.task, config.fitting) != (record.config.task, record.config.fitting):
         # The kernel first: what it refuses, such as less memory than is in use, is not written down.
-        limits = api.containers.preparation.limits(config.task, config.fitting)
+        limits = api.containers.preparation.limits(config.task, config.fitting, record.config.task)
         await api.containers.client.tasks.update(record.id, limits)
     api.keeper.change(api.keeper.get(record.id), config=config)
     return api.get(record.id)

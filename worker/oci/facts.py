@@ -54,7 +54,7 @@ class Bind:
     """A file or directory of the node at `target`; both absolute. `propagation` is a mount option such as rprivate.
 
     `recursive` says what becomes of mounts below it: they come along, `disabled` leaves them out, `readonly` makes
-    them so, too.
+    them so, too. `flags` are those of the node's own mount of it, such as `ro` or `nosuid`.
     """
 
     source: str
@@ -62,6 +62,7 @@ class Bind:
     read_only: bool = False
     propagation: str = "rprivate"
     recursive: str = ""
+    flags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,8 +74,10 @@ def _shared(isolation: Isolation) -> list[dict[str, Any]]:
 
 
 def _bind(bind: Bind) -> dict[str, Any]:
-    access = "rro" if bind.recursive == "readonly" else "ro" if bind.read_only else "rw"
-    options = ["bind" if bind.recursive == "disabled" else "rbind", bind.propagation, access]
+    # runc keeps the flags of a mount that is to be writable; crun drops those that it is not told, even `ro`.
+    writable = bind.flags if "ro" in bind.flags else ("rw", *bind.flags)
+    access = ("rro",) if bind.recursive == "readonly" else ("ro",) if bind.read_only else writable
+    options = ["bind" if bind.recursive == "disabled" else "rbind", bind.propagation, *access]
     return _mount(_clean(bind.target), "bind", bind.source, options)
 
 

@@ -137,8 +137,7 @@ class ContainerExecutor:
         root = self._roots[assignment.id] = made.mounts
         user = await self._preparation.user(assignment, image, made)
         self._open_log(assignment, (user.uid, user.gid))
-        mounts = await self._preparation.mounts(assignment, image, root)
-        await self._preparation.set_modes(root, mounts)
+        mounts = await self._preparation.with_modes(root, await self._preparation.mounts(assignment, image, root))
         mounts += await self._preparation.files(assignment)
         ports = self._take_ports(assignment, held)
         try:

@@ -1,4 +1,4 @@
-"""What runc says of a container that it cannot start, in words for people. Pure."""
+"""What runc or crun says of a container that it cannot start, in words for people. Pure."""
 
 from __future__ import annotations
 
@@ -7,21 +7,26 @@ from typing import Final
 
 from swarmpy.errors import Code, SwarmError
 
-_NOT_IN_PATH: Final = re.compile(r'exec: \\?"(?P<name>[^"\\]+)\\?": executable file not found in \$PATH')
-_NOT_IN_PATH_OF_CRUN: Final = re.compile(r"executable file `(?P<name>[^`]+)` not found in \$PATH")
-_MISSING: Final = re.compile(r'exec: \\?"(?P<name>[^"\\]+)\\?": stat [^:]+: no such file or directory')
-_NOT_EXECUTABLE: Final = re.compile(r'exec: \\?"(?P<name>[^"\\]+)\\?": (?:permission denied|is a directory)')
-_NO_INTERPRETER: Final = re.compile(r"exec (?P<name>\S+): no such file or directory")
-_WRONG_FORMAT: Final = re.compile(r"exec (?P<name>\S+): exec format error")
-_NO_SUCH_SET: Final = re.compile(r'failed to write \\?"(?P<name>[^"\\]+)\\?": write \S+/cpuset\.(?:cpus|mems): ')
+_RUNC: Final = r'exec: \\?"(?P<name>[^"\\]+)\\?": '
+_NOT_IN_PATH: Final = "command not found: {name!r} is in no directory of the container's PATH"
+_MISSING: Final = "command not found: the image has no {name!r}"
+_NOT_EXECUTABLE: Final = "command {name!r} of the image is not executable; set its x bit or name another"
+_NO_INTERPRETER: Final = "command {name!r} cannot be run: its interpreter or loader is not in the image"
+_WRONG_FORMAT: Final = "command {name!r} is for another platform than this node's, or no program"
+_NO_SUCH_SET: Final = "this node does not have all processors or memory nodes of the set {name}, or not for containers"
 _SENTENCES: Final = (
-    (_NO_SUCH_SET, "this node does not have all processors or memory nodes of the set {name}, or not for containers"),
-    (_NOT_IN_PATH, "command not found: {name!r} is in no directory of the container's PATH"),
-    (_NOT_IN_PATH_OF_CRUN, "command not found: {name!r} is in no directory of the container's PATH"),
-    (_MISSING, "command not found: the image has no {name!r}"),
-    (_NOT_EXECUTABLE, "command {name!r} of the image is not executable; set its x bit or name another"),
-    (_NO_INTERPRETER, "command {name!r} cannot be run: its interpreter or loader is not in the image"),
-    (_WRONG_FORMAT, "command {name!r} is for another platform than this node's, or no program"),
+    # of runc
+    (r'failed to write \\?"(?P<name>[^"\\]+)\\?": write \S+/cpuset\.(?:cpus|mems): ', _NO_SUCH_SET),
+    (rf"{_RUNC}executable file not found in \$PATH", _NOT_IN_PATH),
+    (rf"{_RUNC}stat [^:]+: no such file or directory", _MISSING),
+    (rf"{_RUNC}(?:permission denied|is a directory)", _NOT_EXECUTABLE),
+    (r"exec (?P<name>\S+): no such file or directory", _NO_INTERPRETER),
+    (r"exec (?P<name>\S+): exec format error", _WRONG_FORMAT),
+    # of crun
+    (r"executable file `(?P<name>[^`/]+)` not found", _NOT_IN_PATH),
+    (r"executable file `(?P<name>[^`]+)` not found", _MISSING),
+    (r"the path `(?P<name>[^`]+)` (?:exists but it is not executable|is not a regular file)", _NOT_EXECUTABLE),
+    (r"open executable: (?:Permission denied|Operation not permitted)", _NOT_EXECUTABLE.replace("{name!r} ", "")),
 )
 _NO_NETWORK: Final = "invalid netns path"
 _BUNDLE: Final = r"/io\.containerd\.runtime\.v2\.task/[^/\s]+/[^/\s:]+"
@@ -48,9 +53,9 @@ def start_failure(error: SwarmError) -> SwarmError:
     if _NO_NETWORK in error.message:
         return SwarmError(Code.UNAVAILABLE, "the container whose network is to be shared does not run")
     for pattern, sentence in _SENTENCES:
-        match = pattern.search(error.message)
+        match = re.search(pattern, error.message)
         if match is not None:
-            return SwarmError(Code.INVALID_ARGUMENT, sentence.format(name=match["name"]))
+            return SwarmError(Code.INVALID_ARGUMENT, sentence.format_map(match.groupdict()))
     return SwarmError(error.code, f"the container cannot be started: {_unwrapped(error.message)}")
 
 

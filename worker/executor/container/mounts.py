@@ -6,7 +6,7 @@ import os
 import posixpath
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import MappingProxyType
 from typing import Final
@@ -22,6 +22,7 @@ from swarmpy.worker.oci.facts import Bind, Memory
 from swarmpy.worker.volume.store import Volume, Volumes, anonymous_name
 
 _PROPAGATIONS: Final = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
+_FLAGS: Final = {"ro": os.ST_RDONLY, "nosuid": os.ST_NOSUID, "nodev": os.ST_NODEV, "noexec": os.ST_NOEXEC}
 _MODE: Final = re.compile(r"0?[0-7]{1,4}", re.ASCII)
 
 
@@ -105,6 +106,17 @@ def resolve_mounts(
         if "subpath" in mount.options
     }
     return Resolved(tuple(mounts), tuple(fills), tuple(to_mount), parts)
+
+
+def with_flags(mount: Bind | Memory) -> Bind | Memory:
+    """Return a mount with the flags by which the node itself has mounted its source. May wait for a file server."""
+    if isinstance(mount, Memory):
+        return mount
+    try:
+        bits = os.statvfs(mount.source).f_flag
+    except OSError:
+        return mount  # the runtime says what is wrong with it
+    return replace(mount, flags=tuple(name for name, bit in _FLAGS.items() if bits & bit))
 
 
 def begins_with_image(mount: Mount) -> bool:

@@ -6,11 +6,11 @@ import asyncio
 import os
 import posixpath
 import socket
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from swarmpy.docker_names import task_host
 from swarmpy.errors import Code, SwarmError, precondition
@@ -30,9 +30,9 @@ from swarmpy.worker.executor.container.devices import find_devices
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.filling import Filling
 from swarmpy.worker.executor.container.links import link_variables, linked
-from swarmpy.worker.executor.container.mounts import Resolved, begins_with_image, resolve_mounts
+from swarmpy.worker.executor.container.mounts import Resolved, begins_with_image, resolve_mounts, with_flags
 from swarmpy.worker.executor.container.parts import Client, Images, Networks
-from swarmpy.worker.executor.container.root_directory import set_modes
+from swarmpy.worker.executor.container.root_directory import settle_modes
 from swarmpy.worker.executor.container.rootfs import Rootfs
 from swarmpy.worker.executor.exit import signal_number
 from swarmpy.worker.executor.plan import identity_variables, spec_variables
@@ -56,6 +56,7 @@ SOURCES_S: Final = 30.0
 """How long a task waits for the directories that it mounts: a file server may have them."""
 
 _LABEL: Final = "swarmpy"
+_T = TypeVar("_T")
 
 
 class Preparation:
@@ -177,16 +178,13 @@ class Preparation:
                 plugged,
             )
 
-        try:
-            found = await in_thread_of_its_own(resolved, SOURCES_S)
-        except TimeoutError as error:
-            sources = ", ".join(mount.source for mount in container.mounts if mount.type is MountType.BIND)
-            raise precondition(f"what is to be mounted does not answer within {SOURCES_S:g} s: {sources}") from error
+        found = await _look_at_sources(container, resolved)
         for volume in found.to_mount:
             await self._volume_mounts.use(volume, user)
         for fill in found.fills:
             await self._filling.fill(fill, root)
-        return tuple([await self._part(mount, found.parts.get(mount.target, ""), user) for mount in found.mounts])
+        mounts = [await self._part(mount, found.parts.get(mount.target, ""), user) for mount in found.mounts]
+        return await _look_at_sources(container, lambda: tuple(map(with_flags, mounts)))
 
     async def _part(self, mount: Bind | Memory, part: str, user: str) -> Bind | Memory:
         """Return a mount of the part of a volume that the container is to see."""
@@ -219,14 +217,19 @@ class Preparation:
         given = await self._files.provide(assignment)
         return tuple(Bind(str(source), target, read_only=True) for target, source in given.items())
 
-    async def set_modes(self, root: Sequence[Mount], mounts: Iterable[Bind | Memory]) -> None:
-        """Give directories of the image the modes of the file systems in memory that will hide them.
+    async def with_modes(self, root: Sequence[Mount], mounts: tuple[Bind | Memory, ...]) -> tuple[Bind | Memory, ...]:
+        """Have each file system in memory and the image's directory below it have one mode: its own, or else that's.
 
-        A file system in memory bears the mode of the directory below it, whatever runc is told.
+        runc gives it the directory's mode whatever it is told, crun the one that it is told.
         """
-        wanted = {one.target: one.mode for one in mounts if isinstance(one, Memory) and one.mode is not None}
-        if wanted:
-            await self._rootfs.look(self._rootfs.of(root, writable=True), lambda: set_modes(wanted))
+        wanted = {one.target: one.mode for one in mounts if isinstance(one, Memory)}
+        if not wanted:
+            return mounts
+        found = await self._rootfs.look(self._rootfs.of(root, writable=True), lambda: settle_modes(wanted))
+        return tuple(
+            replace(one, mode=found[one.target]) if isinstance(one, Memory) and one.target in found else one
+            for one in mounts
+        )
 
     async def devices(self, container: ContainerSpec) -> tuple[Device, ...]:
         """Return the devices of this node that the container is given.
@@ -290,9 +293,10 @@ class Preparation:
                 found[kind] = f"/proc/{process.pid}/ns/{kind}"
         return found
 
-    def limits(self, task: TaskSpec, fitting: Fitting) -> dict[str, Any]:
+    def limits(self, task: TaskSpec, fitting: Fitting, before: TaskSpec) -> dict[str, Any]:
         """Return the limits of a container that runs already; its devices stay as they are."""
-        wanted = {"pids": {"limit": -1}, **resources(task, self._abilities, (), fitting)}
+        lifted = {"pids": {"limit": -1}} if before.limits.pids else {}  # some crun refuses that on cgroups version 1
+        wanted = {**lifted, **resources(task, self._abilities, (), fitting)}
         del wanted["devices"]
         return wanted
 
@@ -356,6 +360,15 @@ class Preparation:
             if error.code is not Code.ALREADY_EXISTS:
                 raise
             await self._client.containers.set_spec(assignment.id, spec)
+
+
+async def _look_at_sources(container: ContainerSpec, look: Callable[[], _T]) -> _T:
+    """Return what a look at the sources of a container's mounts finds. FAILED_PRECONDITION: one does not answer."""
+    try:
+        return await in_thread_of_its_own(look, SOURCES_S)
+    except TimeoutError as error:
+        sources = ", ".join(mount.source for mount in container.mounts if mount.source)
+        raise precondition(f"what is to be mounted does not answer within {SOURCES_S:g} s: {sources}") from error
 
 
 def _shared(attachment: Attachment | None, other: str) -> Attachment:

@@ -164,12 +164,21 @@ def _check(result: int, what: str) -> None:
         raise OSError(number, f"{what}: {os.strerror(number)}")
 
 
-def set_modes(modes: Mapping[str, int]) -> None:
-    """Change the modes of directories of the root file system that this thread lives in, as far as they are there."""
+def settle_modes(modes: Mapping[str, int | None]) -> dict[str, int]:
+    """Change the modes of directories of the root file system that this thread lives in, as far as they are there.
+
+    Return the modes of those for which None is given.
+    """
+    found = {}
     for path, mode in modes.items():
         directory = Path(path)
-        if directory.is_dir():
+        if not directory.is_dir():
+            continue
+        if mode is None:
+            found[path] = stat.S_IMODE(directory.stat().st_mode)
+        else:
             directory.chmod(mode)
+    return found
 
 
 class Directory(NamedTuple):

@@ -1,4 +1,4 @@
-"""What runc says, in words for people."""
+"""What runc or crun says, in words for people."""
 
 from __future__ import annotations
 
@@ -21,6 +21,11 @@ LAYERS = (
         ('exec: "/etc": permission denied: unknown', "command '/etc' of the image is not executable"),
         ("exec /run.sh: no such file or directory", "its interpreter or loader is not in the image"),
         ("exec /bin/sh: exec format error", "for another platform than this node's"),
+        ("executable file `nope` not found in $PATH: No such file or directory", "'nope' is in no directory"),
+        ("executable file `/no` not found in $PATH: No such file or directory", "the image has no '/no'"),
+        ("executable file `./no` not found: No such file or directory", "the image has no './no'"),
+        ("the path `/etc` is not a regular file: Operation not permitted", "'/etc' of the image is not executable"),
+        ("open executable: Permission denied: unknown", "command of the image is not executable"),
         ("error mounting: oh no: unknown", "the container cannot be started: runc create failed: unable to start"),
     ],
 )

@@ -1,0 +1,81 @@
+"""Containers of crun are as those of runc, where the two by themselves differ."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from swarmpy.model.spec import Mount
+from swarmpy.model.states import MountType, TaskState
+from swarmpy.node_file import NodeFile
+from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
+from tests.support.container_node import lacking
+from tests.support.container_rig import Rig, RigWorker
+from tests.support.container_tasks import task
+from tests.support.images import busybox_image, directory
+
+REASON = lacking() or ("" if shutil.which("crun") else "not installed: crun")
+pytestmark = [pytest.mark.e2e, pytest.mark.root, pytest.mark.skipif(bool(REASON), reason=REASON or "crun can be run")]
+
+# crun refuses a machine whose controllers are spread over both versions of control groups: it is shown the first alone.
+CRUN: Final = """#!/bin/sh
+[ -d /sys/fs/cgroup/unified ] || exec crun "$@"
+exec unshare --mount sh -c 'mount -t tmpfs none /sys/fs/cgroup/unified && exec crun "$@"' sh "$@"
+"""
+
+
+@pytest.fixture(scope="module")
+def rig() -> Iterator[Rig]:
+    with Rig() as rig:
+        asyncio.run(rig.load(web_1=busybox_image(files=[directory("data")])))
+        yield rig
+
+
+@pytest.fixture(params=["runc", "crun"])
+async def worker(rig: Rig, tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[RigWorker]:
+    program = tmp_path / "crun"
+    program.write_text(CRUN)
+    program.chmod(0o755)
+    async with rig.worker() as worker:
+        file = NodeFile(runtime=request.param, runtimes={"crun": str(program)})
+        worker.containers.preparation.runtimes = OciRuntimes(file)
+        yield worker
+    await rig.clean()
+
+
+async def said(worker: RigWorker, command: str, *mounts: Mount) -> str:
+    worker.put(task("one", ("sh", "-c", command), mounts=mounts))
+    await worker.state_of("one", TaskState.COMPLETE)
+    return worker.log("one")
+
+
+@pytest.mark.parametrize("flags", ["ro", "rw,nosuid,nodev,noexec"])
+async def test_a_volume_keeps_the_flags_of_its_mount(worker: RigWorker, flags: str) -> None:
+    options = {"type": "tmpfs", "device": "tmpfs", "o": flags}
+    volume = Mount(type=MountType.VOLUME, target="/disk", driver_options=options)
+    has = await said(worker, "awk '$5 == \"/disk\" { print $6 }' /proc/self/mountinfo", volume)
+    assert set(has.strip().split(",")) - {"relatime"} == set(flags.split(","))
+
+
+async def test_memory_has_the_mode_of_the_directory_below_it(worker: RigWorker) -> None:
+    mounts = (Mount(type=MountType.TMPFS, target=target) for target in ("/data", "/new"))
+    assert await said(worker, "stat -c %a /data /new", *mounts) == "755\n1777\n"
+
+
+@pytest.mark.parametrize(
+    ("command", "error"),
+    [
+        ("nosuch", "'nosuch' is in no directory of the container's PATH"),
+        ("/no/such", "the image has no '/no/such'"),
+        ("/etc/passwd", "of the image is not executable"),
+        ("/data", "of the image is not executable"),
+    ],
+)
+async def test_what_cannot_be_run_is_said(worker: RigWorker, command: str, error: str) -> None:
+    worker.put(task("bad", (command,)))
+    assert error in (await worker.state_of("bad", TaskState.FAILED)).error
