@@ -6,8 +6,10 @@ python -m scripts.bench idle [--windows 5] [--window-s 6]
 from __future__ import annotations
 
 import argparse
+import array
 import asyncio
 import contextlib
+import mmap
 import os
 import sys
 import time
@@ -23,6 +25,9 @@ CPU_TARGET_PERCENT: Final = 1.0
 DOCKER_RSS_MB: Final = 126.0
 """dockerd and containerd of Docker 20.10.24, idle, in swarm mode, where they are not measured in this run."""
 SETTLE_S: Final = 5.0
+PRESENT: Final = 1 << 63
+OF_FILE: Final = 1 << 61
+"""Bits of an entry in /proc/PID/pagemap."""
 
 
 def cpu_s(pids: list[int]) -> float:
@@ -44,6 +49,25 @@ def memory_mb(pid: int) -> tuple[float, float]:
     return sizes["Rss"], sizes["Pss"]
 
 
+def held_mb(pids: list[int]) -> float:
+    """Return what is resident of these processes together, in MB: a page of a file that several have counts once."""
+    own_bytes, of_files = 0, set[tuple[str, int]]()
+    for pid in pids:
+        with Path(f"/proc/{pid}/pagemap").open("rb") as pages:
+            for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+                span, access, offset, device, inode = line.split()[:5]
+                start, end = (int(address, 16) // mmap.PAGESIZE for address in span.split("-"))
+                if access.startswith("---") or line.endswith("[vsyscall]"):
+                    continue  # reserved, and nothing is there
+                entries = array.array("Q", os.pread(pages.fileno(), 8 * (end - start), 8 * start))
+                for page, entry in enumerate(entries, int(offset, 16) // mmap.PAGESIZE):
+                    if entry & PRESENT and entry & OF_FILE:
+                        of_files.add((f"{device} {inode}", page))
+                    elif entry & PRESENT:
+                        own_bytes += mmap.PAGESIZE
+    return (own_bytes + len(of_files) * mmap.PAGESIZE) / 1e6
+
+
 async def core_shares(pids: list[int], windows: int, window_s: float) -> list[float]:
     """Return which share of a core these processes take in each window of time, in percent."""
     shares = []
@@ -54,8 +78,8 @@ async def core_shares(pids: list[int], windows: int, window_s: float) -> list[fl
     return shares
 
 
-async def measure_docker(windows: int, window_s: float) -> tuple[float, float]:
-    """Return the resident size (MB) and the share of a core (%) of an idle worker of Docker Swarm's.
+async def measure_docker(windows: int, window_s: float) -> tuple[float, float, float]:
+    """Return the sum of resident sizes, `held_mb` and the share of a core (%) of an idle worker of Docker Swarm's.
 
     It is dockerd and its containerd.
     """
@@ -63,7 +87,8 @@ async def measure_docker(windows: int, window_s: float) -> tuple[float, float]:
         pid = dockers.daemons[1].pid
         await asyncio.sleep(SETTLE_S)
         pids = [pid, containerd_of(pid)]
-        return sum(memory_mb(one)[0] for one in pids), median(await core_shares(pids, windows, window_s))
+        share = median(await core_shares(pids, windows, window_s))
+        return sum(memory_mb(one)[0] for one in pids), held_mb(pids), share
 
 
 def containerd_of(pid: int) -> int:
@@ -82,7 +107,7 @@ async def measure(windows: int, window_s: float) -> None:
         await asyncio.sleep(SETTLE_S)
         pids = node.processes()
         shares = await core_shares(pids, windows, window_s)
-        sizes = {pid: memory_mb(pid) for pid in pids}
+        sizes, held = {pid: memory_mb(pid) for pid in pids}, held_mb(pids)
         names = {pid: name for name, pid in node.pids().items()}
         rows: list[Row] = [(names[pid], *size) for pid, size in sizes.items()]
     rss, pss = (sum(column) for column in zip(*sizes.values(), strict=True))
@@ -90,10 +115,11 @@ async def measure(windows: int, window_s: float) -> None:
     table(["process", "RSS MB", "PSS MB"], [*rows, ("all", rss, pss), ("target", RSS_TARGET_MB, None)])
     print(f"share of a core: {share:.2f} % (windows: {', '.join(f'{s:.2f}' for s in shares)}; at most 1)")
     reason = why_not()
-    peer, peers_share = (DOCKER_RSS_MB, None) if reason else await measure_docker(windows, window_s)
+    peer, peers_held, peers_share = (DOCKER_RSS_MB, None, None) if reason else await measure_docker(windows, window_s)
     told = "" if peers_share is None else f", {peers_share:.2f} % of a core"
     print(f"Docker Swarm: {peer:.4g} MB resident{told}, dockerd and containerd")
     report("idle_rss", rss, peer, "MB", pss_mb=round(pss, 1), **source(reason))
+    report("idle_held", held, peers_held, "MB, shared pages once")
     report("idle_cpu", share, peers_share, "% of a core")
 
 

@@ -1,10 +1,11 @@
 """Requests and new connections a second: our data plane process against HAProxy, in the same run, loaded by wrk.
 
-Both balance two nginx listeners on loopback and are loaded in turn, several rounds; HAProxy runs one thread in mode
-tcp. Where Docker is installed, its own proxy, which knows but one backend, is loaded too. With two or more processors
-each proxy has one to itself and the load the others. The last lines are one JSON object a bench, with the medians;
-where other work shares the machine, `cpu_ratio` (HAProxy's processor time for each request, divided by ours) says more
-than the rates. Run it with `python -m scripts.bench proxy`; needs wrk, nginx and haproxy.
+Both balance two nginx listeners on loopback and are loaded in turn, several rounds; HAProxy runs one thread, in mode
+tcp beside plain ports and in mode http beside those of `protocol=http`. Where Docker is installed, its own proxy, which
+knows but one backend, is loaded too. With two or more processors each proxy has one to itself and the load the others.
+The last lines are one JSON object a bench, with the medians; where other work shares the machine, `cpu_ratio`
+(HAProxy's processor time for each request, divided by ours) says more than the rates. Run it with `python -m
+scripts.bench proxy`; needs wrk, nginx and haproxy.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ START_S: Final = 10.0
 PACKAGES: Final = {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"}
 LOADS: Final = {"proxy_keepalive": (), "proxy_new_connections": ("-H", "Connection: close")}
 UNITS: Final = {"proxy_keepalive": "requests/s", "proxy_new_connections": "connections/s"}
+HTTP: Final = "_http"
 US_OF: Final = {"us": 1.0, "ms": 1e3, "s": 1e6}
 
 NGINX: Final = """
@@ -63,10 +65,13 @@ defaults
   timeout connect 3s
   timeout client 600s
   timeout server 600s
-frontend clients
+listen plain
   bind {address}:{port} backlog 4096
-  default_backend tasks
-backend tasks
+  balance roundrobin
+{servers}
+listen http
+  mode http
+  bind {address}:{http_port} backlog 4096
   balance roundrobin
 {servers}
 """
@@ -95,27 +100,28 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5, help="rounds of each target")
     parser.add_argument("--seconds", type=int, default=3, help="length of a run")
     parser.add_argument("--connections", type=int, default=64, help="wrk's connections")
-    parser.add_argument("--http", action="store_true", help="also load a port with app_protocol=http")
     args = parser.parse_args()
     require(PACKAGES)
     with tempfile.TemporaryDirectory(prefix="proxy-bench-") as folder, contextlib.ExitStack() as stack:
-        targets = start(Path(folder), stack, with_http=args.http)
+        targets = start(Path(folder), stack)
         results = measure(targets, args)
     for bench, samples in results.items():
         print(json.dumps(summary(bench, samples)))
+        print(json.dumps(summary(bench, samples, HTTP)))
     return 0
 
 
-def start(folder: Path, stack: contextlib.ExitStack, *, with_http: bool) -> list[Target]:
+def start(folder: Path, stack: contextlib.ExitStack) -> list[Target]:
     """Start backends and proxies; all are stopped with `stack`."""
     folder.chmod(0o755)  # nginx drops to another user where this is root
     backends = [free_port(), free_port()]
     listens = " ".join(f"listen {ADDRESS}:{port} backlog=4096;" for port in backends)
     (folder / "nginx.conf").write_text(NGINX.format(folder=folder, listens=listens))
     nginx = stack.enter_context(running(["nginx", "-c", str(folder / "nginx.conf")], load_cpus(), backends))
-    peer_port = free_port()
+    peer_port, peer_http_port = free_port(), free_port()
     servers = "\n".join(f"  server s{number} {ADDRESS}:{port}" for number, port in enumerate(backends))
-    (folder / "haproxy.cfg").write_text(HAPROXY.format(address=ADDRESS, port=peer_port, servers=servers))
+    configuration = HAPROXY.format(address=ADDRESS, port=peer_port, http_port=peer_http_port, servers=servers)
+    (folder / "haproxy.cfg").write_text(configuration)
     haproxy = ["haproxy", "-db", "-q", "-f", str(folder / "haproxy.cfg")]
     peer = stack.enter_context(running(haproxy, "0", [peer_port]))
     tcp_port, http_port = free_port(), free_port()
@@ -139,7 +145,7 @@ def start(folder: Path, stack: contextlib.ExitStack, *, with_http: bool) -> list
         # It says on descriptor 3 that it listens.
         command = ["sh", "-c", f"{docker} -container-port {backends[0]} 3>/dev/null"]
         targets.append(Target("docker", port, stack.enter_context(running(command, "0", [port])).pid))
-    return [*targets, Target("ours http", http_port, ours.pid)] if with_http else targets
+    return [*targets, Target(f"haproxy{HTTP}", peer_http_port, peer.pid), Target(f"ours{HTTP}", http_port, ours.pid)]
 
 
 def measure(targets: Sequence[Target], args: argparse.Namespace) -> dict[str, dict[str, list[Sample]]]:
@@ -175,12 +181,12 @@ def load(target: Target, seconds: int, connections: int, headers: Sequence[str])
     return Sample(float(rate[1]), float(p99[1]) * US_OF[p99[2]], used_s * 1e6 / max(1, int(count[1])))
 
 
-def summary(bench: str, samples: dict[str, list[Sample]]) -> dict[str, object]:
-    """Return the medians of one bench."""
-    ours, peer, direct = (samples[name] for name in ("ours", "haproxy", "direct"))
+def summary(bench: str, samples: dict[str, list[Sample]], kind: str = "") -> dict[str, object]:
+    """Return the medians of one bench, for plain ports or those of another `kind`."""
+    ours, peer, direct = (samples[name] for name in (f"ours{kind}", f"haproxy{kind}", "direct"))
     mine, theirs = (statistics.median(sample.rate for sample in found) for found in (ours, peer))
     result: dict[str, object] = {
-        "bench": bench,
+        "bench": bench + kind,
         "ours": round(mine),
         "peer": round(theirs),
         "ratio": round(mine / theirs, 3),
@@ -193,9 +199,8 @@ def summary(bench: str, samples: dict[str, list[Sample]]) -> dict[str, object]:
     result["cpu_ratio"] = round(
         statistics.median(sample.cpu_us for sample in peer) / statistics.median(sample.cpu_us for sample in ours), 3
     )
-    for name in ("ours http", "docker"):
-        if name in samples:
-            result[name.replace(" ", "_")] = round(statistics.median(sample.rate for sample in samples[name]))
+    if "docker" in samples and not kind:
+        result["docker"] = round(statistics.median(sample.rate for sample in samples["docker"]))
     return result
 
 
