@@ -141,7 +141,7 @@ class Connection:
             if member is None:
                 self._hold(now_s)
                 return
-            sock, code = member.open_socket()
+            sock, code = member.open_socket(has_bytes=self._has_bytes())
             if sock is not None:
                 break
             if code in OUT_OF_DESCRIPTORS:
@@ -172,7 +172,7 @@ class Connection:
         self.client.peer = upstream
         self.shared.reactor.replace(dial.sock, upstream)
         self._start(upstream)
-        if not self.closed and self.upstream is upstream:
+        if events != WRITABLE and not self.closed and self.upstream is upstream:
             upstream.on_events(events)
 
     def on_connect_failed(self) -> None:
@@ -190,10 +190,10 @@ class Connection:
 
     def _drop_dial(self) -> None:
         dial, self._dial = self._dial, None
-        if dial is not None:
-            self.shared.connecting.discard(self)
-            self.shared.reactor.close(dial.sock)
-            self._release()
+        assert dial is not None, "a connect was under way"
+        self.shared.connecting.discard(self)
+        self.shared.reactor.close(dial.sock)
+        self._release()
 
     def _hold(self, now_s: float) -> None:
         """Wait for a backend: a new one, or one of those that failed once it has rested."""
@@ -232,6 +232,10 @@ class Connection:
 
     def _start(self, upstream: End) -> None:
         """Begin to move bytes between `client` and `upstream`."""
+        raise NotImplementedError
+
+    def _has_bytes(self) -> bool:
+        """Whether `_start` will send something."""
         raise NotImplementedError
 
     def on_no_backend(self) -> None:
@@ -284,7 +288,8 @@ class Connection:
 
     def drop_upstream(self, *, reset: bool = False) -> None:
         """Close the backend's end and leave the client without one."""
-        self._drop_dial()
+        if self._dial is not None:
+            self._drop_dial()
         upstream = self.upstream
         if upstream is not None:
             self._release()

@@ -10,6 +10,9 @@ from typing import Final, Protocol
 from swarmpy.worker.dataplane.proxy.reactor import BROKEN, HUNG_UP, READABLE, WRITABLE, Reactor, Socket
 
 _ORDINARY: Final = READABLE | WRITABLE
+_MORE: Final = int(socket.MSG_MORE)
+"""Has the kernel hold the last bytes back, so that they and the end of the stream are one packet."""
+_PEEK: Final = int(socket.MSG_PEEK)
 _FAILED: Final = -1
 _ROUNDS: Final = 8
 """Full buffers moved in one turn before other sockets get theirs."""
@@ -49,6 +52,7 @@ class End:
     __slots__ = (
         "_buffer",
         "_buffer_bytes",
+        "_ends_in_order",
         "_reactor",
         "_recv_into",
         "_send",
@@ -79,7 +83,7 @@ class End:
         self.blocked = True
         self.readable = False
         self.failed = False
-        self.hung_up = False
+        self.hung_up = self._ends_in_order = False
         self.at_eof = False
         self.pending = b""
         self.received_bytes = 0
@@ -109,6 +113,7 @@ class End:
         """Act on `events` whatever they are, and whatever state this end is in."""
         if events & (HUNG_UP | BROKEN):
             self.hung_up = True
+            self._ends_in_order = not (events & BROKEN or self.failed)
         if self.pending and events & WRITABLE:
             self.flush()
         if self.blocked:
@@ -136,7 +141,7 @@ class End:
         if not size:
             return False
         try:
-            sent = self.peer._send(self._view[:size])
+            sent = self.peer._send(self._view[:size], _MORE if self._ends_in_order else 0)
         except OSError as error:
             sent = self.peer._on_nothing_sent(error)
         return self._settle(sent, size)
@@ -193,6 +198,7 @@ class End:
         The failure is told to one system call only; the reads after it see what looks like an orderly end.
         """
         self.failed = self.hung_up = True
+        self._ends_in_order = False
         self.pending = b""
         source = self.peer
         source.at_eof = source.blocked = True
@@ -201,13 +207,17 @@ class End:
         else:
             self.pump()
 
-    def write(self, data: memoryview | bytes) -> bool:
-        """Send `data`, keep what the socket does not take; return False if some is pending or it failed."""
+    def write(self, data: memoryview | bytes, *, is_last: bool = False) -> bool:
+        """Send `data`, keep what the socket does not take; return False if some is pending or it failed.
+
+        Args:
+            is_last: writing is shut down next, and both go in one packet.
+        """
         if self.pending:
             self.pending += data
             return False
         try:
-            sent = self._send(data)
+            sent = self._send(data, _MORE if is_last else 0)
         except OSError as error:
             sent = self._on_nothing_sent(error)
         if sent == len(data):
@@ -237,7 +247,7 @@ class End:
     def has_input(self) -> bool:
         """Say whether bytes wait to be read; they stay where they are."""
         try:
-            return bool(self.sock.recv(1, socket.MSG_PEEK))
+            return bool(self.sock.recv(1, _PEEK))
         except OSError:
             return False
 
@@ -252,8 +262,10 @@ class End:
 
     def shut_down_writing(self) -> None:
         """Tell the other side that no more comes; its own direction goes on."""
-        with contextlib.suppress(OSError):  # the other side is gone already: its own events say so
+        try:
             self.sock.shutdown(socket.SHUT_WR)
+        except OSError:
+            return  # the other side is gone already: its own events say so
 
     def close(self, *, reset: bool = False) -> None:
         """Close the socket; with `reset` the other side sees a failure instead of an orderly end."""

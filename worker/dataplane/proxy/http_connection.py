@@ -34,10 +34,11 @@ class HttpEnd(End):
         size = self.receive()
         if not size:
             return False
-        if not owner.deliver(self, self._view[:size]):
-            self.readable = True
-            return False
-        return size == self._buffer_bytes or self.hung_up
+        has_more = size == self._buffer_bytes or self.hung_up
+        if owner.deliver(self, self._view[:size]):
+            return has_more
+        self.readable |= has_more
+        return False
 
     def fail_writing(self) -> None:
         if self.owner.is_tunnel():
@@ -114,6 +115,9 @@ class HttpConnection(TcpConnection):
         if not upstream.write(data) and self.upstream is upstream:
             self.client.blocked = True
 
+    def _has_bytes(self) -> bool:
+        return bool(self.preamble or self.replay)
+
     def _start(self, upstream: End) -> None:
         self.reused = False
         upstream.blocked = False
@@ -131,7 +135,8 @@ class HttpConnection(TcpConnection):
         last_begins = not exchange.answering and exchange.unanswered == 1
         exchange.response(data)
         self.replay = b""
-        taken = self.client.write(self._announcing(data) if last_begins and self.shared.draining else data)
+        said = self._announcing(data) if last_begins and self.shared.draining else data
+        taken = self.client.write(said, is_last=exchange.answered != answered and self._is_over())
         if self.closed:
             return
         if not taken:
@@ -152,13 +157,18 @@ class HttpConnection(TcpConnection):
         self.reused = True
         if not exchange.idle:
             return
-        if not exchange.keep_alive or self.client.at_eof or self.announced or self.shared.closing:
+        if self._is_over():
             self._finish()
             return
         if member.withdrawn:
             self._detach()
         if self.shared.patient:
             self.shared.let_go(self)  # its next request is another one, and is told
+
+    def _is_over(self) -> bool:
+        """Whether all is answered, and no request is to follow."""
+        is_last = not self.exchange.keep_alive or self.client.at_eof or self.announced or self.shared.closing
+        return is_last and self.exchange.idle
 
     def awaits_answer(self) -> bool:
         return self.exchange.complete > self.exchange.answered and not self.is_tunnel()

@@ -200,6 +200,7 @@ class Exchange:
 
     def end(self) -> None:
         """Let go of the parsers, which refer back to this object."""
+        del self._requests.parser, self._responses.parser
         del self._requests, self._responses, self._request_parser, self._response_parser
 
     def _bodiless_response(self, data: bytes | memoryview) -> bytes:
@@ -254,47 +255,47 @@ class Exchange:
 class _RequestEvents:
     """What httptools calls while it parses requests."""
 
-    __slots__ = ("_exchange", "_parser")
+    __slots__ = ("_exchange", "parser")
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
 
     def new_parser(self) -> _Parser:
-        self._parser = httptools.HttpRequestParser(self)
-        self._parser.set_dangerous_leniencies(**_LENIENT)
-        return self._parser
+        self.parser = httptools.HttpRequestParser(self)
+        self.parser.set_dangerous_leniencies(**_LENIENT)
+        return self.parser
 
     def on_message_begin(self) -> None:
         self._exchange.begun += 1
 
     def on_headers_complete(self) -> None:
-        self._exchange._begin_request(self._parser.get_method())
+        self._exchange._begin_request(self.parser.get_method())
 
     def on_body(self, _body: bytes) -> None:
         self._exchange.replayable = False
 
     def on_message_complete(self) -> None:
-        self._exchange._end_request(keep_alive=self._parser.should_keep_alive())
+        self._exchange._end_request(keep_alive=self.parser.should_keep_alive())
 
 
 class _ResponseEvents:
     """What httptools calls while it parses responses."""
 
-    __slots__ = ("_exchange", "_parser")
+    __slots__ = ("_exchange", "parser")
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
 
     def new_parser(self) -> _Parser:
-        self._parser = httptools.HttpResponseParser(self)
-        self._parser.set_dangerous_leniencies(**_LENIENT)
-        return self._parser
+        self.parser = httptools.HttpResponseParser(self)
+        self.parser.set_dangerous_leniencies(**_LENIENT)
+        return self.parser
 
     def on_headers_complete(self) -> None:
-        self._exchange._begin_response(self._parser.get_status_code())
+        self._exchange._begin_response(self.parser.get_status_code())
 
     def on_message_complete(self) -> None:
-        parser = self._parser
+        parser = self.parser
         status = parser.get_status_code()
         if status >= 200:
             self._exchange._end_response(keep_alive=parser.should_keep_alive())

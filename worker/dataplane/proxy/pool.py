@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import functools
 import ipaddress
@@ -17,6 +16,7 @@ from swarmpy.worker.dataplane.proxy.reactor import Socket
 from swarmpy.worker.dataplane.proxy.rotation import Rotation
 from swarmpy.worker.dataplane.proxy.share import Holder, Holders
 
+_STREAM: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
 _CONGESTION: Final = Path("/proc/sys/net/ipv4/tcp_congestion_control")
 
 
@@ -73,8 +73,10 @@ def system_paces() -> bool:
 def set_no_pacing(sock: Socket) -> None:
     """Spare a loopback connection the work of pacing: no link there is ever congested."""
     if system_paces():
-        with contextlib.suppress(OSError):  # a kernel or container without it; the default does as well
+        try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
+        except OSError:
+            return  # a kernel or container without it; the default does as well
 
 
 class Member:
@@ -113,18 +115,25 @@ class Member:
         self.bytes_in = 0
         self.bytes_out = 0
 
-    def open_socket(self) -> tuple[Socket | None, int]:
-        """Begin to connect; return the socket, or None and the error number."""
+    def open_socket(self, *, has_bytes: bool) -> tuple[Socket | None, int]:
+        """Begin to connect; return the socket, or None and the error number.
+
+        Args:
+            has_bytes: something is sent as soon as it is connected: the handshake's last packet goes with that.
+        """
         try:
-            sock = Socket(self.family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            sock = Socket(self.family, _STREAM)
         except OSError as error:
             return None, error.errno or errno.EIO
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if has_bytes:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
         if self.loopback:
             set_no_pacing(sock)
         else:
             set_keepalive(sock)
-        self._bind(sock)
+        if self.source:
+            self._bind(sock)
         code = sock.connect_ex(self.address)
         if code in (0, errno.EINPROGRESS):
             return sock, 0
@@ -134,7 +143,8 @@ class Member:
     def open_datagram_socket(self) -> socket.socket:
         """Return a socket between a client and the backend alone; OSError if there is none."""
         sock = socket.socket(self.family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-        self._bind(sock)
+        if self.source:
+            self._bind(sock)
         try:
             sock.connect(self.address)
         except OSError:
@@ -144,10 +154,11 @@ class Member:
 
     def _bind(self, sock: Socket) -> None:
         """Connect with the data address, also where the way to the backend would have another one."""
-        if self.source:
-            with contextlib.suppress(OSError):  # it has left this machine, or is of the other family
-                sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
-                sock.bind((self.source, 0))
+        try:
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
+            sock.bind((self.source, 0))
+        except OSError:
+            return  # it has left this machine, or is of the other family
 
 
 class BusySet:

@@ -14,6 +14,9 @@ class TcpConnection(Connection):
     def begin(self) -> None:
         self.dial()
 
+    def _has_bytes(self) -> bool:
+        return bool(self.preamble) or self.client.has_input()
+
     def _start(self, upstream: End) -> None:
         upstream.blocked = False
         if not self.preamble or upstream.write(self.preamble):

@@ -44,7 +44,7 @@ def test_nodes_on_loopback_are_reached_there() -> None:
 def test_other_nodes_are_connected_to_from_the_data_address(source: str, seen: str) -> None:
     """Only that address is let in there; one that this machine does not have any more is no obstacle here."""
     with socket.create_server(("127.0.0.1", 0)) as server:
-        sock, _ = Member("t1", server.getsockname(), source).open_socket()
+        sock, _ = Member("t1", server.getsockname(), source).open_socket(has_bytes=False)
         assert sock is not None
         accepted, (address, _) = server.accept()
         accepted.close()
@@ -52,3 +52,14 @@ def test_other_nodes_are_connected_to_from_the_data_address(source: str, seen: s
         assert address == seen
         with Member("t1", server.getsockname(), source).open_datagram_socket() as datagrams:
             assert datagrams.getsockname()[0] == seen
+
+
+@pytest.mark.parametrize("has_bytes", [False, True])
+def test_only_who_has_bytes_holds_the_handshake_back(has_bytes: bool) -> None:
+    """A server that speaks first would wait 200 ms for its client."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        sock, _ = Member("t1", server.getsockname()).open_socket(has_bytes=has_bytes)
+        assert sock is not None
+        holds_back = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)
+        sock.close()
+    assert bool(holds_back) is has_bytes
