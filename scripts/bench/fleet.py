@@ -2,11 +2,11 @@
 
 Reads one command a line on standard input and answers with a line of JSON each:
 
-    join COUNT TOKEN HOST:PORT   admit so many nodes through the bootstrap port, and start their sessions
-    join-bare COUNT TOKEN HOST:PORT   the same of workers that have nothing but their sessions (`bare_worker.py`)
-    connected                    answer once every worker has had a new session since the last `connected`
-    started COUNT                answer once so many tasks were started since the last `started`
-    fetched COUNT                fail unless so many payloads of secrets and configs were asked for since the last one
+    join COUNT TOKEN HOST:PORT...   admit so many nodes at these managers, and start their sessions with the first
+    join-bare ...                   the same of workers that have nothing but their sessions (`bare_worker.py`)
+    connected                       answer once every worker has had a new session since the last `connected`
+    started COUNT                   answer once so many tasks were started since the last `started`
+    fetched COUNT                   fail unless so many payloads of secrets and configs were asked for since the last
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -176,13 +176,13 @@ class Fleet:
     """With how many sessions each had had at the last `connected`."""
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
-    async def join(self, count: int, token: str, manager: Address, *, bare: bool) -> None:
+    async def join(self, count: int, token: str, managers: Sequence[Address], *, bare: bool) -> None:
         """Admit `count` workers as any node is admitted, and start each."""
         slots = asyncio.Semaphore(ADMISSIONS_AT_ONCE)
 
-        async def one(name: str) -> None:
+        async def one(name: str, manager: Address) -> None:
             async with slots:
-                identity = identity_of(await admitted(manager, token, name), manager)
+                identity = identity_of(await admitted(manager, token, name), managers[0])
             worker = (
                 BareWorker(identity, description(name), self.starts)
                 if bare
@@ -193,7 +193,7 @@ class Fleet:
 
         async with asyncio.TaskGroup() as group:
             for number in range(count):
-                group.create_task(one(f"sim-{number:05}"))
+                group.create_task(one(f"sim-{number:05}", managers[number % len(managers)]))
 
     async def connected(self) -> None:
         """Wait until every worker has had another session since the last call."""
@@ -256,9 +256,9 @@ def identity_of(admission: Admission, manager: Address) -> Identity:
 
 def obey(fleet: Fleet, words: list[str]) -> Awaitable[None]:
     match words:
-        case [("join" | "join-bare") as verb, count, token, manager]:
-            address = parse_address(manager, "the manager's address")
-            return fleet.join(int(count), token, address, bare=verb == "join-bare")
+        case [("join" | "join-bare") as verb, count, token, *managers]:
+            addresses = [parse_address(manager, "a manager's address") for manager in managers]
+            return fleet.join(int(count), token, addresses, bare=verb == "join-bare")
         case ["connected"]:
             return fleet.connected()
         case ["started", count]:

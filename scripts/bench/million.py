@@ -47,7 +47,8 @@ async def measure(tasks: int, services: int, workers: int, managers: int) -> boo
     async with Cluster(managers=managers) as cluster, simulated_workers() as fleet:
         leader = await cluster.leader()
         token = await leader.client.cluster.join_tokens()
-        joined_s = await fleet.tell("join-bare", workers, token.tokens.worker, token.addr)
+        others = (node.address for node in cluster.managers if node is not leader)
+        joined_s = await fleet.tell("join-bare", workers, token.tokens.worker, leader.address, *others)
         await fleet.tell("connected")
         print(f"{workers} workers joined in {joined_s:.0f} s (rate-limited)", flush=True)
         pids = {f"{'leader' if n is leader else 'follower'} {n.name}": n.manager_pid() for n in cluster.managers}
