@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 from swarmpy.worker.dataplane.proxy.reactor import BROKEN, HUNG_UP, READABLE, WRITABLE, Reactor, Socket
 
-_ORDINARY: Final = READABLE | WRITABLE
+ORDINARY: Final = READABLE | WRITABLE
 _MORE: Final = int(socket.MSG_MORE)
 """Has the kernel hold the last bytes back, so that they and the end of the stream are one packet."""
 _PEEK: Final = int(socket.MSG_PEEK)
@@ -89,7 +89,7 @@ class End:
         self.received_bytes = 0
 
     def on_events(self, events: int) -> None:
-        if events != _ORDINARY or self.blocked or self.pending or self.hung_up:
+        if events != ORDINARY or self.blocked or self.pending or self.hung_up:
             self.on_any_events(events)
             return
         # What nearly every event is: `_move`, without a call for it (DESIGN.md has the gain).

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.worker.dataplane.proxy.connection import Shared
-from swarmpy.worker.dataplane.proxy.end import End
+from swarmpy.worker.dataplane.proxy.end import ORDINARY, End
 from swarmpy.worker.dataplane.proxy.http_tracker import Exchange, announce_close, error_response
 from swarmpy.worker.dataplane.proxy.pool import Pool
 from swarmpy.worker.dataplane.proxy.reactor import Socket
@@ -25,17 +25,24 @@ class HttpEnd(End):
     owner: HttpConnection
 
     def on_events(self, events: int) -> None:
-        self.on_any_events(events)
+        if events != ORDINARY or self.blocked or self.pending:
+            self.on_any_events(events)
+        elif self._move():
+            self.pump()
 
     def _move(self) -> bool:
         owner = self.owner
-        if owner.is_tunnel():
+        if owner.exchange.opaque and owner.is_tunnel():
             return super()._move()
         size = self.receive()
         if not size:
             return False
         has_more = size == self._buffer_bytes or self.hung_up
-        if owner.deliver(self, self._view[:size]):
+        if self is owner.client:
+            owner.on_request(self._view[:size])
+        elif self is owner.upstream:
+            owner.on_response(self, self._view[:size])
+        if not self.blocked:
             return has_more
         self.readable |= has_more
         return False
@@ -83,17 +90,9 @@ class HttpConnection(TcpConnection):
         """Whether both ends are to be treated as bytes."""
         return self.exchange.opaque and self.upstream is not None
 
-    # -- bytes
+    # -- bytes, which are valid during the call only
 
-    def deliver(self, end: End, data: memoryview) -> bool:
-        """Take what `end` received, valid during the call only; return False if it is to be read no more now."""
-        if end is self.client:
-            self._on_request(data)
-        elif end is self.upstream:
-            self._on_response(end, data)
-        return not end.blocked
-
-    def _on_request(self, data: memoryview) -> None:
+    def on_request(self, data: memoryview) -> None:
         if self.finishing:
             return
         exchange, upstream = self.exchange, self.upstream
@@ -124,7 +123,7 @@ class HttpConnection(TcpConnection):
         if upstream.write(self.preamble + self.replay):
             self.client.unblock()
 
-    def _on_response(self, upstream: End, data: memoryview) -> None:
+    def on_response(self, upstream: End, data: memoryview) -> None:
         exchange = self.exchange
         if exchange.idle:
             # Nobody asked: a farewell such as 408 to a connection it found too long idle.
@@ -132,43 +131,42 @@ class HttpConnection(TcpConnection):
             return
         answered = exchange.answered
         # Not while more are to come: the client would take those behind it for unanswered.
-        last_begins = not exchange.answering and exchange.unanswered == 1
+        last_begins = not exchange.answering and exchange.begun == answered + 1
         exchange.response(data)
         self.replay = b""
         said = self._announcing(data) if last_begins and self.shared.draining else data
-        taken = self.client.write(said, is_last=exchange.answered != answered and self._is_over())
+        count = exchange.answered - answered
+        is_done = count > 0 and exchange.idle
+        is_last = is_done and (not exchange.keep_alive or self.client.at_eof or self.announced or self.shared.closing)
+        taken = self.client.write(said, is_last=is_last)
         if self.closed:
             return
         if not taken:
             upstream.blocked = True
-        if exchange.answered != answered:
-            self._on_answered(exchange.answered - answered)
+        if count:
+            self._on_answered(count, is_done, is_last)
 
     def _announcing(self, data: memoryview) -> bytes:
         marked = announce_close(bytes(data))
         self.announced = len(marked) > len(data)
         return marked
 
-    def _on_answered(self, count: int) -> None:
-        member, exchange = self.member, self.exchange
+    def _on_answered(self, count: int, is_done: bool, is_last: bool) -> None:
+        """Count answers that have ended; `is_done`: nothing else is asked; `is_last`: and no request is to follow."""
+        member = self.member
         assert member is not None, "only an attached backend answers"
         self.pool.requests += count
         member.requests += count
         self.reused = True
-        if not exchange.idle:
+        if not is_done:
             return
-        if self._is_over():
+        if is_last:
             self._finish()
             return
         if member.withdrawn:
             self._detach()
         if self.shared.patient:
             self.shared.let_go(self)  # its next request is another one, and is told
-
-    def _is_over(self) -> bool:
-        """Whether all is answered, and no request is to follow."""
-        is_last = not self.exchange.keep_alive or self.client.at_eof or self.announced or self.shared.closing
-        return is_last and self.exchange.idle
 
     def awaits_answer(self) -> bool:
         return self.exchange.complete > self.exchange.answered and not self.is_tunnel()

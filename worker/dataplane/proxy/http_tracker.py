@@ -224,24 +224,6 @@ class Exchange:
             self._end_response(keep_alive=not closes and bool(persists))
         return held[end.end() :]
 
-    # -- called by the parsers' event objects
-
-    def _begin_request(self, method: bytes) -> None:
-        self._methods.append(method)
-        self.replayable = method in _REPLAYABLE
-        if method == b"HEAD" and len(self._methods) > 1:
-            # llhttp cannot be told between two pipelined responses that the second one has no body.
-            self.opaque = True
-
-    def _end_request(self, *, keep_alive: bool) -> None:
-        self.complete += 1
-        self._final = not keep_alive
-
-    def _begin_response(self, status: int) -> None:
-        method = self._methods[0] if self._methods else b""
-        if status == _SWITCHING or (method == b"CONNECT" and 200 <= status < 300):
-            self.opaque = True
-
     def _end_response(self, *, keep_alive: bool) -> None:
         self.answered += 1
         self.answering = False
@@ -269,13 +251,20 @@ class _RequestEvents:
         self._exchange.begun += 1
 
     def on_headers_complete(self) -> None:
-        self._exchange._begin_request(self.parser.get_method())
+        exchange, method = self._exchange, self.parser.get_method()
+        exchange._methods.append(method)
+        exchange.replayable = method in _REPLAYABLE
+        if method == b"HEAD" and len(exchange._methods) > 1:
+            # llhttp cannot be told between two pipelined responses that the second one has no body.
+            exchange.opaque = True
 
     def on_body(self, _body: bytes) -> None:
         self._exchange.replayable = False
 
     def on_message_complete(self) -> None:
-        self._exchange._end_request(keep_alive=self.parser.should_keep_alive())
+        exchange = self._exchange
+        exchange.complete += 1
+        exchange._final = not self.parser.should_keep_alive()
 
 
 class _ResponseEvents:
@@ -292,7 +281,9 @@ class _ResponseEvents:
         return self.parser
 
     def on_headers_complete(self) -> None:
-        self._exchange._begin_response(self.parser.get_status_code())
+        status, methods = self.parser.get_status_code(), self._exchange._methods
+        if status == _SWITCHING or (methods and methods[0] == b"CONNECT" and 200 <= status < 300):
+            self._exchange.opaque = True
 
     def on_message_complete(self) -> None:
         parser = self.parser

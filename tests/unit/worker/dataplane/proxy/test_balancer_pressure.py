@@ -12,7 +12,6 @@ from collections.abc import Iterator
 import pytest
 
 from swarmpy.model.endpoints import AppProtocol
-from swarmpy.worker.dataplane.proxy.end import End
 from swarmpy.worker.dataplane.proxy.http_connection import HttpConnection
 from tests.support.balancer import Handler, Rig, eventually, hang_up, reset, rig
 from tests.support.http_peers import read_head, read_reply, serving
@@ -131,14 +130,14 @@ async def test_a_tunnel_whose_backend_is_gone_is_cut_by_the_next_write() -> None
 
 
 async def test_a_fault_in_one_connection_cuts_that_one_and_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    deliver = HttpConnection.deliver
+    on_request = HttpConnection.on_request
 
-    def faulty(self: HttpConnection, end: End, data: memoryview) -> bool:
+    def faulty(self: HttpConnection, data: memoryview) -> None:
         if b"/fault" in bytes(data):
             raise RuntimeError("a fault of our own")
-        return deliver(self, end, data)
+        on_request(self, data)
 
-    monkeypatch.setattr(HttpConnection, "deliver", faulty)
+    monkeypatch.setattr(HttpConnection, "on_request", faulty)
     async with rig(HTTP) as r, asyncio.timeout(DEADLINE_S):
         r.ready([await r.peers.start("t", serving(b"t"))])
         good, bad = await r.open(), await r.open()
