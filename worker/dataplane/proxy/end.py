@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import socket
 import struct
+import termios
 from typing import Final, Protocol
 
 from swarmpy.worker.dataplane.proxy.reactor import BROKEN, HUNG_UP, READABLE, WRITABLE, Reactor, Socket
@@ -12,7 +14,7 @@ from swarmpy.worker.dataplane.proxy.reactor import BROKEN, HUNG_UP, READABLE, WR
 ORDINARY: Final = READABLE | WRITABLE
 _MORE: Final = int(socket.MSG_MORE)
 """Has the kernel hold the last bytes back, so that they and the end of the stream are one packet."""
-_PEEK: Final = int(socket.MSG_PEEK)
+_NONE: Final = struct.pack("i", 0)
 _FAILED: Final = -1
 _ROUNDS: Final = 8
 """Full buffers moved in one turn before other sockets get theirs."""
@@ -245,11 +247,8 @@ class End:
         return not self.at_eof and hasattr(self, "peer") and bool(self.peer.pending)
 
     def has_input(self) -> bool:
-        """Say whether bytes wait to be read; they stay where they are."""
-        try:
-            return bool(self.sock.recv(1, _PEEK))
-        except OSError:
-            return False
+        """Say whether bytes wait to be read. Not by a peek: that would take the word of a reset away."""
+        return fcntl.ioctl(self.sock.fileno(), termios.FIONREAD, _NONE) != _NONE
 
     def unblock(self) -> None:
         """Read again, at once if something arrived meanwhile."""

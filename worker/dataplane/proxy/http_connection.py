@@ -124,11 +124,11 @@ class HttpConnection(TcpConnection):
             self.client.unblock()
 
     def on_response(self, upstream: End, data: memoryview) -> None:
-        exchange = self.exchange
-        if exchange.idle:
+        if self.exchange.idle:
             # Nobody asked: a farewell such as 408 to a connection it found too long idle.
             self._detach()
             return
+        exchange = self.exchange
         answered = exchange.answered
         # Not while more are to come: the client would take those behind it for unanswered.
         last_begins = not exchange.answering and exchange.begun == answered + 1

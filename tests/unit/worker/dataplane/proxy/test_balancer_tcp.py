@@ -11,6 +11,7 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.worker.dataplane.proxy.api import Limits, ListenKey
+from swarmpy.worker.dataplane.proxy.end import RESET
 from tests.support.balancer import SERVICE, TARGET, Handler, Rig, backend, eventually, hang_up, reset, rig
 from tests.support.clock import settle
 from tests.support.ports import free_port
@@ -352,3 +353,18 @@ async def test_stopping_lets_connections_end() -> None:
             writer.write_eof()
             assert await reader.read() == b"last words"
             await closing
+
+
+async def test_a_client_that_resets_before_it_is_accepted_holds_no_backend() -> None:
+    over = asyncio.Event()
+
+    async def deaf(_reader: asyncio.StreamReader, _writer: asyncio.StreamWriter) -> None:
+        await over.wait()
+
+    async with rig() as r:
+        r.ready([await r.peers.start("t", deaf)])
+        with socket.create_connection(r.key[:2]) as client:
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
+        await eventually(lambda: r.row().failed == 1)
+        assert r.row().active == 0
+        over.set()
