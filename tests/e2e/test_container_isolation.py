@@ -156,6 +156,11 @@ def _running(mark: str) -> list[str]:
     return found
 
 
+async def test_memory_where_the_image_has_nothing_is_open_to_all_in_each_run(node: Node, image: str) -> None:
+    await node.cli("create", "--name", "again", "--tmpfs", "/scratch", image, "stat", "-c", "%a", "/scratch")
+    assert [(await node.cli("start", "-a", "again")).out for _ in range(2)] == ["1777\n"] * 2
+
+
 async def test_a_service_waits_for_a_node_that_allows_it(image: str) -> None:
     async with single_node() as node:
         await node.cli("swarm", "init")

@@ -32,7 +32,7 @@ exec unshare --mount sh -c 'mount -t tmpfs none /sys/fs/cgroup/unified && exec c
 @pytest.fixture(scope="module")
 def rig() -> Iterator[Rig]:
     with Rig() as rig:
-        asyncio.run(rig.load(web_1=busybox_image(files=[directory("data")])))
+        asyncio.run(rig.load(web_1=busybox_image(files=[directory("data"), directory("dev/shm")])))
         yield rig
 
 
@@ -63,8 +63,8 @@ async def test_a_volume_keeps_the_flags_of_its_mount(worker: RigWorker, flags: s
 
 
 async def test_memory_has_the_mode_of_the_directory_below_it(worker: RigWorker) -> None:
-    mounts = (Mount(type=MountType.TMPFS, target=target) for target in ("/data", "/new"))
-    assert await said(worker, "stat -c %a /data /new", *mounts) == "755\n1777\n"
+    mounts = (Mount(type=MountType.TMPFS, target=target) for target in ("/data", "/new/deep", "/dev/shm"))
+    assert await said(worker, "stat -c %a /data /new /new/deep /dev/shm", *mounts) == "755\n755\n1777\n1777\n"
 
 
 @pytest.mark.parametrize(

@@ -44,6 +44,12 @@ def depth(path: str) -> int:
     return 0 if path == "/" else path.count("/")
 
 
+def is_on_root(mount: Bind | Memory, wanted: Iterable[Bind | Memory]) -> bool:
+    """Tell whether a mount's place is a directory of the root file system, and not of another mount."""
+    others = (*(one["destination"] for one in _kernel(privileged=False)), *(_clean(one.target) for one in wanted))
+    return not any(_clean(mount.target).startswith(f"{other}/") for other in others)
+
+
 def _kernel(*, privileged: bool) -> list[dict[str, Any]]:
     guarded = ["nosuid", "noexec", "nodev"]
     system = guarded if privileged else [*guarded, "ro"]

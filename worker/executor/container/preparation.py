@@ -43,7 +43,7 @@ from swarmpy.worker.network.attachment import Attachment
 from swarmpy.worker.oci.command import INIT_TARGET, environment
 from swarmpy.worker.oci.facts import Abilities, Bind, Bundle, Device, Memory
 from swarmpy.worker.oci.limits import resources
-from swarmpy.worker.oci.mounts import depth
+from swarmpy.worker.oci.mounts import depth, is_on_root
 from swarmpy.worker.oci.spec import build_spec
 from swarmpy.worker.oci.users import User, resolve
 from swarmpy.worker.payload.files import TaskFiles
@@ -222,7 +222,7 @@ class Preparation:
 
         runc gives it the directory's mode whatever it is told, crun the one that it is told.
         """
-        wanted = {one.target: one.mode for one in mounts if isinstance(one, Memory)}
+        wanted = {one.target: one.mode for one in mounts if isinstance(one, Memory) and is_on_root(one, mounts)}
         if not wanted:
             return mounts
         found = await self._rootfs.look(self._rootfs.of(root, writable=True), lambda: settle_modes(wanted))

@@ -23,6 +23,7 @@ from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.copying import Marks, copy_into
 from swarmpy.worker.volume import mounting
 
+_OPEN_TO_ALL: Final = 0o1777
 _CLONE_NEWNS: Final = 0x00020000
 _CLONE_FS: Final = 0x00000200
 _OWN_MOUNTS: Final = Path("proc/thread-self/mountinfo")
@@ -165,15 +166,20 @@ def _check(result: int, what: str) -> None:
 
 
 def settle_modes(modes: Mapping[str, int | None]) -> dict[str, int]:
-    """Change the modes of directories of the root file system that this thread lives in, as far as they are there.
+    """Change the modes of directories of the root file system that this thread lives in.
 
-    Return the modes of those for which None is given.
+    Return the modes of those for which None is given. What is missing is made, open to all: the next start would take
+    the mode that a runtime has chosen for the image's.
     """
     found = {}
     for path, mode in modes.items():
         directory = Path(path)
         if not directory.is_dir():
-            continue
+            try:
+                directory.mkdir(parents=True)
+            except OSError:
+                continue  # the runtime says what is in the way
+            mode = _OPEN_TO_ALL if mode is None else mode
         if mode is None:
             found[path] = stat.S_IMODE(directory.stat().st_mode)
         else:
