@@ -161,4 +161,3 @@ class Worker:
             access.give_group(str(path))
             path.chmod(0o660)
             yield
-            path.unlink(missing_ok=True)

@@ -17,7 +17,7 @@ from swarmpy.manager.dispatcher.drain import Watermark
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.heartbeats import MISSED_BEATS, MISSED_BEATS_AFTER_TAKEOVER, Heartbeats, period_for
 from swarmpy.manager.dispatcher.orphans import Orphans
-from swarmpy.manager.dispatcher.pacing import Pacing
+from swarmpy.manager.dispatcher.pacing import Pacing, is_urgent
 from swarmpy.manager.dispatcher.session import WorkerSession, keys_of, place_of
 from swarmpy.manager.dispatcher.statuses import StatusWriter
 from swarmpy.manager.store.commit import Change, Commit
@@ -261,21 +261,17 @@ class Dispatcher:
 
     def _take_task(self, change: Change[Task]) -> None:
         before, after = change.before, change.after
+        task = after or before
+        session = None if task is None else self._sessions.get(task.node_id)
+        if session is None:
+            return
         if after is None:
-            if before is not None:
-                self._mark(before.node_id, before.id)
+            self._pacing.mark(session, change.id)
             return
         if after.state.is_stopped:
-            session = self._sessions.get(after.node_id)
-            if session is not None:
-                session.forget_stopped(after.id)
+            session.forget_stopped(after.id)
         if before is None or before.node_id != after.node_id or before.desired_state != after.desired_state:
-            self._mark(after.node_id, after.id)
-
-    def _mark(self, node_id: str, task_id: str) -> None:
-        session = self._sessions.get(node_id)
-        if session is not None:
-            self._pacing.mark(session, task_id)
+            self._pacing.mark(session, after.id, is_urgent=is_urgent(after, self.view))
 
     def _take_node(self, change: Change[Node]) -> None:
         if change.after is None:

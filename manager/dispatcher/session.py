@@ -105,6 +105,7 @@ class WorkerSession:
         if len(self._subscriptions) >= MAX_SUBSCRIPTIONS:
             raise SwarmError(Code.RESOURCE_EXHAUSTED, f"node {self.node_id} does not take log requests fast enough")
         self._subscriptions.append(subscription)
+        self.release_tasks()  # they go first: a worker has no log of a task that it does not know
         self._wake.set()
 
     def unsubscribe(self, subscription_id: str) -> None:

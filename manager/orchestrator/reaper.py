@@ -94,7 +94,7 @@ class Reaper:
         elif task.state.is_stopped or task.desired_state is TaskState.REMOVE:
             if before is None or (before.state, before.desired_state) != (task.state, task.desired_state):
                 self._places.add((task.service_id, task.place))  # it may go itself
-        elif before is None and self._store.view().count(TASKS, "place", f"{task.service_id}/{task.place}") > 1:
+        elif before is None and self._store.view().count(TASKS, "place", task.place_key) > 1:
             self._places.add((task.service_id, task.place))  # a new task pushes the place's oldest out
 
     def _template_left(self, task: Task) -> None:

@@ -220,7 +220,7 @@ class Scheduler:
         for task in tasks:
             if task.desired_state is not TaskState.READY or task.id in placement.nodes:
                 continue
-            for older in self._store.view().find(TASKS, "place", f"{task.service_id}/{task.place}"):
+            for older in self._store.view().find(TASKS, "place", task.place_key):
                 seat = self._fleet.seat(older.id) if older.created_at < task.created_at else None
                 if seat is not None and task.pinned_to in ("", seat.info.node.id):
                     found[task.id] = seat

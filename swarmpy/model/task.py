@@ -149,6 +149,11 @@ class Task(Model, frozen=True):
         return Place(self.slot, self.pinned_to, self.iteration)
 
     @property
+    def place_key(self) -> str:
+        """What the store finds all tasks of its place by, of whichever run."""
+        return f"{self.service_id}/{self.slot or self.pinned_to}"
+
+    @property
     def is_wanted(self) -> bool:
         """Whether the task is to run (or to wait for its start) and has not stopped: it holds its place."""
         return self.desired_state <= TaskState.RUNNING and self.state <= TaskState.RUNNING

@@ -6,12 +6,26 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
+import pytest
+
+from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.dispatcher.drain import Watermark
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
-from swarmpy.manager.dispatcher.pacing import AT_ONCE, FEWEST_A_ROUND, MOST_A_ROUND, ROUND_S, Pacing
+from swarmpy.manager.dispatcher.pacing import (
+    AT_ONCE,
+    FEWEST_A_ROUND,
+    LONGEST_WAIT_S,
+    MOST_A_ROUND,
+    ROUND_S,
+    Pacing,
+    is_urgent,
+)
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.state import State
+from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import AppliedView
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import leading
 
@@ -92,3 +106,40 @@ async def test_the_line_moves_slowly_while_tasks_keep_coming_and_quickly_afterwa
         await some.rounds(4 * AT_ONCE // MOST_A_ROUND)
         some.served()
         assert not any(session.has_tasks_to_tell for session in some.sessions)
+
+
+async def test_nobody_waits_for_longer_than_the_orchestrator_does() -> None:
+    rounds = round(LONGEST_WAIT_S / ROUND_S) + 1
+    async with paced(AT_ONCE + rounds * FEWEST_A_ROUND + MOST_A_ROUND) as some:
+        some.mark_all("a")
+        for _ in range(rounds):
+            for _ in range(MOST_A_ROUND):
+                some.pacing.mark(some.sessions[0], "more")
+            await some.rounds(1)
+        assert told(some.sessions[-1]) == ["a"]
+
+
+async def test_an_urgent_task_and_a_request_for_logs_end_the_wait() -> None:
+    async with paced(AT_ONCE + 2) as some:
+        some.mark_all("a")
+        *_, one, other = some.sessions
+        some.pacing.mark(one, "b", is_urgent=True)
+        other.subscribe(pb.LogSubscription(id="logs", task_ids=["a"]))
+        assert (told(one), told(other)) == (["a", "b"], ["a", "log_subscription"])
+
+
+@pytest.mark.parametrize(
+    ("desired", "in_slot", "urgent"),
+    [
+        (TaskState.RUNNING, 1, False),
+        (TaskState.RUNNING, 2, True),
+        (TaskState.READY, 2, True),
+        (TaskState.SHUTDOWN, 1, True),
+        (TaskState.REMOVE, 2, False),
+    ],
+)
+def test_successors_and_what_they_wait_for_are_urgent(desired: TaskState, in_slot: int, urgent: bool) -> None:
+    state = State()
+    tasks = [Task(id=f"t{n}", service_id="s", spec_version=1, slot=1, desired_state=desired) for n in range(in_slot)]
+    state.rows(TASKS).load(tasks)
+    assert is_urgent(tasks[-1], AppliedView(state)) is urgent
