@@ -136,9 +136,10 @@ class Dispatcher:
                 self._forget(session.node_id)
 
     def beat(self, session: WorkerSession) -> None:
-        """Note that a session's node lives."""
+        """Note that a session's node lives. If the cluster has grown since it began, it has as long as newer ones."""
         session.heard_at_s = self._clock.monotonic()
-        self._heartbeats.beat(session.node_id, session.heard_at_s, session.heartbeat_period_s)
+        period_s = period_for(len(self._heartbeats), session.heartbeat_period_s)
+        self._heartbeats.beat(session.node_id, session.heard_at_s, period_s)
 
     def report_endpoints(self, node_id: str, revision: int, busy: Iterable[str]) -> None:
         """Take in how far a node's data plane has come, and tell the workers that wait for it."""

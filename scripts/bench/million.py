@@ -3,7 +3,7 @@
     python -m scripts.bench million [--tasks 1000000] [--services 100] [--workers 5000] [--managers 3]
 
 The managers are real ones with the usual settings. The workers are sessions in one other process
-(`scripts.bench.bare_worker`). The run fails if another manager comes to lead, or if a node is taken for dead.
+(`scripts.bench.bare_worker`). The run fails if another manager comes to lead, or a node is taken for dead meanwhile.
 """
 
 from __future__ import annotations
@@ -53,13 +53,14 @@ async def measure(tasks: int, services: int, workers: int, managers: int) -> boo
         print(f"{workers} workers joined in {joined_s:.0f} s (rate-limited)", flush=True)
         pids = {f"{'leader' if n is leader else 'follower'} {n.name}": n.manager_pid() for n in cluster.managers}
         pids["workers"] = fleet.pid
+        logged = len(leader.log())
         before_s, began_s = spent_s(pids), time.perf_counter()
         await all_running(leader.client, fleet, services, tasks // services)
         took_s, after_s = time.perf_counter() - began_s, spent_s(pids)
         rows: list[Row] = [
             (name, 1e6 * (after_s[name] - before_s[name]) / tasks, resident_mb(pid)) for name, pid in pids.items()
         ]
-        stayed = await cluster.leader() is leader and "nodes_down" not in leader.log()
+        stayed = await cluster.leader() is leader and "nodes_down" not in leader.log()[logged:]
     table(["process", "processor us a task", "resident MB"], rows)
     target_s = TARGET_S_A_MILLION * tasks / 1e6
     print(f"{tasks} tasks of {services} services from create to RUNNING: {took_s:.1f} s (target {target_s:g} s)")

@@ -9,6 +9,7 @@ import pytest
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
+from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.node import Node
 from swarmpy.model.states import NodeState
@@ -46,3 +47,15 @@ async def test_very_many_live_nodes_beat_more_rarely(
             await worker.hello(welcome=False)
             assert (await worker.next("welcome")).heartbeat_period_s == period_s
             worker.call.cancel()
+
+
+async def test_a_node_of_the_first_hour_has_as_long_as_those_that_came_later(tmp_path: Path) -> None:
+    async with dispatching(tmp_path) as desk, desk.worker() as worker:
+        for number in range(2500):
+            later = WorkerSession(
+                "s", f"later{number}", heartbeat_period_s=10, endpoints_revision=0, wants_endpoints=False
+            )
+            desk.dispatcher.beat(later)
+        await worker.synced(1)
+        await desk.clock.advance(29.0)
+        assert desk.node().state is NodeState.READY
