@@ -10,16 +10,24 @@ from typing import Final, TypeVar
 DEADLINE_S: Final = 60.0
 _SOONEST_S: Final = 0.02
 _RAREST_S: Final = 0.25
+_PAUSE_A_LOOK: Final = 5
+_SLOWEST_S: Final = 0.5
 
 T = TypeVar("T")
 
 
-def pauses() -> Iterator[float]:
-    """Give the seconds to wait between one look and the next: each costs who is looked at, so they become rarer."""
-    pause_s = _SOONEST_S
+def pauses(soonest_s: float = _SOONEST_S) -> Iterator[float]:
+    """Give the seconds to wait after each look: each costs who is looked at, so they become rarer.
+
+    So they do where looks take long: on a busy machine they would take the processors from what is waited for.
+    """
+    usual_s, look_s = soonest_s, 0.0
     while True:
+        pause_s = max(usual_s, min(_PAUSE_A_LOOK * look_s, _SLOWEST_S))
+        given_s = time.monotonic()
         yield pause_s
-        pause_s = min(1.1 * pause_s, _RAREST_S)
+        look_s = time.monotonic() - given_s - pause_s
+        usual_s = min(1.1 * usual_s, _RAREST_S)
 
 
 async def until(ask: Callable[[], Awaitable[T | None]], *, what: str, deadline_s: float = DEADLINE_S) -> T:

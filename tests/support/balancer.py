@@ -8,6 +8,7 @@ import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
+from scripts.cluster.waiting import pauses
 from swarmpy.model.endpoints import AppProtocol, Backend, HostPort, ServicePort
 from swarmpy.worker.dataplane.proxy.api import CounterRow, Limits, ListenKey
 from swarmpy.worker.dataplane.proxy.balancer import Balancer
@@ -134,8 +135,10 @@ async def rig(protocol: AppProtocol = AppProtocol.TCP, limits: Limits | None = N
 async def eventually(condition: Callable[..., bool], *args: object, deadline_s: float = 20.0) -> None:
     """Return once `condition(*args)` holds; fail the test if it does not within real `deadline_s`."""
     async with asyncio.timeout(deadline_s):
-        while not condition(*args):  # noqa: ASYNC110  # sockets and counters tell nobody that they changed
-            await asyncio.sleep(0.005)
+        for pause_s in pauses(0.005):  # sockets and counters tell nobody that they changed
+            if condition(*args):
+                return
+            await asyncio.sleep(pause_s)
 
 
 def reset(writer: asyncio.StreamWriter) -> None:

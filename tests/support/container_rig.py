@@ -16,6 +16,7 @@ from typing import Final, Self, TypeVar
 
 import msgspec
 
+from scripts.cluster.waiting import pauses
 from swarmpy.clock import SystemClock
 from swarmpy.model.node import Platform
 from swarmpy.model.states import Runtime, TaskState
@@ -289,10 +290,10 @@ class RigWorker:
 async def until(ask: Callable[[], T | None], what: str) -> T:
     """Return the first true answer; fail after a deadline."""
     loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + DEADLINE_S
+    deadline_s, waits = loop.time() + DEADLINE_S, pauses(0.005)
     while not (answer := ask()):
         assert loop.time() < deadline_s, f"did not come true in {DEADLINE_S:g} s: {what}"
-        await asyncio.sleep(0.005)
+        await asyncio.sleep(next(waits))
     return answer
 
 
