@@ -1,6 +1,6 @@
 """Services of containers on one node, beside Docker Swarm: created, removed, updated one at a time; and their memory.
 
-python -m scripts.bench containers [--rounds 5] [--replicas 1,10,100] [--overlay]
+python -m scripts.bench containers [--rounds 5] [--replicas 1,10,100] [--overlay] [--runtime crun]
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from swarmpy.client import Client
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.spec import ContainerSpec, NetworkAttachment, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
+from swarmpy.node_file import NAME
 from swarmpy.worker.containerd.runtime import namespace_of
 from tests.support.images import busybox_entries, busybox_image, tar_bytes, write_layout_tar
 
@@ -190,8 +191,12 @@ async def docker_with_image(daemon: Daemon) -> Docker:
     return Docker(daemon)
 
 
-async def measure_ours(sizes: list[int], rounds: int, *, overlay: bool) -> list[dict[str, float]]:
+async def measure_ours(sizes: list[int], rounds: int, runtime: str, *, overlay: bool) -> list[dict[str, float]]:
     async with Cluster() as cluster:
+        if runtime:
+            (cluster.manager.state_dir / NAME).write_text(f'[containers]\nruntime = "{runtime}"\n')
+            await cluster.manager.restart()
+            await cluster.leader()
         ours = await with_image(cluster)
         if overlay:
             await cluster.client.networks.create(NetworkSpec(name=NETWORK, subnet=SUBNET))
@@ -215,8 +220,8 @@ async def measure_docker(sizes: list[int], rounds: int, *, overlay: bool) -> lis
         return [await take(docker, sizes, number) for number in range(1, rounds + 1)]
 
 
-async def measure(sizes: list[int], rounds: int, *, overlay: bool) -> None:
-    ours = await measure_ours(sizes, rounds, overlay=overlay)
+async def measure(sizes: list[int], rounds: int, runtime: str, *, overlay: bool) -> None:
+    ours = await measure_ours(sizes, rounds, runtime, overlay=overlay)
     reason = why_not()
     theirs = await measure_docker(sizes, rounds, overlay=overlay) if reason is None else []
     rows = []
@@ -236,11 +241,13 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--replicas", default="1,10,100")
     parser.add_argument("--overlay", action="store_true", help="join all of them to an overlay")
+    parser.add_argument("--runtime", default="", help="what runs our containers; Docker keeps runc")
     given = parser.parse_args()
     if os.geteuid() != 0:
         print("containers take root: nothing was measured")
         return 0
-    asyncio.run(measure([int(n) for n in given.replicas.split(",")], given.rounds, overlay=given.overlay))
+    sizes = [int(n) for n in given.replicas.split(",")]
+    asyncio.run(measure(sizes, given.rounds, given.runtime, overlay=given.overlay))
     return 0
 
 
