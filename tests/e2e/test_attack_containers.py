@@ -53,14 +53,14 @@ async def restart_worker(node: Node) -> None:
 
 
 async def test_a_port_stays_with_the_container_that_has_it_now(node: Node, image: str) -> None:
-    publish = ("-p", "18080:80")
+    publish = ("-p", "17082:80")
     await node.cli("run", "-d", "--name", "former", *publish, image)
     await node.cli("stop", "former")
     await node.cli("run", "-d", "--name", "present", *publish, image)
     await restart_worker(node)
     third = await node.cli("run", "--name", "third", *publish, image, check=False)
     assert third.status == 125
-    assert "tcp port 18080 is already allocated" in third.err
+    assert "tcp port 17082 is already allocated" in third.err
     await node.cli("rm", "-f", "former", "present", "third")
 
 
