@@ -96,7 +96,7 @@ class Orchestrator:
             await asyncio.sleep(0)
 
     def _absorb(self, commits: Iterable[Commit]) -> None:
-        backlog, has_successors = self._backlog, False
+        backlog, room_appeared = self._backlog, False
         for commit in commits:
             for service_change in commit.of(SERVICES):
                 backlog.service_changed(service_change)
@@ -105,9 +105,9 @@ class Orchestrator:
             for node_change in commit.of(NODES):
                 if matters_to_tasks(node_change.before, node_change.after):
                     self._look_at_node(node_change.id)
-                has_successors |= may_take_over(node_change.before, node_change.after)
+                room_appeared |= may_take_over(node_change.before, node_change.after)
                 backlog.node_changed(node_change)
-        if has_successors:
+        if room_appeared:
             for node in self._store.view().all(NODES):
                 if node.state is NodeState.DOWN:
                     self._look_at_node(node.id)

@@ -103,7 +103,7 @@ def expected(view: View, fleet: Fleet) -> Mapping[str, NodeInfo]:
 
 def _has_successor(view: View, task: Task) -> bool:
     """Tell whether a younger task at the same place has a node."""
-    there = view.find(TASKS, "place", f"{task.service_id}/{task.place}")
+    there = view.find(TASKS, "place", task.place_key)
     return any(other.occupies_node and other.created_at > task.created_at for other in there)
 
 
