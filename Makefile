@@ -2,7 +2,9 @@
 # the network for packages.
 
 SHELL := /bin/bash
-PYTHON ?= $(or $(shell command -v python3.11 || command -v python3),python3)
+# The distribution's own Python, if it will do: it is what nodes run on, and it is built for speed.
+FIT := 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))'
+PYTHON ?= $(shell /usr/bin/python3 -c $(FIT) 2>/dev/null && echo /usr/bin/python3 || command -v python3.11 || echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed

@@ -9,6 +9,7 @@ from typing import Protocol
 import structlog
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.failure_groups import failures
 from swarmpy.manager.raft.types import Leadership
 
 log = structlog.get_logger()
@@ -101,7 +102,7 @@ async def _named(name: str, loop: Loop) -> None:
     try:
         await loop.run()
     except Exception as error:
-        if _is_of_the_log(error):
+        if all(map(_is_of_the_log, failures(error))):
             log.info("loop_lost_its_writes", loop=name, reason=str(error))
         else:
             log.error("loop_failed", loop=name, exc_info=error)
@@ -113,9 +114,7 @@ async def _named(name: str, loop: Loop) -> None:
 
 
 def _is_of_the_log(error: BaseException) -> bool:
-    """Tell whether nothing failed but writes, and those as they do when another manager leads or the disk is full."""
-    if isinstance(error, BaseExceptionGroup):
-        return all(map(_is_of_the_log, error.exceptions))
+    """Tell whether a write failed, and that as it does when another manager leads or the disk is full."""
     if not isinstance(error, SwarmError):
         return False
     # A transaction that is too large is refused by the same code, for good: that is a loop's bug.

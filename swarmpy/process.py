@@ -16,8 +16,10 @@ from typing import Final, NamedTuple
 import structlog
 
 from swarmpy import refusal
+from swarmpy.cancelling import mend_timeouts
 from swarmpy.child_options import read_options
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.failure_groups import first
 
 log = structlog.get_logger()
 
@@ -85,10 +87,11 @@ def run(process: str, state_dir: Path, serve: Callable[[], Awaitable[None]]) -> 
     """
     note = refusal.note(state_dir / "run", process)
     note.unlink(missing_ok=True)
+    mend_timeouts()
     try:
         asyncio.run(_until_signal(serve))
     except BaseExceptionGroup as group:
-        return _failed(process, note, _first(group))
+        return _failed(process, note, first(group))
     except Exception as error:  # noqa: BLE001  # the process's boundary
         return _failed(process, note, error)
     return 0
@@ -110,13 +113,6 @@ async def _until_signal(serve: Callable[[], Awaitable[None]]) -> None:
         await task
     except asyncio.CancelledError:
         log.info("stopped")
-
-
-def _first(error: BaseException) -> BaseException:
-    """Return the first failure that is not a group: what the others followed from."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
 
 
 def _failed(process: str, note: Path, error: BaseException) -> int:

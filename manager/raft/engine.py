@@ -16,6 +16,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.failure_groups import first
 from swarmpy.manager.raft.early_election import JITTER_S, stand_pauses_s
 from swarmpy.manager.raft.log.faults import LogFailedError
 from swarmpy.manager.raft.node import RaftNode
@@ -112,8 +113,8 @@ class Engine:
                     for task in self._tasks:
                         task.cancel()
             self._node.seal()
-        except ExceptionGroup as failures:  # a TaskGroup wraps the one error there is
-            raise failures.exceptions[0] from None
+        except ExceptionGroup as group:
+            raise first(group) from None
         finally:
             await _let_streams_end()
 

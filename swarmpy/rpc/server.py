@@ -12,6 +12,7 @@ import grpc.aio
 import structlog
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.failure_groups import first
 from swarmpy.rpc.status import STATUS, to_metadata
 
 log = structlog.get_logger()
@@ -91,9 +92,8 @@ async def serving(server: grpc.aio.Server, grace_s: float) -> AsyncIterator[None
         await server.stop(grace_s)
 
 
-async def _abort(context: Context, method: str, error: Exception) -> NoReturn:
-    while isinstance(error, ExceptionGroup):
-        error = error.exceptions[0]  # the first failure is what the others followed from
+async def _abort(context: Context, method: str, raised: Exception) -> NoReturn:
+    error = first(raised)
     if isinstance(error, grpc.aio.AbortError | grpc.aio.BaseError):
         raise error
     if isinstance(error, ValueError):

@@ -50,8 +50,8 @@ def sdist(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def wheel(sdist: Path) -> Path:
     """The wheel, built of the archive: so that has everything, too."""
     unpacked = sdist.parent.with_name("unpacked")
-    with tarfile.open(sdist) as archive:
-        archive.extractall(unpacked, filter="data")
+    unpacked.mkdir()
+    subprocess.run(["tar", "-xf", sdist, "-C", unpacked], check=True)
     (sources,) = unpacked.iterdir()
     return build("build_wheel", sources, sdist.parent.with_name("wheel"))
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import os
 import subprocess
-import tarfile
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -75,8 +73,7 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if packed.returncode:
         pytest.skip(f"this clone does not reach back to {RELEASED}")
     directory = tmp_path_factory.mktemp("release")
-    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:
-        tar.extractall(directory, filter="data")
+    subprocess.run(["tar", "-x", "-C", directory], input=packed.stdout, check=True)
     return directory
 
 

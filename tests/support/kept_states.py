@@ -5,7 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import shutil
-import tarfile
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,8 +18,7 @@ STATES: Final = sorted((Path(__file__).parents[1] / "testdata" / "states").glob(
 
 def unpack(archive: Path, directory: Path) -> None:
     """Put what `scripts.keep_state` packed into a directory that is there."""
-    with tarfile.open(archive) as tar:
-        tar.extractall(directory, filter="tar")
+    subprocess.run(["tar", "-xf", archive, "-C", directory], check=True)
 
 
 @contextmanager

@@ -12,6 +12,7 @@ import grpc.aio
 from google.protobuf.any_pb2 import Any
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.failure_groups import first
 from swarmpy.worker.containerd.api import events_pb2 as pb
 from swarmpy.worker.containerd.api import task_events_pb2 as task
 from swarmpy.worker.containerd.api.events_pb2_grpc import EventsStub
@@ -64,9 +65,8 @@ class Events:
                 knocking.cancel()
         except TimeoutError as error:
             raise SwarmError(Code.DEADLINE_EXCEEDED, f"cannot {_WHAT}: none came in time") from error
-        except BaseExceptionGroup as group_error:
-            # The first is why; the others are what it ended.
-            raise group_error.exceptions[0] from group_error
+        except ExceptionGroup as failures:
+            raise first(failures) from failures
         return early
 
     async def _publish_again_and_again(self, token: bytes) -> None:

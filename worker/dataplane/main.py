@@ -20,6 +20,7 @@ import uvloop
 
 from swarmpy import frugal, refusal
 from swarmpy import log as logs
+from swarmpy.cancelling import mend_timeouts
 from swarmpy.child_options import read_options, refuse_options
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
@@ -81,6 +82,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run the data plane until SIGTERM; return the exit code (78: fix the configuration first)."""
     settings = parse(argv)
     logs.configure("dataplane", level=settings.log_level)
+    mend_timeouts()
     try:
         with prepared(settings):
             raise_descriptor_limit()

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.failure_groups import final_first, ungrouped
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.platforms import Platform
 from swarmpy.worker.containerd.client import Containerd
@@ -144,7 +145,7 @@ class Puller:
             async with slots:
                 await self._blob(job, client, lease, blob, labels)
 
-        try:
+        with ungrouped(final_first):
             async with asyncio.TaskGroup() as group:
                 coming = {digest: group.create_task(fetch(blobs[digest])) for digest in layers}
 
@@ -159,8 +160,6 @@ class Puller:
                     fetched=fetched,
                     watch=lambda layer, there: job.tell(Stage.DONE if there else Stage.UNPACKING, layer, layer.size),
                 )
-        except* SwarmError as errors:
-            raise first_failure(errors) from errors
 
     async def _blob(
         self, job: Job, client: Containerd, lease: str, blob: Descriptor, labels: Mapping[str, str]
@@ -177,16 +176,3 @@ class Puller:
         # It may have been fetched under another pull's lease.
         await client.leases.add(lease, content_resource(blob.digest))
         job.tell(Stage.FETCHED if new else Stage.EXISTS, blob, blob.size)
-
-
-def first_failure(group: ExceptionGroup[SwarmError]) -> SwarmError:
-    """Return a failure of a group: one that is final before those that may pass."""
-    found: list[SwarmError] = []
-    pending: list[BaseException] = [group]
-    while pending:
-        error = pending.pop()
-        if isinstance(error, BaseExceptionGroup):
-            pending.extend(error.exceptions)
-        elif isinstance(error, SwarmError):
-            found.append(error)
-    return min(found, key=lambda error: error.retryable)

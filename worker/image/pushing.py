@@ -7,7 +7,7 @@ import random
 from collections.abc import AsyncIterator
 
 from swarmpy.clock import Clock
-from swarmpy.errors import SwarmError
+from swarmpy.failure_groups import final_first, ungrouped
 from swarmpy.registry.client import Registry
 from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.manifests import Descriptor
@@ -17,7 +17,6 @@ from swarmpy.registry.transport import Patience
 from swarmpy.registry.upload import Upload
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.image.exporting import Exporter, blobs_of
-from swarmpy.worker.image.pull import first_failure
 from swarmpy.worker.image.types import SOURCE_LABEL, PullEvent, Stage, Watch, source_labels
 
 
@@ -74,12 +73,10 @@ class Pusher:
                     tell(Stage.FETCHED if how == "uploaded" else Stage.EXISTS, blob, blob.size)
                     await self._client.content.set_labels(blob.digest, source_labels(name.domain, name.path))
 
-            try:
+            with ungrouped(final_first):
                 async with asyncio.TaskGroup() as group:
                     for blob in content:
                         group.create_task(send(blob))
-            except* SwarmError as errors:
-                raise first_failure(errors) from errors
             raw = await self._client.content.read_all(manifest.digest)
             digest = await upload.manifest(raw, manifest.media_type)
             tell(Stage.DONE, manifest, manifest.size)

@@ -12,6 +12,7 @@ from typing import Final
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.failure_groups import ungrouped
 from swarmpy.registry.manifests import LAYERS, OCI_LAYER, Descriptor
 from swarmpy.units import human_bytes
 from swarmpy.worker.containerd import types as containerd
@@ -118,13 +119,11 @@ class Unpacker:
         compression = LAYERS[step.layer.media_type]
         kind = OCI_LAYER + (f"+{compression}" if compression else "")
         layer = containerd.Descriptor(kind, step.layer.digest, step.layer.size)
-        try:
+        with ungrouped():
             async with asyncio.TaskGroup() as group:
                 guard = group.create_task(self._guard(step, key))
                 applied = await step.client.diff.apply(layer, mounts)
                 guard.cancel()
-        except* SwarmError as errors:
-            raise errors.exceptions[0] from errors
         return applied
 
     async def _guard(self, step: _Step, key: str) -> None:

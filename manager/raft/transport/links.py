@@ -15,6 +15,7 @@ from swarmpy.api.v1 import raft_pb2 as pb
 from swarmpy.cancelling import end_if_cancelled
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.failure_groups import ungrouped
 from swarmpy.manager.raft.transport.hello import check_hello, make_hello, read_hello
 from swarmpy.manager.raft.transport.outbox import Outbox
 from swarmpy.manager.raft.transport.wire import decode_batch, encode_batch
@@ -164,15 +165,13 @@ class Link:
         return hello
 
     async def _exchange(self, call: _Call) -> None:
-        try:
+        with ungrouped():
             async with asyncio.TaskGroup() as group:
                 sender = group.create_task(self._send(call))
                 try:
                     await self._read(call)
                 finally:
                     sender.cancel()
-        except ExceptionGroup as failures:  # one end fails first; the other only follows
-            raise failures.exceptions[0] from None
 
     async def _send(self, call: _Call) -> None:
         while True:

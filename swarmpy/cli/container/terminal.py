@@ -18,6 +18,7 @@ import click
 from swarmpy.cli.output.raw import write_bytes
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid
+from swarmpy.failure_groups import ungrouped
 from swarmpy.notation.detach_keys import DetachKeys
 
 if TYPE_CHECKING:
@@ -56,10 +57,8 @@ async def converse(session: Session, at: ContainerSession, *, stdin: bool, sig_p
         sig_proxy: whether signals are passed on where there is no terminal.
         keys: what leaves the session, if typed at a terminal.
     """
-    try:
+    with ungrouped():
         return await _converse(session, at, stdin=stdin, sig_proxy=sig_proxy, keys=keys)
-    except ExceptionGroup as failures:
-        raise failures.exceptions[0] from None  # one side fails first; the other only follows
 
 
 async def _converse(session: Session, at: ContainerSession, *, stdin: bool, sig_proxy: bool, keys: bytes) -> Ended:

@@ -13,6 +13,7 @@ from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.session import Session
 from swarmpy.docker.events import FILTERS, node_event, passes
 from swarmpy.docker.text import timestamp
+from swarmpy.failure_groups import ungrouped
 from swarmpy.template.values import as_json
 
 if TYPE_CHECKING:
@@ -55,15 +56,13 @@ async def _follow(
         async for document in follow_cluster(client, session.now, _LOOK_S, session.warn_once):
             show(document, document["timeNano"] / 1e9)
 
-    try:
+    with ungrouped():
         async with asyncio.TaskGroup() as group:
             changes = [group.create_task(of_swarm())] if not until_at or until_at > session.now() else []
             async for event in client.containers.events(since=since_at, until=until_at):
                 show(node_event(event), event.at)
             for task in changes:
                 task.cancel()
-    except ExceptionGroup as failures:
-        raise failures.exceptions[0] from None
 
 
 def _lines(format_: str) -> Callable[[Document, float], str]:
