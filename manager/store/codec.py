@@ -7,8 +7,9 @@ its parent and its bytes, so equal digests mean equal histories.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Collection, Iterable, Sequence
+from itertools import groupby
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -25,6 +26,7 @@ _ROW_DECODERS: Final[dict[int, msgspec.msgpack.Decoder[Any]]] = {
 }
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _PLAIN: Final = 0
+_CHANGE_BYTES: Final = 40  # beside its row
 _NO_ROW: Final = msgspec.Raw(b"\xc0")
 
 
@@ -59,35 +61,52 @@ def encode_change(table: Table[Any], row_id: str, row: Any) -> EncodedChange:
     return EncodedChange(table.number, row_id, _NO_ROW if row is None else msgspec.Raw(_ENCODER.encode(row)))
 
 
-def change_bytes(change: EncodedChange) -> int:
-    """Return about how many bytes the change takes in an entry."""
-    return 40 + len(memoryview(change.row))
+def changes_bytes(changes: Collection[EncodedChange]) -> int:
+    """Return about how many bytes changes take in an entry."""
+    return _CHANGE_BYTES * len(changes) + sum([len(change.row) for change in changes])
 
 
-def row_bytes(row: Any) -> int:
-    """Return how many bytes a row takes in an entry; None takes none."""
-    return 0 if row is None else len(_ENCODER.encode(row))
+def rows_bytes(rows: Iterable[Any]) -> int:
+    """Return about how many bytes rows take in an entry; None takes none."""
+    there = [row for row in rows if row is not None]
+    return len(_ENCODER.encode(there)) if there else 0
 
 
-def decode_change(change: EncodedChange) -> tuple[Table[Any], str, Any]:
-    """Return the table, the id, and the row, None where it is deleted.
+class Run(NamedTuple):
+    """Changes of one table that follow each other: rows to put, or the ids of rows to delete."""
+
+    table: Table[Any]
+    rows: Sequence[Any] = ()
+    deleted: Sequence[str] = ()
+
+
+def decode_changes(changes: Iterable[EncodedChange]) -> list[Run]:
+    """Return changes in their order, and in runs: many rows are put much faster than single ones.
 
     Raises:
         SwarmError: NOT_SUPPORTED for an unknown table, CORRUPT for a row that cannot be read.
     """
-    table = _BY_NUMBER.get(change.table)
-    if table is None:
-        raise SwarmError(
-            Code.NOT_SUPPORTED,
-            f"a log entry writes to table number {change.table}, unknown to this version: upgrade this manager",
-        )
-    if change.row == _NO_ROW:
-        return table, change.id, None
-    try:
-        row = _ROW_DECODERS[change.table].decode(change.row)
-    except msgspec.MsgspecError as error:
-        raise SwarmError(Code.CORRUPT, f"{table.noun} {change.id} in a log entry cannot be read: {error}") from error
-    return table, change.id, row
+    runs = []
+    for (number, deletes), alike in groupby(changes, lambda change: (change.table, change.row == _NO_ROW)):
+        table, run = _BY_NUMBER.get(number), list(alike)
+        if table is None:
+            raise SwarmError(
+                Code.NOT_SUPPORTED,
+                f"a log entry writes to table number {number}, unknown to this version: upgrade this manager",
+            )
+        runs.append(Run(table, deleted=[change.id for change in run]) if deletes else Run(table, _rows(table, run)))
+    return runs
+
+
+def _rows(table: Table[Any], changes: Iterable[EncodedChange]) -> list[Any]:
+    decode, rows = _ROW_DECODERS[table.number].decode, []
+    for change in changes:
+        try:
+            rows.append(decode(change.row))
+        except msgspec.MsgspecError as error:
+            sentence = f"{table.noun} {change.id} in a log entry cannot be read: {error}"
+            raise SwarmError(Code.CORRUPT, sentence) from error
+    return rows
 
 
 def encode_entry(parent: bytes, revision: int, transactions: Sequence[EncodedTransaction]) -> bytes:

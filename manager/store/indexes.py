@@ -54,13 +54,16 @@ class KeyIndex(Generic[T]):
         if not bucket:
             del self._buckets[key]
 
-    def replace(self, before: T, row: T) -> None:
-        key = self._key(row)
-        if key == self._key(before):
-            self._buckets[key][row.id] = row
-        else:
-            self.remove(before)
-            self.load((row,))
+    def replace(self, pairs: Iterable[tuple[T, T]]) -> None:
+        """Put the second of each pair in the place of the first."""
+        buckets, key_of = self._buckets, self._key
+        for before, row in pairs:
+            key = key_of(row)
+            if key == key_of(before):
+                buckets[key][row.id] = row
+            else:
+                self.remove(before)
+                self.load((row,))
 
 
 class _Group(Generic[T]):
@@ -134,18 +137,19 @@ class PlaceIndex(Generic[T]):
         if len(held) == 1:
             (group.places[place],) = held.values()
 
-    def replace(self, before: T, row: T) -> None:
-        key, place = self._key(row), self._place(row)
-        if key != self._key(before) or place != self._place(before):
-            self.remove(before)
-            self.load((row,))
-            return
-        places = self._groups[key].places
-        held = places[place]
-        if isinstance(held, dict):
-            held[row.id] = row
-        else:
-            places[place] = row
+    def replace(self, pairs: Iterable[tuple[T, T]]) -> None:
+        """Put the second of each pair in the place of the first."""
+        groups, key_of, place_of = self._groups, self._key, self._place
+        for before, row in pairs:
+            group, place = groups.get(key_of(row)), place_of(row)
+            held = None if group is None else group.places.get(place)
+            if group is not None and held is before:
+                group.places[place] = row
+            elif isinstance(held, dict) and row.id in held:
+                held[row.id] = row
+            else:
+                self.remove(before)
+                self.load((row,))
 
 
 class _Places(Generic[T]):

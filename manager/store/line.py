@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.store.codec import EncodedTransaction, change_bytes, digest_of, encode_entry
+from swarmpy.manager.store.codec import EncodedTransaction, changes_bytes, digest_of, encode_entry
 from swarmpy.manager.store.limits import Limits
 from swarmpy.manager.store.overlay import Key
 
@@ -28,7 +28,7 @@ class Pending:
     def __post_init__(self) -> None:
         transaction = self.transaction
         self.changes = len(transaction.changes)
-        self.size_bytes = len(transaction.result) + sum(map(change_bytes, transaction.changes))
+        self.size_bytes = len(transaction.result) + changes_bytes(transaction.changes)
 
     def end(self, error: SwarmError | None) -> None:
         if not self.outcome.done():

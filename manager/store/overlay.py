@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from heapq import merge
 from itertools import islice
 from typing import Any, cast
@@ -17,31 +17,30 @@ Key = tuple[Table[Any], str]
 class _Layer:
     """One table's pending rows. `shadow` holds every id written or deleted, with the revision that did it last.
 
-    Rows are indexed from when somebody looks for them by a key: most are written, applied and gone before that.
+    Rows are indexed when somebody looks for them by a key: most are written, applied and gone before that.
     """
 
-    __slots__ = ("_indexed", "_table", "rows", "shadow")
+    __slots__ = ("_indexed", "_table", "rows", "shadow", "unindexed")
 
     def __init__(self, table: Table[Any]) -> None:
         self._table = table
         self._indexed: Rows[Any] | None = None
         self.rows: dict[str, Any] = {}
         self.shadow: dict[str, int] = {}
+        self.unindexed: dict[str, Any] = {}
 
     @property
     def indexed(self) -> Rows[Any]:
         if self._indexed is None:
             self._indexed = Rows(self._table)
-            self._indexed.load(list(self.rows.values()))
+        if self.unindexed:
+            self._indexed.put_all(list(self.unindexed.values()))
+            self.unindexed.clear()
         return self._indexed
-
-    def put(self, row: Any) -> None:
-        self.rows[row.id] = row
-        if self._indexed is not None:
-            self._indexed.put(row)
 
     def remove(self, row_id: str) -> None:
         self.rows.pop(row_id, None)
+        self.unindexed.pop(row_id, None)
         if self._indexed is not None:
             self._indexed.remove(row_id)
 
@@ -59,8 +58,8 @@ class Overlay:
     def get(self, table: Table[T], row_id: str) -> T | None:
         layer = self._layers.get(table)
         if layer is not None and row_id in layer.shadow:
-            return cast("T | None", layer.rows.get(row_id))
-        return self._state.rows(table).get(row_id)
+            return layer.rows.get(row_id)
+        return self._state.tables[table].get(row_id)
 
     def all(self, table: Table[T]) -> Collection[T]:
         base = self._state.rows(table).all()
@@ -88,34 +87,27 @@ class Overlay:
         rows = (pending.get(each) or base.get(each) for each in islice(ids, limit))
         return [row for row in rows if row is not None]
 
-    def pending(self, table: Table[Any], row_id: str) -> int | None:
-        """Return the revision of the pending write of that row, if there is one."""
-        layer = self._layers.get(table)
-        return None if layer is None else layer.shadow.get(row_id)
-
-    def write(self, table: Table[T], row_id: str, row: T | None, revision: int) -> None:
-        """Lay a row over the state, or with None its deletion."""
+    def write(self, table: Table[T], row_id: str, row: T | None, revision: int) -> int | None:
+        """Lay a row over the state, or with None its deletion; return the revision of a write that it covers."""
         layer = self._layers.get(table)
         if layer is None:
             layer = self._layers[table] = _Layer(table)
-        layer.shadow[row_id] = revision
+        covered, layer.shadow[row_id] = layer.shadow.get(row_id), revision
         if row is None:
             layer.remove(row_id)
         else:
-            layer.put(row)
+            layer.rows[row_id] = layer.unindexed[row_id] = row
+        return covered
 
-    def uncover(self, table: Table[Any], row_id: str) -> None:
-        """Drop the pending write of a row."""
-        layer = self._layers[table]
-        del layer.shadow[row_id]
-        layer.remove(row_id)
-        if not layer.shadow:
-            del self._layers[table]
-
-    def settle(self, table: Table[Any], row_id: str, revision: int) -> None:
-        """Drop the pending write of a row that is applied now, unless a later one covers it."""
-        if self.pending(table, row_id) == revision:
-            self.uncover(table, row_id)
+    def uncover(self, keys: Iterable[Key], revision: int) -> None:
+        """Drop the pending writes of a revision, as it is applied or undone, but for those that later ones cover."""
+        for table, row_id in keys:
+            layer = self._layers.get(table)
+            if layer is not None and layer.shadow.get(row_id) == revision:
+                del layer.shadow[row_id]
+                layer.remove(row_id)
+                if not layer.shadow:
+                    del self._layers[table]
 
     def reset(self, state: State) -> None:
         """Drop everything pending and lie over `state`."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from heapq import merge
 from typing import Final
 
@@ -27,9 +27,9 @@ class SortedIds:
         self._fresh_sorted = True
         self._removed = 0
 
-    def added(self, row_id: str) -> None:
+    def added(self, ids: Iterable[str]) -> None:
         if self._main is not None:
-            self._fresh.append(row_id)
+            self._fresh.extend(ids)
             self._fresh_sorted = False
 
     def removed(self) -> None:

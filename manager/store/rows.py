@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import islice
 from typing import Generic
 
@@ -14,11 +14,12 @@ from swarmpy.manager.store.tables import T, Table
 class Rows(Generic[T]):
     """Rows by id. Collections that it returns are views: valid until the next change."""
 
-    __slots__ = ("_by_name", "_indexes", "_order", "_rows", "table")
+    __slots__ = ("_by_name", "_indexes", "_order", "_rows", "get", "table")
 
     def __init__(self, table: Table[T]) -> None:
         self.table = table
         self._rows: dict[str, T] = {}
+        self.get: Callable[[str], T | None] = self._rows.get
         self._indexes: list[KeyIndex[T] | PlaceIndex[T]] = []
         self._by_name: dict[str, RowIndex[T]] = {}
         self._order = SortedIds(self._rows)
@@ -38,9 +39,6 @@ class Rows(Generic[T]):
 
     def __contains__(self, row_id: object) -> bool:
         return row_id in self._rows
-
-    def get(self, row_id: str) -> T | None:
-        return self._rows.get(row_id)
 
     def all(self) -> Collection[T]:
         return self._rows.values()
@@ -67,26 +65,37 @@ class Rows(Generic[T]):
         return [self._rows[each] for each in islice(self.ids_after(row_id), limit)]
 
     def load(self, rows: Sequence[T]) -> None:
-        """Add rows whose ids are new; much faster than `put` for many."""
+        """Add rows whose ids are new."""
         for row in rows:
             self._rows[row.id] = row
-            self._order.added(row.id)
+        self._order.added(row.id for row in rows)
         for index in self._indexes:
             index.load(rows)
 
     def put(self, row: T) -> T | None:
         """Add or replace a row and return the one that was there."""
-        row_id = row.id
-        before = self._rows.get(row_id)
-        self._rows[row_id] = row
-        if before is None:
-            self._order.added(row_id)
+        return self.put_all((row,))[0]
+
+    def put_all(self, rows: Sequence[T]) -> list[T | None]:
+        """Add or replace rows, no two of one id, and return those that were there."""
+        by_id = self._rows
+        were: list[T | None] = []
+        new: list[T] = []
+        replaced: list[tuple[T, T]] = []
+        for row in rows:
+            before = by_id.get(row.id)
+            were.append(before)
+            if before is None:
+                new.append(row)
+            else:
+                by_id[row.id] = row
+                replaced.append((before, row))
+        if replaced:
             for index in self._indexes:
-                index.load((row,))
-        else:
-            for index in self._indexes:
-                index.replace(before, row)
-        return before
+                index.replace(replaced)
+        if new:
+            self.load(new)
+        return were
 
     def remove(self, row_id: str) -> T | None:
         """Drop a row and return it; None if there is none."""

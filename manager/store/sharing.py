@@ -33,14 +33,11 @@ class Sharing:
         """Share the values of rows that nobody else holds yet. Each stays equal to itself."""
         # Field by field over many rows takes a third of the time of row by row.
         for field, get in self._texts:
-            for row in rows:
-                text = get(row)
-                if text:
-                    force_setattr(row, field, sys.intern(text))
+            for row in filter(get, rows):
+                force_setattr(row, field, sys.intern(get(row)))
         for field, get, pool in self._values:
-            for row in rows:
+            for row in filter(get, rows):
                 value = get(row)
-                if value:
-                    force_setattr(row, field, pool.setdefault(value, value))
+                force_setattr(row, field, pool.setdefault(value, value))
             if len(pool) > _POOL_SIZE:
                 pool.clear()

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable
-from typing import Any, Final, cast
+from itertools import repeat
+from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store import codec
@@ -26,7 +26,7 @@ class State:
         digest: what the next entry must name as its parent.
     """
 
-    __slots__ = ("_sharing", "_tables", "digest", "index", "requests", "revision")
+    __slots__ = ("_sharing", "digest", "index", "requests", "revision", "tables")
 
     def __init__(self) -> None:
         self.revision = 0
@@ -34,10 +34,10 @@ class State:
         self.digest = GENESIS
         self.requests = Requests()
         self._sharing = {table: Sharing(table) for table in TABLES}
-        self._tables: dict[Table[Any], Rows[Any]] = {table: Rows(table) for table in TABLES}
+        self.tables: dict[Table[Any], Rows[Any]] = {table: Rows(table) for table in TABLES}
 
     def rows(self, table: Table[T]) -> Rows[T]:
-        return cast("Rows[T]", self._tables[table])
+        return self.tables[table]
 
     def sharing(self, table: Table[Any]) -> Sharing:
         return self._sharing[table]
@@ -60,32 +60,22 @@ class State:
         if body.revision != self.revision + 1:
             raise SwarmError(Code.CORRUPT, f"log entry {index} has revision {body.revision} after {self.revision}")
         # All of it is decoded before any of it is applied, so that a bad entry leaves the state as it was.
-        decoded = [[codec.decode_change(change) for change in each.changes] for each in body.transactions]
-        self._share(decoded)
+        decoded = [codec.decode_changes(transaction.changes) for transaction in body.transactions]
         commits = []
-        for transaction, changes in zip(body.transactions, decoded, strict=True):
+        for transaction, runs in zip(body.transactions, decoded, strict=True):
             self.revision += 1
-            done = tuple(self._put(*change) for change in changes)
-            replaced_bytes = sum(codec.row_bytes(change.before) for change in done)
-            commits.append(Commit(self.revision, done, replaced_bytes))
+            done = [change for run in runs for change in self._carry_out(run)]
+            replaced_bytes = codec.rows_bytes([change.before for change in done])
+            commits.append(Commit(self.revision, tuple(done), replaced_bytes))
             if transaction.request_id:
                 self.requests.add(transaction.request_id, transaction.result)
         self.index = index
         self.digest = codec.digest_of(data)
         return commits
 
-    def _share(self, decoded: Iterable[Iterable[tuple[Table[Any], str, Any]]]) -> None:
-        """Share the values of an entry's rows, a table at a time: for single rows it takes three times as long."""
-        rows: defaultdict[Table[Any], list[Any]] = defaultdict(list)
-        for changes in decoded:
-            for table, _, row in changes:
-                if row is not None:
-                    rows[table].append(row)
-        for table, found in rows.items():
-            self._sharing[table].share(found)
-
-    def _put(self, table: Table[Any], row_id: str, row: Any) -> Change[Any]:
-        rows = self._tables[table]
-        if row is None:
-            return Change(table, rows.remove(row_id), None)
-        return Change(table, rows.put(row), row)
+    def _carry_out(self, run: codec.Run) -> Iterable[Change[Any]]:
+        table, rows = run.table, self.tables[run.table]
+        if run.deleted:
+            return [Change(table, rows.remove(row_id), None) for row_id in run.deleted]
+        self._sharing[table].share(run.rows)
+        return map(Change, repeat(table), rows.put_all(run.rows), run.rows)

@@ -258,8 +258,7 @@ class Store:
     def _settle(self, entry: Entry) -> None:
         """End the transactions of an entry of ours that is applied, and lift what they laid over the state."""
         for pending in entry.group:
-            for table, row_id in pending.keys:
-                self._overlay.settle(table, row_id, pending.revision)
+            self._overlay.uncover(pending.keys, pending.revision)
             self._requests.pop(pending.transaction.request_id, None)
             pending.end(None)
 

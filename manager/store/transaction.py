@@ -42,7 +42,7 @@ class Transaction(View, Protocol):
 class OverlayTransaction:
     """A Transaction that writes into the overlay at once and remembers how to undo that."""
 
-    __slots__ = ("_done", "_encoded", "_limits", "_overlay", "_size_bytes", "_touched", "revision")
+    __slots__ = ("_deleted", "_done", "_encoded", "_limits", "_overlay", "_size_bytes", "_touched", "revision")
 
     def __init__(self, overlay: Overlay, limits: Limits) -> None:
         self._overlay, self._limits = overlay, limits
@@ -50,6 +50,7 @@ class OverlayTransaction:
         self._encoded: dict[Key, EncodedChange] = {}
         self.revision = overlay.revision + 1
         self._touched: dict[Key, tuple[Any, int | None]] = {}
+        self._deleted: set[Key] = set()
         self._done = False
 
     @property
@@ -93,23 +94,22 @@ class OverlayTransaction:
         stored = self._overlay.get(table, row_id)
         if stored is None:
             raise not_found(f"{table.noun} {row_id} does not exist: it may have been removed already")
-        key = self._touch(table, row_id, stored)
-        self._encoded[key] = encode_change(table, row_id, None)
-        self._overlay.write(table, row_id, None, self.revision)
+        self._change(table, row_id, stored, None)
+        self._deleted.add((table, row_id))
 
     def rollback(self) -> None:
         """Leave the overlay as if nothing had been written."""
         self._done = True
-        for (table, row_id), (row, revision) in self._touched.items():
-            self._undo(table, row_id, row, revision)
+        for key, (row, revision) in self._touched.items():
+            self._undo(key, row, revision)
 
     def finish(self) -> dict[Key, EncodedChange]:
         """End the transaction and return its net changes by table and id, encoded."""
         self._done = True
-        in_vain = [key for key, (before, _) in self._touched.items() if before is None and not self._overlay.get(*key)]
+        in_vain = [key for key in self._deleted if self._touched[key][0] is None and not self._overlay.get(*key)]
         for key in in_vain:
             del self._encoded[key]
-            self._undo(*key, *self._touched.pop(key))
+            self._undo(key, *self._touched.pop(key))
         return self._encoded
 
     def _write(self, table: Table[T], obj: T, stored: T | None) -> T:
@@ -121,22 +121,19 @@ class OverlayTransaction:
                         Code.ALREADY_EXISTS,
                         f"a {table.noun} with the {by.name} {name!r} exists already: choose another",
                     )
-        key = self._touch(table, obj.id, stored)
         row: T = msgspec.structs.replace(obj, version=self.revision)  # type: ignore[type-var]  # rows are structs
-        self._overlay.write(table, obj.id, row, self.revision)
-        change = self._encoded[key] = encode_change(table, obj.id, row)
-        self._size_bytes += len(memoryview(change.row))
+        self._change(table, obj.id, stored, row)
         return row
 
-    def _touch(self, table: Table[Any], row_id: str, stored: Any) -> Key:
+    def _change(self, table: Table[T], row_id: str, stored: T | None, row: T | None) -> None:
         assert not self._done, "a transaction is over once its function has returned"
-        key = table, row_id
-        if key not in self._touched:
-            self._touched[key] = stored, self._overlay.pending(table, row_id)
-        return key
+        key, encoded = (table, row_id), encode_change(table, row_id, row)
+        self._touched.setdefault(key, (stored, self._overlay.write(table, row_id, row, self.revision)))
+        self._encoded[key] = encoded
+        self._size_bytes += len(encoded.row)
 
-    def _undo(self, table: Table[Any], row_id: str, row: Any, revision: int | None) -> None:
+    def _undo(self, key: Key, row: Any, revision: int | None) -> None:
         if revision is None:
-            self._overlay.uncover(table, row_id)
+            self._overlay.uncover((key,), self.revision)
         else:
-            self._overlay.write(table, row_id, row, revision)
+            self._overlay.write(*key, row, revision)

@@ -20,7 +20,7 @@ def test_pages_are_those_of_a_sorted_list(steps: list[tuple[bool, int]], start: 
         name = f"{number:02}"
         if create and name not in live:
             live[name] = None
-            order.added(name)
+            order.added([name])
         elif not create and name in live:
             del live[name]
             order.removed()
@@ -33,5 +33,5 @@ def test_many_new_ids_are_folded_in() -> None:
     assert next(order.after("")) == "00000"
     for number in range(1, 10_000, 2):
         live[f"{number:05}"] = None
-        order.added(f"{number:05}")
+        order.added([f"{number:05}"])
     assert list(order.after("")) == [f"{number:05}" for number in range(10_000)]
