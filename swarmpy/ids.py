@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from typing import Final
 
 ALPHABET: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
@@ -15,11 +16,16 @@ RandomBytes = Callable[[int], bytes]
 
 def base36(number: int, width: int) -> str:
     """Return `number` (>= 0) in base 36, padded with zeros to at least `width` digits."""
-    digits = []
+    pairs, text = _pairs(), ""
     while number:
-        number, digit = divmod(number, 36)
-        digits.append(ALPHABET[digit])
-    return "".join(reversed(digits)).rjust(width, "0")
+        number, last = divmod(number, 36 * 36)
+        text = pairs[last] + text
+    return text.lstrip("0").rjust(width, "0")
+
+
+@cache
+def _pairs() -> tuple[str, ...]:
+    return tuple(first + second for first in ALPHABET for second in ALPHABET)
 
 
 def short_id(full: str, *, no_trunc: bool = False) -> str:

@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from swarmpy.manager.network_needs import awaits_allocation
 from swarmpy.manager.orchestrator.actions import Action, PlaceActions, ReleaseTask, StartTask, StopTask
 from swarmpy.manager.orchestrator.places import tasks_at
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
@@ -15,6 +16,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.task_template import version_of
 from swarmpy.manager.update_policy import is_rollback
 from swarmpy.model.job import Run
+from swarmpy.model.place import Place
 from swarmpy.model.service import Service, UpdateStatus, version_id
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
@@ -54,7 +56,7 @@ def apply(
     Returns the actions that were carried out, and what is left for the next transaction, if anything is. Nothing is
     done if the user has changed the service meanwhile: the watch has the change, and all is decided anew.
     """
-    decided_for = decision.service
+    decided_for, service = decision.service, None
     room = MAX_CHANGES
     if decided_for is not None:
         service = tx.get(SERVICES, decided_for.id)
@@ -72,14 +74,32 @@ def apply(
             outcomes = {run.iteration: run for run in decision.ended}
             runs = tuple(outcomes.get(run.iteration, run) if run.is_active else run for run in service.runs)
             tx.update(SERVICES, msgspec.structs.replace(service, runs=runs))
+    groups = _first(decision.groups, room)
+    # All are looked at before any is written, so that the new rows need not be indexed.
+    holds = [decided_for is None or _still_holds(tx, decided_for.id, group) for group in groups]
+    starter = _Starter(tx, service, now, new_id)
     done: list[Action] = []
-    for place, group in enumerate(decision.groups):
+    passed = 0
+    for group, does_hold in zip(groups, holds, strict=True):
+        if passed and tx.is_full:
+            break
+        passed += 1
+        if does_hold:
+            done += [action for action in group.actions if _carry_out(tx, action, starter, now)]
+    return done, Decision(decided_for, decision.groups[passed:]) if passed < len(decision.groups) else None
+
+
+def _first(groups: Iterable[PlaceActions], room: int) -> list[PlaceActions]:
+    """Return the groups for one transaction: at least one, and none that must see what another of them writes."""
+    some: list[PlaceActions] = []
+    places: set[Place] = set()
+    for group in groups:
         room -= len(group.actions)
-        if place and (room < 0 or tx.is_full):
-            return done, Decision(decided_for, decision.groups[place:])
-        if decided_for is None or _still_holds(tx, decided_for.id, group):
-            done.extend(_apply_group(tx, decided_for, group.actions, now, new_id))
-    return done, None
+        if some and (room < 0 or (group.place in places and _starts(group))):
+            break
+        some.append(group)
+        places.add(group.place)
+    return some
 
 
 def _put_back(tx: Transaction, service: Service, now: float) -> Service:
@@ -114,57 +134,66 @@ def _intent(service: Service) -> tuple[int, float, int]:
     return (service.spec_version, service.updated_at, service.iteration)
 
 
+def _starts(group: PlaceActions) -> bool:
+    return StartTask in map(type, group.actions)
+
+
 def _still_holds(tx: Transaction, service_id: str, group: PlaceActions) -> bool:
     """Tell whether no task unknown to the decision holds the place."""
-    if not any(isinstance(action, StartTask) for action in group.actions):
+    there = tasks_at(tx, service_id, group.place) if _starts(group) else ()
+    return not there or all(task.id in group.holders for task in there if task.is_wanted)
+
+
+def _carry_out(tx: Transaction, action: Action, starter: _Starter, now: float) -> bool:
+    """Write an action; tell whether it still applied."""
+    if isinstance(action, StartTask):
+        starter.start(action)
         return True
-    return all(task.id in group.holders for task in tasks_at(tx, service_id, group.place) if task.is_wanted)
+    task = tx.get(TASKS, action.task_id)
+    if task is None:
+        return False
+    if isinstance(action, StopTask) and task.desired_state < action.desired:
+        tx.update(TASKS, _stopped(task, action, now))
+        return True
+    if isinstance(action, ReleaseTask) and task.is_wanted and task.desired_state is TaskState.READY:
+        tx.update(TASKS, msgspec.structs.replace(task, desired_state=TaskState.RUNNING))
+        return True
+    return False
 
 
-def _apply_group(
-    tx: Transaction,
-    service: Service | None,
-    actions: Iterable[Action],
-    now: float,
-    new_id: Callable[[], str],
-) -> Iterator[Action]:
-    for action in actions:
-        match action:
-            case StartTask():
-                assert service is not None, "a task is started for a service"
-                tx.create(TASKS, _created(action, service, now, new_id()))
-                yield action
-            case StopTask():
-                task = tx.get(TASKS, action.task_id)
-                if task is not None and task.desired_state < action.desired:
-                    tx.update(TASKS, _stopped(task, action, now))
-                    yield action
-            case ReleaseTask():
-                task = tx.get(TASKS, action.task_id)
-                if task is not None and task.is_wanted and task.desired_state is TaskState.READY:
-                    tx.update(TASKS, msgspec.structs.replace(task, desired_state=TaskState.RUNNING))
-                    yield action
+class _Starter:
+    """Creates tasks of one service in one transaction."""
 
+    def __init__(self, tx: Transaction, service: Service | None, now: float, new_id: Callable[[], str]) -> None:
+        self._tx, self._service, self._now, self._new_id = tx, service, now, new_id
+        self._states: dict[int, TaskState] = {}
 
-def _created(action: StartTask, service: Service, now: float, task_id: str) -> Task:
-    # Not before the update that called for it, whatever this manager's clock says: failures of an update are
-    # told from earlier ones by their times.
-    created_at = max(now, service.updated_at, action.after + _CREATION_STEP_S)
-    return Task(
-        id=task_id,
-        service_id=service.id,
-        spec_version=action.spec_version,
-        slot=action.place.slot,
-        pinned_to=action.place.node_id,
-        iteration=action.place.iteration,
-        created_at=created_at,
-        desired_state=action.desired,
-        hold_until=action.hold_until,
-        restarts=action.restarts,
-        attempts=action.attempts,
-        attempts_since=action.attempts_since,
-        status_at=now,
-    )
+    def start(self, action: StartTask) -> None:
+        service, number = self._service, action.spec_version
+        assert service is not None, "a task is started for a service"
+        if number not in self._states:
+            version = self._tx.get(SERVICE_VERSIONS, version_id(service.id, number))
+            waits = version is None or awaits_allocation(service, version)
+            self._states[number] = TaskState.NEW if waits else TaskState.PENDING
+        task = Task(
+            id=self._new_id(),
+            service_id=service.id,
+            spec_version=number,
+            slot=action.place.slot,
+            pinned_to=action.place.node_id,
+            iteration=action.place.iteration,
+            # Not before the update that called for it, whatever this manager's clock says: failures of an update are
+            # told from earlier ones by their times.
+            created_at=max(self._now, service.updated_at, action.after + _CREATION_STEP_S),
+            desired_state=action.desired,
+            hold_until=action.hold_until,
+            restarts=action.restarts,
+            attempts=action.attempts,
+            attempts_since=action.attempts_since,
+            state=self._states[number],
+            status_at=self._now,
+        )
+        self._tx.create(TASKS, task)
 
 
 def _stopped(task: Task, action: StopTask, now: float) -> Task:

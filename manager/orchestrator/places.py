@@ -16,4 +16,4 @@ def age_order(task: Task) -> tuple[float, str]:
 def tasks_at(view: View, service_id: str, place: Place) -> list[Task]:
     """Return the tasks that hold or held a place, oldest first."""
     there = view.find(TASKS, "place", f"{service_id}/{place}")
-    return sorted((task for task in there if task.iteration == place.iteration), key=age_order)
+    return sorted([task for task in there if task.iteration == place.iteration], key=age_order) if there else []

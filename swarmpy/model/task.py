@@ -44,6 +44,9 @@ class TaskStatus(Model, frozen=True):
 
         There is one for each task, in memory, in messages and in the log.
         """
+        texts = self.message + self.error + self.not_ready_reason
+        if len(texts) <= LONGEST_TEXT and texts.isprintable():
+            return self
         return msgspec.structs.replace(
             self,
             message=_in_short(self.message),
@@ -68,7 +71,7 @@ def _in_short(text: str) -> str:
 class Task(Model, frozen=True):
     """One task. A stopped task never runs again: a new one takes its place.
 
-    Writers: creation, `desired_state`, `desired_reason` and the restart fields the orchestrator; PENDING and
+    Writers: creation, `desired_state`, `desired_reason` and the restart fields the orchestrator; NEW to PENDING and
     `networks` (the task's addresses) the allocator; `node_id`, ASSIGNED and `pending_reason` (why it waits, in words)
     the scheduler; the status from ACCEPTED on the worker, through the dispatcher.
 

@@ -6,6 +6,7 @@ from functools import partial
 from itertools import count
 
 import msgspec
+import pytest
 
 from swarmpy.manager.orchestrator.actions import PlaceActions, StartTask, StopTask
 from swarmpy.manager.orchestrator.apply import Decision, apply
@@ -16,8 +17,8 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.model.place import Place
 from swarmpy.model.service import UpdateStatus
-from swarmpy.model.spec import EndpointSpec, PortSpec
-from swarmpy.model.states import UpdateState
+from swarmpy.model.spec import EndpointSpec, NetworkAttachment, PortSpec
+from swarmpy.model.states import TaskState, UpdateState
 from tests.support.clock import FakeClock
 from tests.support.cluster import FakeCluster, leading, random_source, service_spec
 from tests.support.store import put, running_store
@@ -41,6 +42,43 @@ async def test_a_decision_that_was_overtaken_is_dropped() -> None:
             "the service changed"
         )
         assert store.view().get(TASKS, task.id) == msgspec.structs.replace(task)
+
+
+async def test_of_two_starts_for_one_place_the_second_sees_the_first() -> None:
+    async with running_store() as store:
+        cluster = FakeCluster(store, FakeClock())
+        await cluster.create_service(service_spec(replicas=1))
+        start = PlaceActions(Place(1), frozenset(), (StartTask(Place(1), 1),))
+        left: Decision | None = Decision(cluster.service("web"), (start, start))
+        new_id = map(str, count()).__next__
+        while left is not None:
+            _, left = await store.update(partial(apply, decision=left, now=1.0, new_id=new_id))
+        assert [task.id for task in store.view().all(TASKS)] == ["0"]
+
+
+@pytest.mark.parametrize(
+    ("network", "is_allocated", "state"),
+    [
+        ("", True, TaskState.PENDING),
+        ("host", True, TaskState.PENDING),
+        ("", False, TaskState.NEW),
+        ("n1", True, TaskState.NEW),
+    ],
+)
+async def test_a_task_waits_for_the_allocator_only_if_something_lacks(
+    network: str, is_allocated: bool, state: TaskState
+) -> None:
+    spec = service_spec(replicas=1)
+    joined = (NetworkAttachment(target=network),) if network else ()
+    spec = msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, networks=joined))
+    async with running_store() as store:
+        cluster = FakeCluster(store, FakeClock())
+        await cluster.create_service(spec)
+        service = msgspec.structs.replace(cluster.service("web"), allocated_for=spec.endpoint if is_allocated else None)
+        await store.update(lambda tx: tx.update(SERVICES, service))
+        start = Decision(service, (PlaceActions(Place(1), frozenset(), (StartTask(Place(1), 1),)),))
+        await store.update(partial(apply, decision=start, now=1.0, new_id=lambda: "t"))
+        assert [task.state for task in store.view().all(TASKS)] == [state]
 
 
 async def test_an_update_is_not_rolled_back_to_a_template_that_its_spec_does_not_belong_to() -> None:
