@@ -12,6 +12,7 @@ from typing import Final, cast
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
+from swarmpy.manager.dispatcher.templates import Templates
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import View
 from swarmpy.model.network import network_row
@@ -27,8 +28,8 @@ MESSAGE_BYTES: Final = 1024 * 1024
 class Assigning:
     """The tasks of one worker as they are told to it."""
 
-    def __init__(self, node_id: str, message_bytes: int = MESSAGE_BYTES) -> None:
-        self._node_id, self._message_bytes = node_id, message_bytes
+    def __init__(self, node_id: str, templates: Templates, message_bytes: int = MESSAGE_BYTES) -> None:
+        self._node_id, self._templates, self._message_bytes = node_id, templates, message_bytes
         self._dirty: dict[str, None] = {}
         self._complete_due = True
         self._goes_ahead = False  # what the complete set would be too large with
@@ -77,7 +78,7 @@ class Assigning:
         if self._complete_due and not self._goes_ahead:
             self._dirty.clear()
             tasks = self._assigned_tasks(view)
-            templates = _templates(view, tasks, self._message_bytes)
+            templates = self._all_templates(view, tasks)
             if templates is not None:
                 yield self._complete(view, tasks, templates, endpoints_revision)
                 return
@@ -138,16 +139,19 @@ class Assigning:
     def _add_version(self, view: View, batch: pb.Assignments, task: Task) -> int:
         """Add what the task is run by, if the worker does not have it; return the bytes that it takes."""
         key = task.service_version_id
-        if self._versions.get(key) or (task.state.is_stopped and key in self._versions):
+        if self._versions.get(key):
+            return 0
+        if task.state.is_stopped:
+            if key not in self._versions:
+                self._versions[key] = False
+                batch.service_versions.append(_bare(task))
             return 0
         version = view.get(SERVICE_VERSIONS, key)
-        if task.state.is_stopped:
-            self._versions[key] = False
-            batch.service_versions.append(_bare(task))
-        elif version is not None:
-            self._versions[key] = True
-            batch.service_versions.append(cast(types_pb2.ServiceVersion, to_proto(version)))
-        return batch.service_versions[-1].ByteSize() if batch.service_versions else 0
+        if version is None:
+            return 0
+        self._versions[key], template = True, self._templates.of(version)
+        batch.service_versions.append(template.message)
+        return template.size_bytes
 
     def _add(self, view: View, batch: pb.Assignments, task: Task, endpoints_revision: int) -> None:
         for address in task.networks:
@@ -160,21 +164,21 @@ class Assigning:
             self.stopping.add(task.id)
         else:
             self.stopping.discard(task.id)
-        batch.tasks.append(_assigned(task, endpoints_revision if stops else 0, self._networks))
+        _assign(batch.tasks.add(), task, endpoints_revision if stops else 0, self._networks)
 
-
-def _templates(view: View, tasks: Iterable[Task], most_bytes: int) -> list[types_pb2.ServiceVersion] | None:
-    """Return the versions that tasks which have not stopped are run by; None if they are too much for one message."""
-    found: list[types_pb2.ServiceVersion] = []
-    size_bytes = 0
-    for version_id in dict.fromkeys(task.service_version_id for task in tasks if not task.state.is_stopped):
-        version = view.get(SERVICE_VERSIONS, version_id)
-        if version is not None:
-            found.append(cast(types_pb2.ServiceVersion, to_proto(version)))
-            size_bytes += found[-1].ByteSize()
-            if size_bytes > most_bytes and len(found) > 1:
-                return None
-    return found
+    def _all_templates(self, view: View, tasks: Iterable[Task]) -> list[types_pb2.ServiceVersion] | None:
+        """Return the versions that tasks which have not stopped are run by; None if one message cannot hold them."""
+        found: list[types_pb2.ServiceVersion] = []
+        size_bytes = 0
+        for version_id in dict.fromkeys(task.service_version_id for task in tasks if not task.state.is_stopped):
+            version = view.get(SERVICE_VERSIONS, version_id)
+            if version is not None:
+                template = self._templates.of(version)
+                found.append(template.message)
+                size_bytes += template.size_bytes
+                if size_bytes > self._message_bytes and len(found) > 1:
+                    return None
+        return found
 
 
 def _bare(task: Task) -> types_pb2.ServiceVersion:
@@ -182,18 +186,13 @@ def _bare(task: Task) -> types_pb2.ServiceVersion:
     return types_pb2.ServiceVersion(id=task.service_version_id, service_id=task.service_id, number=task.spec_version)
 
 
-def _assigned(task: Task, withdrawn_at: int, known_networks: Container[str]) -> pb.AssignedTask:
-    """Return a task as its worker is told it. Its row may outlive a network: then that is not mentioned."""
-    addresses = [a for a in task.networks if a.network_id in known_networks]
-    return pb.AssignedTask(
-        id=task.id,
-        service_id=task.service_id,
-        spec_version=task.spec_version,
-        slot=task.slot,
-        pinned_to=task.pinned_to,
-        desired_state=cast(types_pb2.TaskState.ValueType, int(task.desired_state)),
-        desired_reason=task.desired_reason,
-        withdrawn_at=withdrawn_at,
-        state=cast(types_pb2.TaskState.ValueType, int(task.state)),
-        networks=[types_pb2.NetworkAddress(network_id=a.network_id, address=a.address) for a in addresses],
-    )
+def _assign(told: pb.AssignedTask, task: Task, withdrawn_at: int, known_networks: Container[str]) -> None:
+    """Fill in a task as its worker is told it. Its row may outlive a network: then that is not mentioned."""
+    told.id, told.service_id, told.spec_version = task.id, task.service_id, task.spec_version
+    told.slot, told.pinned_to = task.slot, task.pinned_to
+    told.state = cast("types_pb2.TaskState.ValueType", task.state)
+    told.desired_state = cast("types_pb2.TaskState.ValueType", task.desired_state)
+    told.desired_reason, told.withdrawn_at = task.desired_reason, withdrawn_at
+    for address in task.networks:
+        if address.network_id in known_networks:
+            told.networks.add(network_id=address.network_id, address=address.address)

@@ -17,6 +17,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.dispatcher.assignments import Assigning
 from swarmpy.manager.dispatcher.drain import Watermark
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
+from swarmpy.manager.dispatcher.templates import Templates
 from swarmpy.manager.network_needs import has_container_on_encrypted
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.view import View
@@ -49,12 +50,14 @@ class WorkerSession:
         wants_endpoints: bool,
         managers: tuple[str, ...] = (),
         boot_id: str = "",
+        templates: Templates | None = None,
     ) -> None:
         """
         Args:
             heartbeat_period_s: what the welcome asks for; the worker keeps to it until the session ends.
             managers: the list of managers that the welcome holds.
             boot_id: of the worker's machine.
+            templates: what it shares with other sessions.
         """
         self.session_id = session_id
         self.node_id = node_id
@@ -63,7 +66,7 @@ class WorkerSession:
         self.boot_id = boot_id
         self.heard_at_s = 0.0
         self.ended: SwarmError | None = None
-        self._assigning = Assigning(node_id)
+        self._assigning = Assigning(node_id, templates or Templates())
         self._holds_tasks = False
         self._endpoints_sent = endpoints_revision
         self._managers_sent = managers

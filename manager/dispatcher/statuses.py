@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final, NamedTuple
 
 import structlog
@@ -39,7 +40,7 @@ class Batch:
     reports: Sequence[Report]
     committed: Callable[[], None]
 
-    @property
+    @cached_property
     def size_bytes(self) -> int:
         return sum(report.status.size_bytes for report in self.reports)
 

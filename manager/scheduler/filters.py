@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from types import MappingProxyType
-from typing import Final
 
 from swarmpy.manager import pending_reasons
 from swarmpy.manager.scheduler.nodes import Need, NodeInfo, need_of
@@ -13,6 +13,7 @@ from swarmpy.model.constraints import SERVICE, Constraint, matches, parse, sprea
 from swarmpy.model.needs import lack, needed_capabilities
 from swarmpy.model.node import Node
 from swarmpy.model.service import ServiceVersion
+from swarmpy.model.spec import NO_RESOURCES
 from swarmpy.model.states import Availability, NodeState
 
 Reason = str
@@ -59,6 +60,10 @@ class Demand:
             is_start_first,
         )
 
+    @cached_property
+    def filters(self) -> tuple[Filter, ...]:
+        return _filters_for(self)
+
 
 Filter = Callable[[Demand, NodeInfo], Reason | None]
 
@@ -77,7 +82,7 @@ def ready(_demand: Demand, info: NodeInfo) -> Reason | None:
 
 
 def capability(demand: Demand, info: NodeInfo) -> Reason | None:
-    return lack(demand.capabilities, info.node.description.capabilities) or None
+    return lack(demand.capabilities, info.capabilities) or None
 
 
 def constraint(demand: Demand, info: NodeInfo) -> Reason | None:
@@ -139,12 +144,23 @@ LASTING: tuple[Filter, ...] = (ready, capability, constraint, platform)
 CHANGING: tuple[Filter, ...] = (resource, host_port, max_replicas, neighbours)
 
 
-_ALL: Final = (*LASTING, *CHANGING)
+def _filters_for(demand: Demand) -> tuple[Filter, ...]:
+    """Return the filters that have something to ask: most services name little, and there may be thousands of nodes."""
+    need, placement = demand.need, demand.version.task.placement
+    asked: dict[Filter, object] = {
+        constraint: demand.constraints,
+        platform: placement.platforms,
+        resource: need.reservations != NO_RESOURCES,
+        host_port: need.host_ports,
+        max_replicas: placement.max_replicas,
+        neighbours: demand.neighbours,
+    }
+    return tuple(test for test in (*LASTING, *CHANGING) if asked.get(test, True))
 
 
 def why_not(demand: Demand, info: NodeInfo) -> Reason | None:
     """Return why a node cannot take one more task of this version, or None if it can."""
-    for test in _ALL:
+    for test in demand.filters:
         reason = test(demand, info)
         if reason is not None:
             return reason

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Final, NamedTuple, TypeVar
 
 from swarmpy.manager.task_template import template_key
@@ -55,6 +56,13 @@ class NodeInfo:
     host_ports: Counter[HostPortKey] = field(default_factory=Counter)
     generic: Counter[str] = field(default_factory=Counter)
     failures: dict[str, deque[tuple[float, bool]]] = field(default_factory=dict)  # when, and whether it never started
+    capabilities: frozenset[str] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.set_node(self.node)
+
+    def set_node(self, node: Node) -> None:
+        self.node, self.capabilities = node, _as_set(node.description.capabilities)
 
     def has_taken(self, wanted: HostPortKey) -> bool:
         """Whether a task here has this port, on an address that is, or may be, the same."""
@@ -138,7 +146,7 @@ class Fleet:
         known.memory_bytes += have.memory_bytes - had.memory_bytes
         known.generic.update(have.generic)
         known.generic.subtract(had.generic)
-        known.node = node
+        known.set_node(node)
 
     def remove_node(self, node_id: str) -> None:
         self.changes += 1
@@ -189,6 +197,12 @@ class Fleet:
         """Forget the failures of a service version that is gone."""
         for info in self.nodes.values():
             info.failures.pop(version_id, None)
+
+
+@lru_cache(maxsize=64)
+def _as_set(capabilities: tuple[str, ...]) -> frozenset[str]:
+    """One for all nodes that are alike: a look at thousands of them then finds it in the processor's cache."""
+    return frozenset(capabilities)
 
 
 def _add(counter: Counter[Key], key: Key, sign: int) -> None:

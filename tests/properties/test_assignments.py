@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.dispatcher.assignments import Assigning
+from swarmpy.manager.dispatcher.templates import Templates
 from swarmpy.manager.store.state import State
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import AppliedView
@@ -46,7 +47,7 @@ class Manager:
     def __init__(self) -> None:
         self.state = State()
         self.view = AppliedView(self.state)
-        self.session = Assigning(NODE, MESSAGE_BYTES)
+        self.session = Assigning(NODE, Templates(), MESSAGE_BYTES)
 
     def put(self, number: int, version: int, size: int, state: TaskState, *, elsewhere: bool) -> None:
         """Store a task, or move it on; its template has about `size` bytes."""
@@ -93,7 +94,7 @@ def test_a_worker_ends_with_its_tasks_and_their_templates(
         manager.put(number, version, size, state, elsewhere=elsewhere)
     if comes_back:
         manager.tell(worker)
-        manager.session = Assigning(NODE, MESSAGE_BYTES)
+        manager.session = Assigning(NODE, Templates(), MESSAGE_BYTES)
     for change in meanwhile:
         manager.tell(worker)
         if isinstance(change, int):
