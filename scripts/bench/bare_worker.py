@@ -18,12 +18,12 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc, types_pb2
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import NodeDescription
-from swarmpy.rpc.dial import manager_channel
+from swarmpy.rpc.dial import PING_S, manager_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
 from swarmpy.worker.session import messages
 from swarmpy.worker.session.manager_choice import ManagerChoice
-from swarmpy.worker.session.session import RETRY_CAP_S, Call
+from swarmpy.worker.session.session import RETRY_CAP_S, Call, ping_for
 
 STARTS: Final = "starts"
 _HEARTBEAT: Final = messages.heartbeat()
@@ -40,6 +40,9 @@ class BareWorker:
         self._sequence = self._acknowledged = 0
         self._beat_due = False
         self._wake = asyncio.Event()
+        self._ping_s = PING_S
+        self._is_leaving = False
+        self._welcomed = asyncio.Event()
         self.sessions = 0
         self.is_connected = False
 
@@ -48,10 +51,17 @@ class BareWorker:
         choice = ManagerChoice()
         while True:
             before = self.sessions
-            async with manager_channel(self._identity, choice.next(self._managers)) as channel:
+            async with manager_channel(self._identity, choice.next(self._managers), self._ping_s) as channel:
                 error = await self._once(dispatcher_pb2_grpc.DispatcherStub(channel).Session())
             if choice.ended(error, self._managers, settled=self.sessions > before):
                 await asyncio.sleep(random.uniform(0, RETRY_CAP_S))
+
+    async def anew(self) -> None:
+        """End the session, and wait for the next one."""
+        self._is_leaving = True
+        self._welcomed.clear()
+        self._wake.set()
+        await self._welcomed.wait()
 
     async def _once(self, call: Call) -> SwarmError:
         """Hold one session; return why it ended."""
@@ -76,6 +86,8 @@ class BareWorker:
                 self._sequence = self._acknowledged = 0
                 self.sessions += 1
                 self.is_connected = True
+                self._ping_s, self._is_leaving = ping_for(message.welcome.heartbeat_period_s), False
+                self._welcomed.set()
                 self._beat(self.sessions, message.welcome.heartbeat_period_s)
             case "status_ack":
                 self._acknowledged = message.status_ack.sequence
@@ -110,6 +122,9 @@ class BareWorker:
             while True:
                 await self._wake.wait()
                 self._wake.clear()
+                if self._is_leaving and self.is_connected:
+                    await call.done_writing()
+                    return
                 if self._untold and self._sequence == self._acknowledged:
                     await call.write(self._statuses())
                 if self._beat_due:

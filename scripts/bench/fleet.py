@@ -4,6 +4,7 @@ Reads one command a line on standard input and answers with a line of JSON each:
 
     join COUNT TOKEN HOST:PORT...   admit so many nodes at these managers, and start their sessions with the first
     join-bare ...                   the same of workers that have nothing but their sessions (`bare_worker.py`)
+    anew                            have each bare worker open another session, one after the other
     connected                       answer once every worker has had a new session since the last `connected`
     started COUNT                   answer once so many tasks were started since the last `started`
     fetched COUNT                   fail unless so many payloads of secrets and configs were asked for since the last
@@ -58,6 +59,7 @@ from swarmpy.worker.task.runner import TaskRunner
 from swarmpy.worker.timers import Timers
 
 ADMISSIONS_AT_ONCE: Final = 8
+SESSIONS_AT_ONCE: Final = 32
 REFUSED_PAUSE_S: Final = 0.2
 PATIENCE_S: Final = 900.0
 ADDRESS: Final = "127.0.0.1"
@@ -141,8 +143,8 @@ class SimulatedWorker:
             group.create_task(self.runner.run())
             group.create_task(self.session.run(self))
 
-    def dial(self, address: str) -> grpc.aio.Channel:
-        return manager_channel(self._identity, address)
+    def dial(self, address: str, ping_s: float) -> grpc.aio.Channel:
+        return manager_channel(self._identity, address, ping_s)
 
     async def _describe(self) -> NodeDescription:
         return description(self._name)
@@ -194,6 +196,19 @@ class Fleet:
         async with asyncio.TaskGroup() as group:
             for number in range(count):
                 group.create_task(one(f"sim-{number:05}", managers[number % len(managers)]))
+
+    async def anew(self) -> None:
+        """End the sessions of bare workers, some at a time, and wait for their next ones."""
+        workers = [worker for worker in self.workers if isinstance(worker, BareWorker)]
+        slots = asyncio.Semaphore(SESSIONS_AT_ONCE)
+
+        async def one(worker: BareWorker) -> None:
+            async with slots:
+                await worker.anew()
+
+        async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
+            for worker in workers:
+                group.create_task(one(worker))
 
     async def connected(self) -> None:
         """Wait until every worker has had another session since the last call."""
@@ -259,6 +274,8 @@ def obey(fleet: Fleet, words: list[str]) -> Awaitable[None]:
         case [("join" | "join-bare") as verb, count, token, *managers]:
             addresses = [parse_address(manager, "a manager's address") for manager in managers]
             return fleet.join(int(count), token, addresses, bare=verb == "join-bare")
+        case ["anew"]:
+            return fleet.anew()
         case ["connected"]:
             return fleet.connected()
         case ["started", count]:

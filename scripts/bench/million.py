@@ -3,7 +3,8 @@
     python -m scripts.bench million [--tasks 1000000] [--services 100] [--workers 5000] [--managers 3]
 
 The managers are real ones with the usual settings. The workers are sessions in one other process
-(`scripts.bench.bare_worker`). The run fails if another manager comes to lead, or a node is taken for dead meanwhile.
+(`scripts.bench.bare_worker`), as they are in a swarm that has had its size for a while: each has had new sessions
+since all have joined. The run fails if another manager comes to lead, or a node is taken for dead meanwhile.
 """
 
 from __future__ import annotations
@@ -50,6 +51,8 @@ async def measure(tasks: int, services: int, workers: int, managers: int) -> boo
         others = (node.address for node in cluster.managers if node is not leader)
         joined_s = await fleet.tell("join-bare", workers, token.tokens.worker, leader.address, *others)
         await fleet.tell("connected")
+        for _ in range(2):  # the first tells them the period of heartbeats, and the second pings by it
+            await fleet.tell("anew")
         print(f"{workers} workers joined in {joined_s:.0f} s (rate-limited)", flush=True)
         pids = {f"{'leader' if n is leader else 'follower'} {n.name}": n.manager_pid() for n in cluster.managers}
         pids["workers"] = fleet.pid

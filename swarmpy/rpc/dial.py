@@ -36,10 +36,10 @@ COMMON: Final[Options] = (
     ("grpc.http2.max_frame_size", WINDOW_BYTES // 4),
     ("grpc.enable_channelz", 0),  # statistics that nobody serves
 )
-# A peer that vanished without a word is noticed in 10 s even on a stream on which nothing is sent.
+PING_S: Final = 5.0
+"""After so long without a word a peer is asked whether it is there; it has 5 s to answer."""
 NETWORK: Final[Options] = (
     *COMMON,
-    ("grpc.keepalive_time_ms", 5_000),
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
@@ -55,8 +55,9 @@ SERVER: Final[Options] = (
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.min_ping_interval_without_data_ms", 2_000),
     ("grpc.http2.max_ping_strikes", 0),
-    # A write to a peer that vanished ends in 15 s, not when TCP gives up after as many minutes.
-    ("grpc.keepalive_time_ms", 10_000),
+    # A write to a host that vanished ends in 5 s, one to a process that stands still in 35. Rarer than heartbeats, so
+    # that thousands of nodes that live are not asked.
+    ("grpc.keepalive_time_ms", 30_000),
     ("grpc.keepalive_timeout_ms", 5_000),
 )
 # Who has no certificate can only take up room: he is let go soon, and leaves the process the descriptors it needs.
@@ -81,12 +82,12 @@ def unix_channel(path: Path, interceptors: Sequence[grpc.aio.ClientInterceptor] 
     return grpc.aio.insecure_channel(f"unix:{path}", options=options, interceptors=interceptors)
 
 
-def manager_channel(identity: Identity, address: str) -> grpc.aio.Channel:
+def manager_channel(identity: Identity, address: str, ping_s: float = PING_S) -> grpc.aio.Channel:
     """Return a channel to any manager of our cluster at `address` (host:port).
 
     TLS checks the role name, so a host that took over the address is refused unless it is a manager of ours.
     """
-    return _named_channel(identity, role_name(identity.cluster_id, NodeRole.MANAGER), identity.way_to(address))
+    return _named_channel(identity, role_name(identity.cluster_id, NodeRole.MANAGER), identity.way_to(address), ping_s)
 
 
 def blocking_manager_channel(identity: Identity, address: str) -> grpc.Channel:
@@ -100,9 +101,10 @@ def peer_channel(identity: Identity, node_id: str, address: str) -> grpc.aio.Cha
     return _named_channel(identity, node_name(NodeName(identity.cluster_id, node_id, NodeRole.MANAGER)), address)
 
 
-def _named_channel(identity: Identity, name: str, address: str) -> grpc.aio.Channel:
-    return grpc.aio.secure_channel(address, client_credentials(identity), options=_options(name))
+def _named_channel(identity: Identity, name: str, address: str, ping_s: float = PING_S) -> grpc.aio.Channel:
+    return grpc.aio.secure_channel(address, client_credentials(identity), options=_options(name, ping_s))
 
 
-def _options(name: str) -> Options:
-    return (*NETWORK, ("grpc.ssl_target_name_override", name), ("grpc.default_authority", name))
+def _options(name: str, ping_s: float = PING_S) -> Options:
+    named = (("grpc.ssl_target_name_override", name), ("grpc.default_authority", name))
+    return (*NETWORK, ("grpc.keepalive_time_ms", round(1000 * ping_s)), *named)

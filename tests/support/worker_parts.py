@@ -40,9 +40,13 @@ NODE_ID = "node1"
 
 
 class PlainDialer:
-    """Dials managers without TLS."""
+    """Dials managers without TLS; `pings_s` is how often each channel was to ping."""
 
-    def dial(self, address: str) -> grpc.aio.Channel:
+    def __init__(self) -> None:
+        self.pings_s: list[float] = []
+
+    def dial(self, address: str, ping_s: float) -> grpc.aio.Channel:
+        self.pings_s.append(ping_s)
         return grpc.aio.insecure_channel(address)
 
 

@@ -178,9 +178,9 @@ class Member:
         if self._engine.api is not None:
             self._engine.api.joining.say_again()
 
-    def dial(self, address: str) -> grpc.aio.Channel:
+    def dial(self, address: str, ping_s: float) -> grpc.aio.Channel:
         """Return a channel to the manager at `address`, with the present certificate."""
-        return manager_channel(self.identity, address)
+        return manager_channel(self.identity, address, ping_s)
 
     def _dial_blocking(self, address: str) -> grpc.Channel:
         return blocking_manager_channel(self.identity, address)

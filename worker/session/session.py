@@ -22,6 +22,7 @@ from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import NodeDescription, NodeSecurity
+from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.status import to_error, why_unconnected
 from swarmpy.worker.assignments import Changes, Known, diff, resolve
 from swarmpy.worker.backoff import full_jitter_s
@@ -46,6 +47,8 @@ RETRY_CAP_S: Final = 4.0
 # back to is slow, and who leaves before the answer only adds to that.
 OPEN_WITHIN_S: Final = 15.0
 SETTLED_AFTER_S: Final = 1.0
+RAREST_PING_S: Final = 20.0
+"""The next leader may count by a shorter period: the node finds it before most nodes are taken for dead."""
 _log = structlog.get_logger()
 
 Call = grpc.aio.StreamStreamCall[pb.WorkerMessage, pb.ManagerMessage]
@@ -54,8 +57,16 @@ Call = grpc.aio.StreamStreamCall[pb.WorkerMessage, pb.ManagerMessage]
 class Dialer(Protocol):
     """How a manager is reached."""
 
-    def dial(self, address: str) -> grpc.aio.Channel:
-        """Return a channel to the manager at `address` (host:port); the session closes it."""
+    def dial(self, address: str, ping_s: float) -> grpc.aio.Channel:
+        """Return a channel to the manager at `address` (host:port) that pings so often; the session closes it."""
+
+
+def ping_for(heartbeat_s: float) -> float:
+    """Return the seconds between pings of a node that was last told this period of heartbeats.
+
+    A ping costs a manager as much as a heartbeat, and a new leader waits six periods for the node.
+    """
+    return min(max(PING_S, heartbeat_s), RAREST_PING_S)
 
 
 class Session:
@@ -94,6 +105,7 @@ class Session:
         self._said_applied: tuple[int, tuple[str, ...]] = (0, ())
         self._outbox: Outbox | None = None
         self._left = self._is_outdated = False
+        self._ping_s = PING_S
         self._subscriptions: Subscriptions | None = None
         self._questions: Questions | None = None
         self.name_server: Callable[[str], NameServer | None] = _nobody_serves
@@ -154,7 +166,7 @@ class Session:
         """Hold one session with the manager at `address`; return why it ended."""
         self._is_outdated = False
         description = await self._introduction.describe()
-        channel = dialer.dial(address)
+        channel = dialer.dial(address, self._ping_s)
         try:
             call: Call = dispatcher_pb2_grpc.DispatcherStub(channel).Session()
             try:
@@ -207,6 +219,7 @@ class Session:
                 f"the manager speaks protocol {welcome.protocol}, this node {messages.PROTOCOL_MAX}:"
                 " bring both to one release",
             )
+        self._ping_s = ping_for(welcome.heartbeat_period_s)
         self._take_managers(welcome.managers)
         self._listeners.data_path_port(welcome.data_path_port)
         return welcome

@@ -108,3 +108,19 @@ async def test_who_does_not_leave_after_all_takes_tasks_again(state_dir: Path) -
         assert hellos.leaving.cancelled()
         session.cancel()
         await asyncio.wait([session])
+
+
+@pytest.mark.parametrize(("heartbeat_s", "ping_s"), [(2.0, 5.0), (12.0, 12.0), (300.0, 20.0)])
+async def test_the_next_session_pings_as_rarely_as_the_last_one_beat(
+    state_dir: Path, heartbeat_s: float, ping_s: float
+) -> None:
+    async with FakeDispatcher(heartbeat_s=heartbeat_s) as manager:
+        manager.assign(service_version(command=("sleep", "1000")))
+        member, dialer = member_of(manager, state_dir), PlainDialer()
+        session = asyncio.create_task(member.session.run(dialer))
+        await manager.until(lambda: member.runner.assignments, "the session is open")
+        manager.end_session()
+        await manager.until(lambda: len(manager.hellos) == 2, "the node is back")
+        assert dialer.pings_s == [5.0, ping_s]
+        session.cancel()
+        await asyncio.wait([session])
