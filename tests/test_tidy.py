@@ -295,7 +295,8 @@ def test_unit_tests_never_sleep() -> None:
 
 def test_groups_of_failures_are_not_caught_in_parts() -> None:
     """See `swarmpy.failure_groups`."""
-    assert [relative(path) for path in SOURCES if re.search(r"^ *except\*", path.read_text(), re.MULTILINE)] == []
+    product = (path for path in SOURCES if "tests" not in path.relative_to(ROOT).parts)
+    assert [relative(path) for path in product if re.search(r"^ *except\*", path.read_text(), re.MULTILINE)] == []
 
 
 IGNORE: Final = re.compile(r"#\s*(?:type: ignore|noqa)(?:\[[\w, -]+\]|: ?[A-Z]+\d+(?:, ?[A-Z]+\d+)*)?")

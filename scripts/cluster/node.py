@@ -23,8 +23,10 @@ from scripts.cluster.command_line import Output
 from scripts.cluster.forks import Fork
 from scripts.cluster.waiting import until
 from swarmpy.client import Client
+from swarmpy.client.reach import knock
 from swarmpy.daemon.client import SupervisorClient, socket_path
 from swarmpy.errors import SwarmError
+from swarmpy.worker.machine.namespace import open_in
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 PROGRAM: Final = Path(sys.executable).with_name("swarmpy")
@@ -190,6 +192,8 @@ class Node:
     async def _answers(self, client: Client) -> bool:
         if self.daemon is not None and self.daemon.poll() is not None:
             raise RuntimeError(f"swarmpyd of {self.name} ended:\n{self.log()}")
+        if knock(self.state_dir / "run" / "node.sock"):
+            return False
         try:
             await client.node.info(timeout_s=2.0)
             return self.daemon is None or bool(self.status()["pid"] == self.daemon.pid)
@@ -216,7 +220,8 @@ class Node:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 self.daemon.wait(STOP_DEADLINE_S)
         left = self.leftovers()
-        self.vanish()
+        if left:
+            self.vanish()
         return left
 
     # Its processes.
@@ -299,8 +304,8 @@ class Node:
 
     def _table(self, name: str) -> list[str]:
         """Return the rows of a table of the kernel's network, at this node's place."""
-        command = [*self.place.enter, "cat", f"/proc/self/net/{name}"]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()[1:]
+        read = Path(f"/proc/thread-self/net/{name}").read_text
+        return (open_in(self.place.netns, read) if self.place.netns else read()).splitlines()[1:]
 
 
 def _removed(cgroup: Path) -> bool:

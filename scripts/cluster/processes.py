@@ -22,6 +22,7 @@ PROCESSES: Final = ("taskhost", "dataplane", "worker", "manager", "containerd")
 MODULES: Final = frozenset({b"swarmpy.daemon", b"swarmpy.worker", b"swarmpy.worker.dataplane", b"swarmpy.manager"})
 SCRIPTS: Final = (b"/swarmpyd", b"/daemon/lean.py", b"/taskhost/__main__.py")
 DEATH_DEADLINE_S: Final = 60.0
+_KTHREADD: Final = 2
 
 
 def runs(pid: int) -> bool:
@@ -44,12 +45,12 @@ def recorded(state_dir: Path) -> dict[str, int]:
 
 def of_node(state_dir: Path, mark: str) -> list[int]:
     """Return the pids of all processes of a node that run, its tasks included; not those of its clients."""
-    marked = f"{MARK}={mark}".encode()
+    marked, any_mark = f"{MARK}={mark}".encode(), f"{MARK}=".encode()
 
     def is_ours(pid: int) -> bool:
         environment = proc.read(pid, "environ")
-        if not environment and not proc.read(pid, "cmdline"):
-            return False  # the kernel's own, which are most of them
+        if any_mark in environment and b"SWARMPY_TASK_ID=" not in environment:
+            return marked in environment
         return (
             marked in environment
             or (b"SWARMPY_TASK_ID=" in environment and str(state_dir).encode() in environment)
@@ -57,7 +58,14 @@ def of_node(state_dir: Path, mark: str) -> list[int]:
             or lives_in(pid, state_dir)
         )
 
-    return [pid for pid in proc.all_pids() if pid != os.getpid() and is_ours(pid) and runs(pid)]
+    return [pid for pid in _others() if is_ours(pid) and runs(pid)]
+
+
+def _others() -> list[int]:
+    """Return the pids of all other processes but the kernel's own, which are most of them."""
+    is_kernel = proc.read(_KTHREADD, "comm") == b"kthreadd\n"
+    left_out = {os.getpid(), *map(int, proc.read(_KTHREADD, f"task/{_KTHREADD}/children").split() if is_kernel else ())}
+    return [pid for pid in proc.all_pids() if pid not in left_out]
 
 
 def send(pids: Iterable[int], number: signal.Signals) -> None:
@@ -73,7 +81,9 @@ def kill_all(find: Callable[[], list[int]]) -> None:
     Raises:
         TimeoutError: there are always more of them.
     """
-    send(find(), signal.SIGSTOP)  # so that no process sees another one die before it
+    if not (found := find()):
+        return
+    send(found, signal.SIGSTOP)  # so that no process sees another one die before it
 
     def none_left() -> bool:
         pids = find()

@@ -11,10 +11,13 @@ from swarmpy.daemon import proc
 
 def is_coming_up(state_dir: Path) -> bool:
     """Tell whether a swarmpyd runs in this state directory, or has been started so recently that it is in none yet."""
-    return any(
-        is_swarmpyd(proc.read(pid, "cmdline").decode(errors="replace").split("\0"), str(state_dir), _program(pid))
-        for pid in proc.all_pids()
-    )
+    youngest_first = sorted(proc.all_pids(), reverse=True)
+    return any(_is_swarmpyd(pid, str(state_dir)) for pid in youngest_first)
+
+
+def _is_swarmpyd(pid: int, state_dir: str) -> bool:
+    text = proc.read(pid, "cmdline").rstrip(b"\0").decode(errors="replace")
+    return is_swarmpyd(text.split("\0"), state_dir, "" if text else _program(pid))
 
 
 def is_swarmpyd(command_line: Sequence[str], state_dir: str, program: str) -> bool:
