@@ -24,8 +24,8 @@ def first(error: BaseException) -> BaseException:
 
 
 def final_first(error: BaseException) -> BaseException:
-    """Return the first failure that another try would not get over; if all may pass, the first of these."""
-    return min(failures(error), key=lambda failure: isinstance(failure, SwarmError) and failure.retryable)
+    """Return a fault of ours, else the first failure that another try would not get over, else the first."""
+    return min(failures(error), key=lambda failure: failure.retryable if isinstance(failure, SwarmError) else -1)
 
 
 @contextmanager

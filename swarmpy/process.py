@@ -16,10 +16,10 @@ from typing import Final, NamedTuple
 import structlog
 
 from swarmpy import refusal
-from swarmpy.cancelling import mend_timeouts
 from swarmpy.child_options import read_options
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.failure_groups import first
+from swarmpy.old_asyncio import mend_timeouts
 
 log = structlog.get_logger()
 

@@ -21,6 +21,7 @@ from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.ca.authority import Authority, Issued
 from swarmpy.manager.ca.ratelimit import RateLimit
 from swarmpy.model.states import Availability
+from swarmpy.old_asyncio import abort
 from swarmpy.rpc.bootstrap import read_frame, write_frame
 from swarmpy.security.identity import Identity
 
@@ -109,10 +110,12 @@ class BootstrapServer:
             # asyncio's frames hold the error that holds them, and the connection's buffers: without this they would
             # stay until the next full collection, which a flood of bad handshakes would outrun.
             clear_frames(error.__traceback__)
+        except Exception as error:  # a boundary: whatever a stranger sends, the manager goes on
+            log.error("bootstrap_connection_failed", peer=peer, exc_info=error)
         finally:
             self._places.release()
             if transport is not None:
-                transport.abort()
+                abort(transport)
 
     async def _answer(self, reader: asyncio.StreamReader, peer: str, deadline: asyncio.Timeout) -> pb.BootstrapResponse:
         try:

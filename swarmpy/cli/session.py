@@ -177,7 +177,9 @@ class Session:
         import asyncio
 
         from swarmpy.client import Client
+        from swarmpy.old_asyncio import mend_timeouts
 
+        mend_timeouts()
         # Not returned: asyncio writes the task with its result out when it gives SIGINT back, to throw the text away.
         results: list[T] = []
 

@@ -40,7 +40,8 @@ PING_S: Final = 5.0
 """After so long without a word a peer is asked whether it is there; it has 5 s to answer."""
 NETWORK: Final[Options] = (
     *COMMON,
-    ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.keepalive_timeout_ms", 5_000),  # for the peer's kernel
+    ("grpc.http2.ping_timeout_ms", 5_000),  # for its process
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -55,7 +56,7 @@ SERVER: Final[Options] = (
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.min_ping_interval_without_data_ms", 2_000),
     ("grpc.http2.max_ping_strikes", 0),
-    # A write to a host that vanished ends in 5 s, one to a process that stands still in 35. Rarer than heartbeats, so
+    # A write to a host that vanished ends in 5 s, one to a process that stands still in 90. Rarer than heartbeats, so
     # that thousands of nodes that live are not asked.
     ("grpc.keepalive_time_ms", 30_000),
     ("grpc.keepalive_timeout_ms", 5_000),

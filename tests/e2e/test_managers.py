@@ -120,6 +120,21 @@ async def test_the_tasks_of_a_removed_node_stop(cluster: Cluster) -> None:
     await cluster.join([worker], NodeRole.WORKER)
 
 
+async def test_nodes_leave_a_leader_that_stands_still(cluster: Cluster) -> None:
+    """Its kernel keeps their connections open; gRPC by itself would wait for more than a minute."""
+    leader = await cluster.leader()
+    other = others(cluster, leader)[0]
+    there = ("--name", "beside", "--constraint", "node.hostname==node4", "--process", *SLEEP)
+    leader.freeze("manager")
+    try:
+        await is_shown(other, leader.name, "Unreachable")
+        assert "converged" in (await other.cli("service", "create", *there, timeout_s=45.0)).out
+    finally:
+        leader.thaw()
+    await other.cli("service", "rm", "beside")
+    await managed(cluster, *cluster.managers)
+
+
 async def test_a_manager_that_the_quorum_needs_stays(cluster: Cluster) -> None:
     leader = await cluster.leader()
     one, other = others(cluster, leader)

@@ -72,7 +72,7 @@ class FakeDispatcher(dispatcher_pb2_grpc.DispatcherServicer):
     """
 
     def __init__(self, *, heartbeat_s: float = 5.0) -> None:
-        self._heartbeat_s = heartbeat_s
+        self.heartbeat_s = heartbeat_s
         self._server = grpc.aio.server()
         self._outgoing: asyncio.Queue[pb.ManagerMessage | None] | None = None
         self._changed = asyncio.Event()
@@ -118,7 +118,7 @@ class FakeDispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         self.hellos.append(hello)
         self._take_reports(hello.reports)
         outgoing = asyncio.Queue[pb.ManagerMessage | None](MOST_OUTGOING)
-        welcome = pb.Welcome(protocol=1, session_id="s", heartbeat_period_s=self._heartbeat_s, managers=self.managers)
+        welcome = pb.Welcome(protocol=1, session_id="s", heartbeat_period_s=self.heartbeat_s, managers=self.managers)
         self._outgoing = outgoing
         outgoing.put_nowait(pb.ManagerMessage(welcome=welcome))
         outgoing.put_nowait(self._complete())

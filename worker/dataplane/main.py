@@ -20,12 +20,12 @@ import uvloop
 
 from swarmpy import frugal, refusal
 from swarmpy import log as logs
-from swarmpy.cancelling import mend_timeouts
 from swarmpy.child_options import read_options, refuse_options
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.lines import is_listening
 from swarmpy.errors import Code, SwarmError
+from swarmpy.old_asyncio import mend_timeouts
 from swarmpy.worker.dataplane.control import ControlServer
 from swarmpy.worker.dataplane.namespaces import PinnedNamespaces
 from swarmpy.worker.dataplane.plane import Balancing, DataPlane

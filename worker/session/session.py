@@ -219,7 +219,8 @@ class Session:
                 f"the manager speaks protocol {welcome.protocol}, this node {messages.PROTOCOL_MAX}:"
                 " bring both to one release",
             )
-        self._ping_s = ping_for(welcome.heartbeat_period_s)
+        dialed_s, self._ping_s = self._ping_s, ping_for(welcome.heartbeat_period_s)
+        self._is_outdated |= dialed_s > 2 * self._ping_s  # it would find the next leader too late
         self._take_managers(welcome.managers)
         self._listeners.data_path_port(welcome.data_path_port)
         return welcome

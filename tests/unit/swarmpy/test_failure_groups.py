@@ -19,3 +19,8 @@ def test_the_first_is_raised_with_its_cause_however_deep_it_is() -> None:
 @pytest.mark.parametrize("final", [SwarmError(Code.NOT_FOUND, "no such layer"), KeyError("a fault of ours")])
 def test_what_will_not_pass_may_come_first(final: Exception) -> None:
     assert final_first(ExceptionGroup("all", [SwarmError(Code.UNAVAILABLE, "it is away"), final])) is final
+
+
+def test_a_fault_of_ours_is_not_hidden_by_a_sentence() -> None:
+    fault = KeyError("layer")
+    assert final_first(ExceptionGroup("all", [SwarmError(Code.NOT_FOUND, "no such layer"), fault])) is fault

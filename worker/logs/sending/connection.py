@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import msgspec
 
 from swarmpy.model.log_receivers import TCP, TLS, UDP, UNIX, UNIXGRAM, LogReceiver
+from swarmpy.old_asyncio import abort
 from swarmpy.own_thread import in_thread_of_its_own
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ async def connect(
             async with asyncio.timeout(CONNECT_WITHIN_S):
                 await writer.wait_closed()
         except OSError:
-            writer.transport.abort()
+            abort(writer.transport)
 
 
 async def _stream(

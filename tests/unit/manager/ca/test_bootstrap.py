@@ -316,3 +316,17 @@ async def test_frames_survive_any_split() -> None:
     reader.feed_eof()
     with pytest.raises(SwarmError, match="closed the connection"):
         await read_frame(reader, pb.BootstrapRequest)
+
+
+async def test_who_only_shakes_hands_and_says_goodbye_ends_nothing() -> None:
+    """As the health check of a balancer does."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    async with open_door() as door:
+        _, writer = await asyncio.open_connection(door.address.host, door.address.port, ssl=context)
+        writer.close()
+        await writer.wait_closed()
+        admission = await request_admission(
+            door.address, door.worker_token, hostname="w1", availability=Availability.ACTIVE, request_id="r1"
+        )
+        assert admission.role is NodeRole.WORKER

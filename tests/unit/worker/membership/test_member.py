@@ -124,3 +124,17 @@ async def test_the_next_session_pings_as_rarely_as_the_last_one_beat(
         assert dialer.pings_s == [5.0, ping_s]
         session.cancel()
         await asyncio.wait([session])
+
+
+async def test_a_session_that_pings_far_too_rarely_is_opened_anew(state_dir: Path) -> None:
+    async with FakeDispatcher(heartbeat_s=60.0) as manager:
+        manager.assign(service_version(command=("sleep", "1000")))
+        member, dialer = member_of(manager, state_dir), PlainDialer()
+        session = asyncio.create_task(member.session.run(dialer))
+        await manager.until(lambda: member.runner.assignments, "the session is open")
+        manager.heartbeat_s = 2.0
+        manager.end_session()
+        await manager.until(lambda: len(manager.hellos) == 3, "the node has come back twice")
+        assert dialer.pings_s == [5.0, 20.0, 5.0]
+        session.cancel()
+        await asyncio.wait([session])

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
+import ssl
+import struct
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -15,12 +17,13 @@ import msgspec
 import pytest
 
 from swarmpy.clock import SystemClock
-from swarmpy.model.log_receivers import LogReceiver
+from swarmpy.model.log_receivers import TLS, LogReceiver
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.connection import connect
 from swarmpy.worker.logs.sending.drivers import make_sender
 from swarmpy.worker.logs.sending.source import LogSource
+from tests.support.founding import found
 
 SOURCE = LogSource("abcdefghijklmnop", "web")
 
@@ -106,3 +109,22 @@ async def test_names_are_looked_up_in_nobody_elses_thread(protocol: str, kind: s
             receiver.listen()
         async with connect(LogReceiver(protocol, host="localhost", port=receiver.getsockname()[1])) as link:
             await link.send([b"x"])
+
+
+async def test_a_receiver_that_resets_its_tls_connection_is_one_that_is_away(tmp_path: Path) -> None:
+    identity = found().identity
+    (tmp_path / "pem").write_bytes(identity.key_pem + identity.cert_pem)
+    theirs, ours = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    theirs.load_cert_chain(tmp_path / "pem")
+    ours.check_hostname, ours.verify_mode = False, ssl.CERT_NONE
+
+    async def reset(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(1)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.transport.abort()
+
+    async with await asyncio.start_server(reset, "127.0.0.1", 0, ssl=theirs) as server:
+        receiver = LogReceiver(protocol=TLS, host="127.0.0.1", port=server.sockets[0].getsockname()[1])
+        with pytest.raises(ConnectionResetError):
+            async with connect(receiver, lambda: ours, is_answered=True) as link:
+                await link.send([b"one\n"])

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from swarmpy.cancelling import mend_timeouts
+from swarmpy.old_asyncio import mend_timeouts
 
 
 @pytest.fixture(autouse=True)
