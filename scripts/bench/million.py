@@ -53,6 +53,7 @@ async def measure(tasks: int, services: int, workers: int, managers: int) -> boo
         await fleet.tell("connected")
         for _ in range(2):  # the first tells them the period of heartbeats, and the second pings by it
             await fleet.tell("anew")
+        leader = await cluster.leader()
         print(f"{workers} workers joined in {joined_s:.0f} s (rate-limited)", flush=True)
         pids = {f"{'leader' if n is leader else 'follower'} {n.name}": n.manager_pid() for n in cluster.managers}
         pids["workers"] = fleet.pid
