@@ -139,13 +139,12 @@ class Assigning:
     def _add_version(self, view: View, batch: pb.Assignments, task: Task) -> int:
         """Add what the task is run by, if the worker does not have it; return the bytes that it takes."""
         key = task.service_version_id
-        if self._versions.get(key):
+        if self._versions.get(key) or (task.state.is_stopped and key in self._versions):
             return 0
         if task.state.is_stopped:
-            if key not in self._versions:
-                self._versions[key] = False
-                batch.service_versions.append(_bare(task))
-            return 0
+            self._versions[key] = False
+            batch.service_versions.append(_bare(task))
+            return batch.service_versions[-1].ByteSize()
         version = view.get(SERVICE_VERSIONS, key)
         if version is None:
             return 0
