@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import ROOT, STOP_TASKS, Block
+from tests.support.archives import extract
 from tests.support.node_process import until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -50,8 +51,8 @@ def sdist(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def wheel(sdist: Path) -> Path:
     """The wheel, built of the archive: so that has everything, too."""
     unpacked = sdist.parent.with_name("unpacked")
-    unpacked.mkdir()
-    subprocess.run(["tar", "-xf", sdist, "-C", unpacked], check=True)
+    with tarfile.open(sdist) as archive:
+        extract(archive, unpacked, only="data")
     (sources,) = unpacked.iterdir()
     return build("build_wheel", sources, sdist.parent.with_name("wheel"))
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import os
 import subprocess
+import tarfile
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -17,6 +19,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.states import NodeRole
+from tests.support.archives import extract
 from tests.support.heartbeats import PATIENT
 from tests.support.managers import running
 
@@ -73,7 +76,8 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if packed.returncode:
         pytest.skip(f"this clone does not reach back to {RELEASED}")
     directory = tmp_path_factory.mktemp("release")
-    subprocess.run(["tar", "-x", "-C", directory], input=packed.stdout, check=True)
+    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:
+        extract(tar, directory, only="data")
     return directory
 
 

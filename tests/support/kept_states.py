@@ -5,20 +5,22 @@ from __future__ import annotations
 import fcntl
 import os
 import shutil
-import subprocess
+import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from scripts.keep_state import PLACE
+from tests.support.archives import extract
 
 STATES: Final = sorted((Path(__file__).parents[1] / "testdata" / "states").glob("*.tar.xz"))
 
 
 def unpack(archive: Path, directory: Path) -> None:
     """Put what `scripts.keep_state` packed into a directory that is there."""
-    subprocess.run(["tar", "-xf", archive, "-C", directory], check=True)
+    with tarfile.open(archive) as tar:
+        extract(tar, directory, only="tar")
 
 
 @contextmanager
