@@ -5,15 +5,15 @@ from __future__ import annotations
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS
 from swarmpy.manager.store.view import View
 from swarmpy.model.needs import needed_for
-from swarmpy.model.network import PREDEFINED
 from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.spec import targets
 
 
 def awaits_allocation(service: Service, version: ServiceVersion) -> bool:
     """Tell whether a new task needs the allocator: for addresses of its own, or as its service lacks something."""
     joined = (*version.task.networks, *service.spec.task.networks)
     is_answered = service.allocated_for == service.spec.endpoint and not service.endpoint.vips
-    return not is_answered or any(one.target not in PREDEFINED for one in joined)
+    return not is_answered or bool(targets(joined))
 
 
 def encrypted_networks(view: View) -> frozenset[str]:

@@ -9,14 +9,19 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
+def times_asked_to_end() -> int:
+    """Return how often the running task was cancelled."""
+    task = asyncio.current_task()
+    return 0 if task is None else task.cancelling()
+
+
 def end_if_cancelled() -> None:
     """Raise CancelledError if the running task was asked to end; for loops that try again after a failure.
 
     A TaskGroup that is cancelled while one of its tasks fails raises the failure only, so that a loop which takes that
     for one more reason to try again would never end.
     """
-    task = asyncio.current_task()
-    if task is not None and task.cancelling():
+    if times_asked_to_end():
         raise asyncio.CancelledError
 
 

@@ -8,6 +8,8 @@ import sys
 from types import TracebackType
 from typing import Self
 
+from swarmpy.cancelling import times_asked_to_end
+
 
 def abort(transport: asyncio.WriteTransport) -> None:
     """End a connection at once, also one by TLS that both sides have closed, of which that asyncio keeps too little."""
@@ -18,8 +20,8 @@ def abort(transport: asyncio.WriteTransport) -> None:
 def mend_timeouts() -> None:
     """Have `asyncio.timeout` raise TimeoutError also in a task that was asked to end before, as it does from 3.11.3 on.
 
-    Before, such a task, as it cleans up, or after a TaskGroup has failed, would be cancelled
-    by its own time limit: it ends without a word, and leaves out what it does when time is up.
+    Before, such a task, as it cleans up, or after a TaskGroup has failed, would be cancelled by its own time limit:
+    it ends without a word, and leaves out what it does when time is up.
     """
     if sys.hexversion < 0x030B0300:
         vars(asyncio.timeouts)["Timeout"] = _Timeout
@@ -27,7 +29,7 @@ def mend_timeouts() -> None:
 
 class _Timeout(asyncio.Timeout):  # type: ignore[misc]  # it is final, and stands in for itself
     async def __aenter__(self) -> Self:
-        self._asked_before = _times_asked_to_end()
+        self._asked_before = times_asked_to_end()
         await super().__aenter__()
         return self
 
@@ -35,10 +37,5 @@ class _Timeout(asyncio.Timeout):  # type: ignore[misc]  # it is final, and stand
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await super().__aexit__(kind, error, trace)
-        if self.expired() and kind is asyncio.CancelledError and _times_asked_to_end() <= self._asked_before:
+        if self.expired() and kind is asyncio.CancelledError and times_asked_to_end() <= self._asked_before:
             raise TimeoutError from error
-
-
-def _times_asked_to_end() -> int:
-    task = asyncio.current_task()
-    return 0 if task is None else task.cancelling()

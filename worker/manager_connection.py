@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 import grpc
 import grpc.aio
 
+from swarmpy.cancelling import times_asked_to_end
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.rpc.status import to_error
@@ -54,8 +55,7 @@ class ManagerConnection:
         except grpc.RpcError as error:
             raise to_error(error) from error
         except (asyncio.CancelledError, grpc.aio.UsageError) as error:
-            task = asyncio.current_task()
-            if task is not None and task.cancelling():
+            if times_asked_to_end():
                 raise
             # The session has ended, and its connection with it.
             raise SwarmError(Code.UNAVAILABLE, _NO_SESSION) from error

@@ -13,10 +13,10 @@ from typing import Final
 from swarmpy.manager import pending_reasons
 from swarmpy.manager.allocator.addresses import REUSE_AFTER_S, AddressPool
 from swarmpy.manager.allocator.subnets import Taken
-from swarmpy.model.network import PREDEFINED, Network, NetworkAddress
+from swarmpy.model.network import Network, NetworkAddress
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.spec import targets
 from swarmpy.model.states import EndpointMode
 from swarmpy.model.subnets import around, spans
 
@@ -36,11 +36,6 @@ class Lack:
     network_id: str
     reason: str
     chosen: str = ""
-
-
-def targets(joined: Iterable[NetworkAttachment]) -> list[str]:
-    """Return the ids of the networks among what a task joins; those that every node has are no business of ours."""
-    return [one.target for one in joined if one.target not in PREDEFINED]
 
 
 class NetworkPools:

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.clock import Clock
-from swarmpy.manager.allocator.networks import SINCE_EVER, Lack, NetworkPools, targets
+from swarmpy.manager.allocator.networks import SINCE_EVER, Lack, NetworkPools
 from swarmpy.manager.allocator.plan import Pools, allocate
 from swarmpy.manager.allocator.subnets import allocated
 from swarmpy.manager.allocator.waiting import Kind, Waiting
@@ -21,6 +21,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import View
 from swarmpy.model.cluster import DEFAULT_ADDR_POOL, ClusterSpec
 from swarmpy.model.network import NetworkAddress
+from swarmpy.model.spec import targets
 from swarmpy.model.states import TaskState
 from swarmpy.model.subnets import CLOUD_BITS
 from swarmpy.model.task import Task

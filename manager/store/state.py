@@ -26,7 +26,7 @@ class State:
         digest: what the next entry must name as its parent.
     """
 
-    __slots__ = ("_sharing", "digest", "index", "requests", "revision", "tables")
+    __slots__ = ("_sharing", "_tables", "digest", "index", "requests", "revision")
 
     def __init__(self) -> None:
         self.revision = 0
@@ -34,10 +34,10 @@ class State:
         self.digest = GENESIS
         self.requests = Requests()
         self._sharing = {table: Sharing(table) for table in TABLES}
-        self.tables: dict[Table[Any], Rows[Any]] = {table: Rows(table) for table in TABLES}
+        self._tables: dict[Table[Any], Rows[Any]] = {table: Rows(table) for table in TABLES}
 
     def rows(self, table: Table[T]) -> Rows[T]:
-        return self.tables[table]
+        return self._tables[table]
 
     def sharing(self, table: Table[Any]) -> Sharing:
         return self._sharing[table]
@@ -74,7 +74,7 @@ class State:
         return commits
 
     def _carry_out(self, run: codec.Run) -> Iterable[Change[Any]]:
-        table, rows = run.table, self.tables[run.table]
+        table, rows = run.table, self._tables[run.table]
         if run.deleted:
             return [Change(table, rows.remove(row_id), None) for row_id in run.deleted]
         self._sharing[table].share(run.rows)

@@ -43,7 +43,7 @@ class AppliedView:
         return self._state.revision
 
     def get(self, table: Table[T], row_id: str) -> T | None:
-        return self._state.tables[table].get(row_id)
+        return self._state.rows(table).get(row_id)
 
     def all(self, table: Table[T]) -> Collection[T]:
         return self._state.rows(table).all()

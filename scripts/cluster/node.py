@@ -304,8 +304,7 @@ class Node:
 
     def _table(self, name: str) -> list[str]:
         """Return the rows of a table of the kernel's network, at this node's place."""
-        read = Path(f"/proc/thread-self/net/{name}").read_text
-        return (open_in(self.place.netns, read) if self.place.netns else read()).splitlines()[1:]
+        return open_in(self.place.netns, Path(f"/proc/thread-self/net/{name}").read_text).splitlines()[1:]
 
 
 def _removed(cgroup: Path) -> bool:

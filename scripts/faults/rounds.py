@@ -18,6 +18,7 @@ from scripts.faults.places import Places
 from scripts.faults.plan import Plan
 from scripts.faults.verdict import at_rest, judge
 from scripts.faults.workload import LABEL, Client, Doors
+from swarmpy.failure_groups import failures
 from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
 from tests.sim.raft.history import History
@@ -77,10 +78,12 @@ async def run_round(plan: Plan) -> Outcome:
 
 def _sentences(error: BaseException) -> list[str]:
     """Return what failed, task by task."""
-    if isinstance(error, BaseExceptionGroup):
-        return [sentence for one in error.exceptions for sentence in _sentences(one)]
+    return [_sentence(failure) for failure in failures(error)]
+
+
+def _sentence(error: BaseException) -> str:
     frame = traceback.extract_tb(error.__traceback__)[-1]
-    return [f"{type(error).__name__}: {error} (line {frame.lineno} of {frame.filename})"]
+    return f"{type(error).__name__}: {error} (line {frame.lineno} of {frame.filename})"
 
 
 async def _in_places(places: Places, outcome: Outcome) -> None:

@@ -1,12 +1,13 @@
 """What a user asks for: the spec of a service, in the shape of the Docker Engine API's ServiceSpec."""
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import ServicePort
-from swarmpy.model.network import CONTAINER
+from swarmpy.model.network import CONTAINER, PREDEFINED
 from swarmpy.model.states import (
     ConcurrencyPolicy,
     EndpointMode,
@@ -227,6 +228,11 @@ class NetworkAttachment(Model, frozen=True):
     def is_choosy(self) -> bool:
         """Whether it asks for what only single containers can have."""
         return bool(self.address or self.links or self.mac_address)
+
+
+def targets(joined: Iterable[NetworkAttachment]) -> list[str]:
+    """Return the ids of the cluster's networks among what a task joins: not those that every node has."""
+    return [one.target for one in joined if one.target not in PREDEFINED]
 
 
 class TaskSpec(Model, frozen=True):
