@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import shutil
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -21,6 +22,7 @@ from tests.support.images import busybox_image, directory
 
 REASON = lacking() or ("" if shutil.which("crun") else "not installed: crun")
 pytestmark = [pytest.mark.e2e, pytest.mark.root, pytest.mark.skipif(bool(REASON), reason=REASON or "crun can be run")]
+NUMBERS: Final = itertools.count()
 
 # crun refuses a machine whose controllers are spread over both versions of control groups: it is shown the first alone.
 CRUN: Final = """#!/bin/sh
@@ -49,9 +51,11 @@ async def worker(rig: Rig, tmp_path: Path, request: pytest.FixtureRequest) -> As
 
 
 async def said(worker: RigWorker, command: str, *mounts: Mount) -> str:
-    worker.put(task("one", ("sh", "-c", command), mounts=mounts))
-    await worker.state_of("one", TaskState.COMPLETE)
-    return worker.log("one")
+    # An id of its own: the shim of a former task of that id may still be there, in a directory that is gone.
+    task_id = f"task{next(NUMBERS)}"
+    worker.put(task(task_id, ("sh", "-c", command), mounts=mounts))
+    await worker.state_of(task_id, TaskState.COMPLETE)
+    return worker.log(task_id)
 
 
 @pytest.mark.parametrize("flags", ["ro", "rw,nosuid,nodev,noexec"])
