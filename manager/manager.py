@@ -67,7 +67,7 @@ from swarmpy.manager.orchestrator.reaper import Reaper
 from swarmpy.manager.orchestrator.schedules import Schedules
 from swarmpy.manager.peers import Admission, caller_of, peer_name
 from swarmpy.manager.raft.api import StateMachine
-from swarmpy.manager.raft.driver import RaftThread
+from swarmpy.manager.raft.driver import DriverConfig, RaftThread
 from swarmpy.manager.raft.log.crypt import Sealer
 from swarmpy.manager.raft.log.key_file import key_file
 from swarmpy.manager.raft.transport.links import Network
@@ -162,6 +162,7 @@ class Manager:
             settings.directory / LOG,
             Metadata(identity.cluster_id, place.member_id),
             machine,
+            config=DriverConfig(nodes=lambda: len(self._store.view().all(NODES))),
             clock=clock,
             network=Network(self._live.current, feature_level=settings.feature_level, addr=self._address),
             rng=random.Random(random_bytes(8)),
@@ -275,17 +276,17 @@ class Manager:
         return self._scheduler
 
     def _loops(self) -> Mapping[str, Loop]:
-        store, clock = self._store, self._clock
-        self._scheduler = Scheduler(store, clock)
+        store, clock, give_way = self._store, self._clock, self._dispatcher.roll_call.give_way
+        self._scheduler = Scheduler(store, clock, give_way)
         return {
             "dispatcher": self._dispatcher,
             "allocator": Allocator(store, clock),
             "network keys": NetworkKeys(store, clock, self._random_bytes),
             "scheduler": self._scheduler,
             "rebalancer": Rebalancer(store, clock, self._scheduler.plan_moves),
-            "orchestrator": Orchestrator(store, clock=clock, random_bytes=self._random_bytes),
+            "orchestrator": Orchestrator(store, clock=clock, random_bytes=self._random_bytes, give_way=give_way),
             "schedules": Schedules(store, clock),
-            "enforcer": Enforcer(store),
+            "enforcer": Enforcer(store, give_way),
             "reaper": Reaper(store),
             "payload reaper": PayloadReaper(store, clock),
             "rotations": Rotations(store, clock, self._random_bytes),

@@ -18,6 +18,7 @@ from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.heartbeats import MISSED_BEATS, MISSED_BEATS_AFTER_TAKEOVER, Heartbeats, period_for
 from swarmpy.manager.dispatcher.orphans import Orphans
 from swarmpy.manager.dispatcher.pacing import Pacing, is_urgent
+from swarmpy.manager.dispatcher.roll_call import RollCall
 from swarmpy.manager.dispatcher.session import WorkerSession, keys_of, place_of
 from swarmpy.manager.dispatcher.statuses import StatusWriter
 from swarmpy.manager.store.commit import Change, Commit
@@ -61,6 +62,7 @@ class Dispatcher:
         self.statuses = StatusWriter(store)
         self.endpoints = EndpointSet(store.view())
         self.watermark = Watermark()
+        self.roll_call = RollCall(clock)
         self._heartbeats = Heartbeats()
         self._pacing = Pacing(clock)
         self._sessions: dict[str, WorkerSession] = {}
@@ -124,6 +126,7 @@ class Dispatcher:
         if older is not None:
             older.make_way(session, node, self._clock.monotonic())
         self._sessions[session.node_id] = session
+        self.roll_call.came(session.node_id)
         self.beat(session)
         return older
 
@@ -194,6 +197,7 @@ class Dispatcher:
         self._heartbeats = Heartbeats()
         self._orphans.start_over(view)
         live = [node for node in view.all(NODES) if node.state is not NodeState.DOWN]
+        self.roll_call.begin(node.id for node in live)
         now_s, period_s = self._clock.monotonic(), period_for(len(live), self.spec.heartbeat_period_s)
         for node in live:
             self._heartbeats.beat(node.id, now_s, period_s, grace=MISSED_BEATS_AFTER_TAKEOVER)
@@ -282,6 +286,7 @@ class Dispatcher:
         elif change.after.state is NodeState.DOWN and change.id not in self._sessions:
             # With a session it has come back since, and its data plane with it.
             self.leave_endpoints(change.id)
+            self.roll_call.give_up(change.id)
 
     def _take_role(self, change: Change[Node]) -> None:
         """Have sessions look again where a node's place among the managers, or where a manager is, has changed."""
@@ -296,6 +301,7 @@ class Dispatcher:
 
     def _forget(self, node_id: str) -> None:
         self._heartbeats.forget(node_id)
+        self.roll_call.give_up(node_id)
         self.leave_endpoints(node_id)
 
     def _end(self, node_id: str, error: SwarmError) -> None:

@@ -9,6 +9,7 @@ from functools import partial
 import msgspec
 import structlog
 
+from swarmpy.manager.giving_way import GiveWay, to_nobody
 from swarmpy.manager.orchestrator.fitness import misfits
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
@@ -28,8 +29,9 @@ _log = structlog.get_logger()
 class Enforcer:
     """Sets desired SHUTDOWN, with the reason; the orchestrator fills the slot. Drained nodes are not its business."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, give_way: GiveWay = to_nobody) -> None:
         self._store = store
+        self._give_way = give_way
         self._nodes: set[str] = set()
 
     async def run(self) -> None:
@@ -45,8 +47,10 @@ class Enforcer:
         self._nodes = {node.id for node in self._store.view().all(NODES)}
         while True:
             while self._nodes:
+                await self._give_way()
                 await self._check(self._nodes.pop())
                 await asyncio.sleep(0)
+                self._absorb(watch.drain())  # a look at all nodes can take longer than the history reaches
             self._absorb([await watch.next(), *watch.drain()])
 
     def _absorb(self, commits: Iterable[Commit]) -> None:

@@ -12,6 +12,7 @@ import structlog
 
 from swarmpy.clock import Clock, WallWatcher, look_by_s
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.giving_way import GiveWay, to_nobody
 from swarmpy.manager.network_needs import network_needs
 from swarmpy.manager.orchestrator.actions import Action, PlaceActions
 from swarmpy.manager.orchestrator.apply import Decision, apply
@@ -45,8 +46,9 @@ class Orchestrator:
     Run it on the leader only, once the leader has applied everything that was committed before its term.
     """
 
-    def __init__(self, store: Store, *, clock: Clock, random_bytes: RandomBytes) -> None:
+    def __init__(self, store: Store, *, clock: Clock, random_bytes: RandomBytes, give_way: GiveWay = to_nobody) -> None:
         self._store = store
+        self._give_way = give_way
         self._clock = clock
         self._random_bytes = random_bytes
         self._backlog = Backlog()
@@ -71,6 +73,7 @@ class Orchestrator:
         await self._take_stock()
         while not wall.was_set():
             if self._backlog:
+                await self._give_way()
                 await self._work(*self._backlog.take(), watch)
                 self._absorb(watch.drain())
                 continue

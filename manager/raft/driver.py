@@ -149,7 +149,7 @@ class RaftThread:
             clock=self._clock,
             rng=self._rng,
             file_thread=self._files,
-            tick_s=self._config.tick_s,
+            tick_s=self._config.present_tick_s,
             max_frame_bytes=self._config.max_frame_bytes,
         )
         self.gate = Gate(
@@ -253,7 +253,7 @@ class RaftThread:
             last_index=max(found.last_index, applied),
             commit_index=max(found.commit_index, applied),
             applied_index=applied,
-            peers=tuple(timed(peer, self._config.tick_s) for peer in found.peers),
+            peers=tuple(timed(peer, self._config.present_tick_s()) for peer in found.peers),
         )
 
     @property

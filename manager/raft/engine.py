@@ -63,7 +63,7 @@ class Engine:
         clock: Clock,
         rng: random.Random,
         file_thread: Executor,
-        tick_s: float,
+        tick_s: Callable[[], float],
         max_frame_bytes: int,
     ) -> None:
         self._node, self._to_main = node, to_main
@@ -120,7 +120,7 @@ class Engine:
 
     async def _tick(self) -> None:
         while True:
-            await self._clock.sleep(self._tick_s)
+            await self._clock.sleep(self._tick_s())
             self.inbox.put(Ask(RaftNode.tick))
             self.status = self._node.status()
             self.ticks += 1

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Final
 
 from swarmpy.manager.raft.config import CoreConfig
 from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES
+
+NODES_A_TICK: Final = 1000
+SLOWEST: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +40,8 @@ class DriverConfig:
     """How the Raft thread is run.
 
     Args:
-        tick_s: length of a tick, seconds.
+        tick_s: length of a tick in a swarm of up to `NODES_A_TICK` nodes, seconds.
+        nodes: returns how many there are; called on any thread.
         max_pending: proposals under way at once; more are refused.
         max_pending_bytes: their data together.
         max_frame_bytes: proposals and messages are put into one frame until it holds this much.
@@ -45,8 +51,17 @@ class DriverConfig:
     """
 
     tick_s: float = 0.1
+    nodes: Callable[[], int] = lambda: 1
     max_pending: int = 8192
     max_pending_bytes: int = 64 * 1024 * 1024
     max_frame_bytes: int = 1024 * 1024
     switch_interval_s: float | None = 0.0005
     node: NodeConfig = field(default_factory=NodeConfig)
+
+    def present_tick_s(self) -> float:
+        """Return how long a tick is now.
+
+        The leader of thousands of nodes stands still for longer when it collects garbage, and to replace it costs each
+        of them a new session. So it is waited for longer; one whose connections end is replaced as soon as ever.
+        """
+        return self.tick_s * min(max(1, self.nodes() / NODES_A_TICK), SLOWEST)

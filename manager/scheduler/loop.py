@@ -14,6 +14,7 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.manager.giving_way import GiveWay, to_nobody
 from swarmpy.manager.network_needs import network_needs
 from swarmpy.manager.rebalance import Plan
 from swarmpy.manager.scheduler.explain import verdicts
@@ -63,8 +64,9 @@ class _Look(NamedTuple):
 class Scheduler:
     """Runs on the leader. What it knows of the nodes is rebuilt from the store whenever it starts."""
 
-    def __init__(self, store: Store, clock: Clock) -> None:
+    def __init__(self, store: Store, clock: Clock, give_way: GiveWay = to_nobody) -> None:
         self._store = store
+        self._give_way = give_way
         self._clock = clock
         self._fleet = Fleet()
         self._groups: dict[str, OrderedDict[str, None]] = {}  # taken from the front, for which a dict is slow
@@ -168,6 +170,8 @@ class Scheduler:
     async def _schedule(self, watch: Watch) -> None:
         """Place every due group, a slice at a time, and take new commits in after each: none sees old room."""
         while self._due or self._room_appeared:
+            await self._give_way()
+            self._take_all(watch)
             if self._room_appeared:
                 # Every group that waits may get it.
                 self._room_appeared = False

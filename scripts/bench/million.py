@@ -4,7 +4,8 @@
 
 The managers are real ones with the usual settings. The workers are sessions in one other process
 (`scripts.bench.bare_worker`), as they are in a swarm that has had its size for a while: each has had new sessions
-since all have joined. The run fails if another manager comes to lead, or a node is taken for dead meanwhile.
+since all have joined. When all tasks run, the leader is killed, and the workers come back to the next one. The run
+fails if another manager comes to lead before that, or if a node is taken for dead.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from scripts.bench.report import Row, report, table
 from scripts.bench.scale import CALL_S, LONG_S, FleetProcess, resident_mb, simulated_workers, spread_spec
 from scripts.cluster import Cluster, until
 from swarmpy.client import Client
+from swarmpy.manager.stalled_leader import LEAST_VOTERS
 
 TARGET_S_A_MILLION: Final = 300.0
 
@@ -37,6 +39,19 @@ async def all_running(client: Client, fleet: FleetProcess, services: int, replic
         return not created
 
     await until(in_the_store, what="all tasks are RUNNING", deadline_s=LONG_S)
+
+
+async def take_over(cluster: Cluster, fleet: FleetProcess) -> float:
+    """Kill the leader; return the seconds until all workers have a session with the next, and a new task runs."""
+    leader = await cluster.leader()
+    other = next(node for node in cluster.managers if node is not leader)
+    await fleet.tell("connected")
+    began_s = time.perf_counter()
+    leader.kill("manager")
+    await fleet.tell("connected")
+    await other.client.services.create(spread_spec("after", 1), timeout_s=CALL_S)
+    await fleet.tell("started", 1)
+    return time.perf_counter() - began_s
 
 
 def spent_s(pids: Mapping[str, int]) -> dict[str, float]:
@@ -57,19 +72,23 @@ async def measure(tasks: int, services: int, workers: int, managers: int) -> boo
         print(f"{workers} workers joined in {joined_s:.0f} s (rate-limited)", flush=True)
         pids = {f"{'leader' if n is leader else 'follower'} {n.name}": n.manager_pid() for n in cluster.managers}
         pids["workers"] = fleet.pid
-        logged = len(leader.log())
+        logged = {node: len(node.log()) for node in cluster.managers}
         before_s, began_s = spent_s(pids), time.perf_counter()
         await all_running(leader.client, fleet, services, tasks // services)
         took_s, after_s = time.perf_counter() - began_s, spent_s(pids)
         rows: list[Row] = [
             (name, 1e6 * (after_s[name] - before_s[name]) / tasks, resident_mb(pid)) for name, pid in pids.items()
         ]
-        stayed = await cluster.leader() is leader and "nodes_down" not in leader.log()[logged:]
-    table(["process", "processor us a task", "resident MB"], rows)
-    target_s = TARGET_S_A_MILLION * tasks / 1e6
-    print(f"{tasks} tasks of {services} services from create to RUNNING: {took_s:.1f} s (target {target_s:g} s)")
-    report("million_tasks", took_s, None, "s", tasks=tasks, workers=workers, managers=managers, target=target_s)
-    return stayed
+        table(["process", "processor us a task", "resident MB"], rows)
+        target_s = TARGET_S_A_MILLION * tasks / 1e6
+        print(f"{tasks} tasks of {services} services from create to RUNNING: {took_s:.1f} s (target {target_s:g} s)")
+        report("million_tasks", took_s, None, "s", tasks=tasks, workers=workers, managers=managers, target=target_s)
+        stayed = await cluster.leader() is leader
+        if managers >= LEAST_VOTERS:
+            took_s = await take_over(cluster, fleet)
+            print(f"from the leader's kill -9 until all workers are back and a new task runs: {took_s:.1f} s")
+            report("million_takeover", took_s, None, "s", tasks=tasks, workers=workers, managers=managers)
+        return stayed and not any("nodes_down" in node.log()[start:] for node, start in logged.items())
 
 
 def main() -> int:

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from swarmpy.security.identity import Identity  # the command line dials without one
 
 MAX_MESSAGE_BYTES: Final = 64 * 1024 * 1024
+MAX_ANSWER_BYTES: Final = 256 * 1024 * 1024
+"""Of a manager to a node, which is told all endpoints in one message."""
 WINDOW_BYTES: Final = 4 * 1024 * 1024
 """What may be on its way unread: enough for 40 MB/s between continents."""
 
@@ -71,9 +73,12 @@ def server_options(open_files: int) -> Options:
     """Return the options of a server on the network, whose process may have so many files open."""
     most = max(FEWEST_CONNECTIONS, open_files - SPARE_DESCRIPTORS)
     return (
-        *SERVER,
+        *_but(SERVER, "grpc.max_send_message_length", MAX_ANSWER_BYTES),
         ("grpc.server_handshake_timeout_ms", HANDSHAKE_DEADLINE_MS),
         ("grpc.max_allowed_incoming_connections", most),
+        # A call that is turned away comes back with another handshake, which costs more than to let it wait.
+        ("grpc.server.max_pending_requests", most),
+        ("grpc.server.max_pending_requests_hard_limit", most),
     )
 
 
@@ -108,4 +113,9 @@ def _named_channel(identity: Identity, name: str, address: str, ping_s: float = 
 
 def _options(name: str, ping_s: float = PING_S) -> Options:
     named = (("grpc.ssl_target_name_override", name), ("grpc.default_authority", name))
-    return (*NETWORK, ("grpc.keepalive_time_ms", round(1000 * ping_s)), *named)
+    network = _but(NETWORK, "grpc.max_receive_message_length", MAX_ANSWER_BYTES)
+    return (*network, ("grpc.keepalive_time_ms", round(1000 * ping_s)), *named)
+
+
+def _but(options: Options, name: str, value: int) -> Options:
+    return tuple({**dict(options), name: value}.items())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 from collections.abc import AsyncIterator, Callable
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import grpc
 import grpc.aio
@@ -59,7 +59,7 @@ class Boundary(grpc.aio.ServerInterceptor):
                     self._authorize(method, context)
                 return await inner(request, context)
             except Exception as error:  # noqa: BLE001  # the boundary: everything leaves as a status
-                await _abort(context, method, error)
+                await context.abort(*_status(method, error))
 
         return call
 
@@ -77,7 +77,11 @@ class Boundary(grpc.aio.ServerInterceptor):
                     async for answer in answers:
                         await context.write(answer)
             except Exception as error:  # noqa: BLE001  # the boundary: everything leaves as a status
-                await _abort(context, method, error)
+                # Not by `abort`, whose exception would keep the call and its connection until garbage is collected.
+                code, sentence, metadata = _status(method, error)
+                context.set_code(code)
+                context.set_details(sentence)
+                context.set_trailing_metadata(metadata)
 
         return call
 
@@ -92,7 +96,8 @@ async def serving(server: grpc.aio.Server, grace_s: float) -> AsyncIterator[None
         await server.stop(grace_s)
 
 
-async def _abort(context: Context, method: str, raised: Exception) -> NoReturn:
+def _status(method: str, raised: Exception) -> tuple[grpc.StatusCode, str, Any]:
+    """Return the code, sentence and metadata that a call ends with."""
     error = first(raised)
     if isinstance(error, grpc.aio.AbortError | grpc.aio.BaseError):
         raise error
@@ -107,7 +112,8 @@ async def _abort(context: Context, method: str, raised: Exception) -> NoReturn:
         translated = SwarmError(
             Code.INTERNAL, f"{method} failed inside the manager ({type(error).__name__}): see its log"
         )
-    await context.abort(STATUS[translated.code], shortened(translated.message), to_metadata(translated))
+    error.__traceback__ = None  # it holds the frames, and these often hold the error
+    return STATUS[translated.code], shortened(translated.message), to_metadata(translated)
 
 
 def shortened(sentence: str) -> str:

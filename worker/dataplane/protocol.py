@@ -15,7 +15,7 @@ import msgspec
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.dataplane.proxy.api import CounterRow, TransportName
 
-MAX_FRAME_BYTES: Final = 64 * 1024 * 1024
+MAX_FRAME_BYTES: Final = 256 * 1024 * 1024
 _LENGTH = struct.Struct("!I")
 TASK_NAME_SERVER: Final = "127.0.0.11"
 """Where tasks with a network namespace of their own find their name server, in it."""

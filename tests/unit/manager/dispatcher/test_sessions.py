@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -362,3 +364,15 @@ async def test_a_session_that_is_stuck_in_a_write_holds_nobody_up(tmp_path: Path
             await newer.synced(1)
             assert desk.dispatcher.watermark.settled(99) == 7, "the older session has no say any more"
             assert list(desk.dispatcher.connected()) == ["n1"]
+
+
+async def test_a_session_that_has_ended_is_gone_without_a_collection_of_garbage(tmp_path: Path) -> None:
+    async with dispatching(tmp_path) as desk, desk.worker() as worker:
+        session = weakref.ref(desk.dispatcher.session_of("n1"))
+        gc.disable()
+        try:
+            await worker.call.done_writing()
+            await worker.ended()
+            await desk.until(lambda: session() is None)
+        finally:
+            gc.enable()

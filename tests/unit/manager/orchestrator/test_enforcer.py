@@ -16,7 +16,7 @@ from swarmpy.model.spec import Placement, Resources, ServiceMode, TaskSpec
 from swarmpy.model.states import ModeKind, NodeState, TaskState
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import Does, FakeCluster, leading, random_source, service_spec
-from tests.support.store import FakeProposer, running_store
+from tests.support.store import FakeProposer, put, running_store
 
 GIB = 2**30
 IN_ZONE_A = TaskSpec(placement=Placement(constraints=("node.labels.zone==a",)))
@@ -183,3 +183,19 @@ async def test_a_run_of_a_job_stays_where_its_own_template_has_it() -> None:
             await cluster.settle()
             (task,) = cluster.running("web")
             assert (task.node_id, task.spec_version, len(cluster.tasks("web"))) == ("a", 1, 1)
+
+
+async def test_a_look_at_all_nodes_is_not_begun_anew_for_what_is_written_meanwhile() -> None:
+    async with running_store(history_changes=10) as store:
+        await new_cluster(store, *(f"n{number}" for number in range(20)))
+        looks = 0
+
+        async def write_between_looks() -> None:
+            nonlocal looks
+            looks += 1
+            if looks <= 20:
+                await put(store, NODES, *list(store.view().all(NODES))[:1])
+
+        async with leading(Enforcer(store, write_between_looks)):
+            await settle(1000)
+        assert looks == 20

@@ -36,7 +36,7 @@ class Run:
         self._files = ThreadPoolExecutor(1)
         self.engine = Engine(
             self.node, ME, self._to_main, answers, network=None, clock=FakeClock(), rng=random.Random(1),
-            file_thread=self._files, tick_s=1.0, max_frame_bytes=1 << 20,
+            file_thread=self._files, tick_s=lambda: 1.0, max_frame_bytes=1 << 20,
         )  # fmt: skip
 
     def _take(self) -> None:

@@ -50,7 +50,8 @@ def test_what_is_no_message_is_refused_by_a_sentence() -> None:
         assert caught.value.code is Code.CORRUPT
 
 
-def test_a_message_that_no_frame_holds_is_not_sent() -> None:
+def test_a_message_that_no_frame_holds_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(protocol, "MAX_FRAME_BYTES", 1000)
     with pytest.raises(SwarmError, match="larger than") as caught:
         protocol.encode(Endpoints(payload=bytes(protocol.MAX_FRAME_BYTES)))
     assert caught.value.code is Code.RESOURCE_EXHAUSTED
