@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
+from scripts.cluster.forks import shared_server
 from scripts.cluster.run import a_run
 
 ROOT: Final = Path(__file__).parent.parent
@@ -58,6 +59,8 @@ def pytest_configure(config: pytest.Config) -> None:
     stack = contextlib.ExitStack()
     config.add_cleanup(stack.close)
     stack.enter_context(a_run())
+    if config.getoption("dist", "no") != "no":
+        stack.enter_context(shared_server())
 
 
 @pytest.hookimpl(wrapper=True)

@@ -27,17 +27,18 @@ _PACKAGE: Final = "swarmpy"
 
 
 def _serve(asked: socket.socket) -> None:
-    """Run every program that is asked for, until nobody is there to ask."""
+    """Run every program that is asked for, until standard input ends."""
     with selectors.DefaultSelector() as selector:
         selector.register(asked, selectors.EVENT_READ)
+        selector.register(sys.stdin, selectors.EVENT_READ)
         while True:
             for key, _ in selector.select():
                 if key.data is not None:
                     _see_to(selector, *key.data)
                     continue
-                message, descriptors, _, _ = socket.recv_fds(asked, REQUEST_BYTES, 4)
-                if not message:
+                if key.fileobj is sys.stdin:
                     return
+                message, descriptors, _, _ = socket.recv_fds(asked, REQUEST_BYTES, 4)
                 request = json.loads(message)
                 *streams, report = descriptors
                 pid = os.fork()
@@ -46,7 +47,8 @@ def _serve(asked: socket.socket) -> None:
                 for stream in streams:
                     os.close(stream)
                 process, asker = os.pidfd_open(pid), socket.socket(fileno=report)
-                asker.send(str(pid).encode())
+                with contextlib.suppress(BrokenPipeError):  # it has left, and others still ask
+                    asker.send(str(pid).encode())
                 selector.register(process, selectors.EVENT_READ, (pid, process, asker))
                 if not request["outlives"]:
                     selector.register(asker, selectors.EVENT_READ, (pid, process, asker))
@@ -62,7 +64,7 @@ def _see_to(selector: selectors.BaseSelector, pid: int, process: int, asker: soc
         selector.unregister(asker)
     signal.pidfd_send_signal(process, signal.SIGKILL)  # it has ended, or nobody waits for it
     status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-    with contextlib.suppress(BrokenPipeError):
+    with contextlib.suppress(ConnectionError):
         asker.send(str(status).encode())
     asker.close()
     os.close(process)
@@ -92,10 +94,10 @@ def _modules() -> Iterator[str]:
             yield module.name
 
 
-def main() -> None:
-    """Serve who is at standard input."""
+def main(descriptor: int) -> None:
+    """Serve those who send to a socket of datagrams."""
     for name in _modules():
         importlib.import_module(name)
     continuing.install(Path(sys.modules[_PACKAGE].__path__[0]).parent)
-    with socket.socket(fileno=os.dup(0)) as asked:
+    with socket.socket(fileno=descriptor) as asked:
         _serve(asked)

@@ -1,11 +1,12 @@
 """Starts `swarmpy` and `swarmpyd` in processes that have loaded them already: most of what their start takes is that.
 
-`fork_server` is started with the first of them, and ends with this process.
+`fork_server` is started with the first of them, unless there is a shared one.
 """
 
 from __future__ import annotations
 
 import atexit
+import contextlib
 import json
 import os
 import select
@@ -13,8 +14,9 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -22,6 +24,7 @@ from typing import Final
 from scripts.cluster import continuing, fork_server
 
 _ANSWER_BYTES: Final = 16
+_SERVER: Final = "SWARMPY_FORK_SERVER"
 
 
 class Fork:
@@ -94,18 +97,38 @@ class Fork:
         return self.returncode
 
 
+@contextlib.contextmanager
+def shared_server() -> Iterator[None]:
+    """Have one server for this process and those that it starts meanwhile: each server takes seconds to load."""
+    if _SERVER in os.environ:
+        yield
+        return
+    argument, variable = continuing.ROOM
+    with tempfile.TemporaryDirectory(prefix="forks-") as private:  # who can ask can run anything
+        address = f"{private}/socket"
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as asked:
+            asked.bind(address)  # here, so that requests wait in it while the server loads
+            process = subprocess.Popen(
+                [sys.executable, "-c", f"from {fork_server.__name__} import main; main({asked.fileno()})", argument],
+                env={**os.environ, "ROOM": variable},
+                stdin=subprocess.PIPE,
+                pass_fds=[asked.fileno()],
+            )
+        os.environ[_SERVER] = address
+        try:
+            with process:
+                yield
+        finally:
+            del os.environ[_SERVER]
+
+
 @cache
 def _server() -> socket.socket:
-    """Return the connection to this process's server, which ends with it."""
-    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    """Return the connection to the server: the shared one, or one that ends with this process."""
+    stack = contextlib.ExitStack()
+    atexit.register(stack.close)
+    stack.enter_context(shared_server())
+    ours = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, fork_server.REQUEST_BYTES)
-    argument, variable = continuing.ROOM
-    with theirs:
-        process = subprocess.Popen(
-            [sys.executable, "-c", f"from {fork_server.__name__} import main; main()", argument],
-            env={**os.environ, "ROOM": variable},
-            stdin=theirs.fileno(),
-        )
-    atexit.register(process.wait)
-    atexit.register(ours.close)  # first
+    ours.connect(os.environ[_SERVER])
     return ours

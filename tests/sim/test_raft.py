@@ -21,7 +21,7 @@ from tests.sim.raft.campaign import report, run_seed
 from tests.sim.raft.planted import BUGS, planted
 
 FIXED_SEEDS: Final = range(1, 6)
-FRESH_CPU_S: Final = 5.0
+FRESH_CPU_S: Final = 2.0
 FRESH_REAL_S: Final = 40.0
 ROOT: Final = Path(__file__).resolve().parents[2]
 FIRST_FRESH: Final = int(os.environ.get("SWARMPY_SEED") or random.SystemRandom().randrange(10**9))
