@@ -73,7 +73,9 @@ async def test_tasks_are_neither_made_nor_placed_before_it_is_their_turn() -> No
         await put(store, NODES, make_node("gone", capabilities=tuple(Capability)))
         await cluster.create_service(service_spec(replicas=2))
         orchestrator = Orchestrator(store, clock=cluster.clock, random_bytes=random_source(), give_way=until_to_make)
-        async with leading(orchestrator, Allocator(store, cluster.clock), Scheduler(store, cluster.clock, until_to_place)):
+        async with leading(
+            orchestrator, Allocator(store, cluster.clock), Scheduler(store, cluster.clock, until_to_place)
+        ):
             await settle()
             assert not cluster.tasks("web")
             to_make.set()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import msgspec
 import pytest
@@ -212,29 +213,33 @@ async def test_converge_follows_the_tasks(client: Client, cluster: FakeCluster) 
     assert seen[-1] == (2, True)
 
 
+def complete(cluster: FakeCluster, progress: Progress) -> None:
+    """Be the manager that has watched the only service's update, once its tasks run."""
+    if progress.converged and not progress.verified:
+        (stored,) = cluster.services.values()
+        done = UpdateStatus(state=UpdateState.COMPLETED, started_at=stored.updated_at, completed_at=NOW)
+        cluster.put(msgspec.structs.replace(stored, update_status=done))
+
+
 async def test_converge_starts_over_when_the_watch_is_compacted(client: Client, cluster: FakeCluster) -> None:
     service = (await client.services.create(make_service().spec)).service
     cluster.refused_watches = 2
-    shown: list[Progress] = []
+
+    def show(progress: Progress) -> None:
+        if not cluster.refused_watches:
+            complete(cluster, progress)
+
     async with asyncio.timeout(10):
-        await converge(client, service, monitor_s=0.05, show=shown.append)
+        await converge(client, service, monitor_s=3600.0, show=show)
     assert sum(method == "Watch" for method, _ in cluster.calls) == 3
-    assert shown[-1].converged
 
 
 async def test_converge_ends_early_once_the_manager_has_watched_the_update(
     client: Client, cluster: FakeCluster
 ) -> None:
     service = (await client.services.create(make_service().spec)).service
-
-    def show(progress: Progress) -> None:
-        if progress.converged and not progress.verified:
-            stored = cluster.services[service.id]
-            done = UpdateStatus(state=UpdateState.COMPLETED, started_at=stored.updated_at, completed_at=NOW)
-            cluster.put(msgspec.structs.replace(stored, update_status=done))
-
     async with asyncio.timeout(10):
-        await converge(client, service, monitor_s=3600.0, show=show)
+        await converge(client, service, monitor_s=3600.0, show=partial(complete, cluster))
 
 
 async def test_converge_raises_what_ended_the_update(client: Client, cluster: FakeCluster) -> None:
