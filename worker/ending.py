@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.old_asyncio import mend_timeouts
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.runtime import namespace_of, read_runtime
 from swarmpy.worker.containerd.types import STOP_GRACE_LABEL, STOP_SIGNAL_LABEL, Process, ProcessStatus
@@ -91,6 +92,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="swarmpy.worker.ending", description=__doc__)
     parser.add_argument("--state-dir", type=Path, required=True)
     given, _ = parser.parse_known_args(argv)  # it gets the options of swarmpyd's other children too
+    mend_timeouts()
     problems = asyncio.run(_end_what_runs(given.state_dir))
     problems += end_networks(given.state_dir, namespace_of(given.state_dir).removeprefix("swarmpy-"))
     # Roots whose shim was killed, pinned network namespaces, volumes with options. Nobody mounts disks in run/.

@@ -21,6 +21,7 @@ from swarmpy.manager.dispatcher.pacing import Pacing, is_urgent
 from swarmpy.manager.dispatcher.roll_call import RollCall
 from swarmpy.manager.dispatcher.session import WorkerSession, keys_of, place_of
 from swarmpy.manager.dispatcher.statuses import StatusWriter
+from swarmpy.manager.dispatcher.templates import Templates
 from swarmpy.manager.store.commit import Change, Commit
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
@@ -62,6 +63,7 @@ class Dispatcher:
         self.statuses = StatusWriter(store)
         self.endpoints = EndpointSet(store.view())
         self.watermark = Watermark()
+        self.templates = Templates()
         self.roll_call = RollCall(clock)
         self._heartbeats = Heartbeats()
         self._pacing = Pacing(clock)
@@ -210,6 +212,7 @@ class Dispatcher:
         for session in self._sessions.values():
             session.end(error)
         self._sessions.clear()
+        self.templates = Templates()
 
     def _take_all(self, watch: Watch) -> None:
         while (commit := watch.take()) is not None:
@@ -224,6 +227,7 @@ class Dispatcher:
         for task_change in commit.of(TASKS):
             self._take_task(task_change)
         for version_change in commit.of(SERVICE_VERSIONS):
+            self.templates.forget(version_change.id)
             for session in self._sessions.values():
                 if version_change.after is None:
                     session.drop_version(version_change.id)

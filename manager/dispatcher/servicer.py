@@ -19,7 +19,6 @@ from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.dispatcher.statuses import Batch, Report
-from swarmpy.manager.dispatcher.templates import Templates
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
@@ -57,7 +56,6 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         self._clock = clock
         self._random_bytes = random_bytes
         self._peer = peer
-        self._templates = Templates()
 
     async def Session(self, request_iterator: AsyncIterator[pb.WorkerMessage], context: Any) -> None:  # type: ignore[override]  # noqa: N802  # gRPC's name; a coroutine handler, which the stub does not know
         """Serve one worker until it goes, is replaced, or this manager ends the session."""
@@ -102,7 +100,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             wants_endpoints=has_plane,
             managers=self._dispatcher.managers(),
             boot_id=hello.boot_id,
-            templates=self._templates,
+            templates=self._dispatcher.templates,
         )
         older = self._dispatcher.register(session)
         if older is not None:

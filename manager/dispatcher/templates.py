@@ -27,10 +27,16 @@ class Templates:
         self._kept: dict[str, Template] = {}
         self._kept_bytes = 0
 
+    def forget(self, version_id: str) -> None:
+        """Let go of a version that has changed or is gone: it may hold a registry's credentials."""
+        if (kept := self._kept.pop(version_id, None)) is not None:
+            self._kept_bytes -= max(kept.size_bytes, _LEAST_BYTES)
+
     def of(self, row: ServiceVersion) -> Template:
         kept = self._kept.get(row.id)
         if kept is not None and kept.row is row:
             return kept
+        self.forget(row.id)
         if self._kept_bytes >= KEPT_BYTES:
             self._kept, self._kept_bytes = {}, 0
         message = cast(types_pb2.ServiceVersion, to_proto(row))

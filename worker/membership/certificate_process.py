@@ -23,6 +23,7 @@ from swarmpy.daemon.settings import APART
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.states import Availability, NodeRole
+from swarmpy.old_asyncio import mend_timeouts
 from swarmpy.security.identity import Identity
 from swarmpy.worker.machine.host import Place
 from swarmpy.worker.membership.join import Admission, request_admission
@@ -141,6 +142,7 @@ async def run(request: CertificateRequest) -> Outcome:
 def main() -> None:
     packed = os.environ.pop(VARIABLE)
     request = msgspec.msgpack.decode(base64.b64decode(packed), type=CertificateRequest)
+    mend_timeouts()
     outcome = asyncio.run(run(request))
     # Standard error goes the same way, and threads of gRPC's write there until the end: the last line has to be ours.
     sys.stderr.flush()

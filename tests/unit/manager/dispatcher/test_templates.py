@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import msgspec
 
 from swarmpy.manager.dispatcher.templates import KEPT_BYTES, Templates
+from swarmpy.manager.store.tables import SERVICE_VERSIONS
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import TaskSpec
+from tests.support.clock import settle
+from tests.support.dispatching import dispatching
 
 
 def version(number: int, name: str = "web") -> ServiceVersion:
@@ -25,3 +30,12 @@ def test_only_so_much_is_kept() -> None:
     for number in range(2, 5):
         templates.of(version(number, "x" * (KEPT_BYTES // 2)))
     assert templates.of(first).message is not message
+
+
+async def test_a_version_that_is_removed_is_not_kept(tmp_path: Path) -> None:
+    async with dispatching(tmp_path) as desk:
+        (row,) = desk.store.view().all(SERVICE_VERSIONS)
+        message = desk.dispatcher.templates.of(row).message
+        await desk.store.update(lambda tx: tx.delete(SERVICE_VERSIONS, row.id))
+        await settle()
+        assert desk.dispatcher.templates.of(row).message is not message
