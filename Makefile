@@ -15,7 +15,7 @@ JOBS ?= 6
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help dev demo test check format proto sim sim-planted ci-faults faults bench e2e clean
+.PHONY: help dev demo test check format proto sim sim-planted ci-faults faults bench e2e wheel clean
 
 help: ## List what can be done
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -72,6 +72,9 @@ faults: $(STAMP) ## The same for MINUTES=60 (SEED=7 begins there)
 
 bench: $(STAMP) ## Run every benchmark in scripts/bench (names the Debian packages of the peers that are missing)
 	@$(BIN)/python -m scripts.bench
+
+wheel: $(STAMP) ## Build a wheel with a compiled balancer into dist/, and test it (needs gcc and python3-dev)
+	@$(BIN)/python -m scripts.compiled_wheel
 
 clean: ## Remove what was made here, but not a running demo's state
 	@rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis

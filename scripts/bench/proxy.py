@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.bench.processes import ended, require, serve
+from scripts.compiled_wheel import unpack
 from swarmpy.model.endpoints import (
     AppProtocol,
     Backend,
@@ -97,13 +98,14 @@ class Sample:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=5, help="rounds of each target")
-    parser.add_argument("--seconds", type=int, default=3, help="length of a run")
+    parser.add_argument("--rounds", type=int, default=11, help="rounds of each target")
+    parser.add_argument("--seconds", type=int, default=1, help="length of a run")
     parser.add_argument("--connections", type=int, default=64, help="wrk's connections")
+    parser.add_argument("--wheel", type=Path, help="run the data plane of this wheel, such as that of `make wheel`")
     args = parser.parse_args()
     require(PACKAGES)
     with tempfile.TemporaryDirectory(prefix="proxy-bench-") as folder, contextlib.ExitStack() as stack:
-        targets = start(Path(folder), stack)
+        targets = start(Path(folder), stack, args.wheel)
         results = measure(targets, args)
     for bench, samples in results.items():
         print(json.dumps(summary(bench, samples)))
@@ -111,7 +113,7 @@ def main() -> int:
     return 0
 
 
-def start(folder: Path, stack: contextlib.ExitStack) -> list[Target]:
+def start(folder: Path, stack: contextlib.ExitStack, wheel: Path | None) -> list[Target]:
     """Start backends and proxies; all are stopped with `stack`."""
     folder.chmod(0o755)  # nginx drops to another user where this is root
     backends = [free_port(), free_port()]
@@ -135,7 +137,7 @@ def start(folder: Path, stack: contextlib.ExitStack) -> list[Target]:
         "--dns-port",
         "0",
     ]
-    ours = stack.enter_context(running([sys.executable, *plane, "--log-level", "warning"], "0", []))
+    ours = stack.enter_context(running([*python(folder, wheel), *plane, "--log-level", "warning"], "0", []))
     asyncio.run(configure(folder / "state" / "run" / "dataplane.sock", backends, tcp_port, http_port))
     targets = [Target("direct", backends[0], nginx.pid), Target("haproxy", peer_port, peer.pid)]
     targets.append(Target("ours", tcp_port, ours.pid))
@@ -146,6 +148,14 @@ def start(folder: Path, stack: contextlib.ExitStack) -> list[Target]:
         command = ["sh", "-c", f"{docker} -container-port {backends[0]} 3>/dev/null"]
         targets.append(Target("docker", port, stack.enter_context(running(command, "0", [port])).pid))
     return [*targets, Target(f"haproxy{HTTP}", peer_http_port, peer.pid), Target(f"ours{HTTP}", http_port, ours.pid)]
+
+
+def python(folder: Path, wheel: Path | None) -> list[str]:
+    """Return the command of an interpreter that finds the project in a wheel, if there is one."""
+    if wheel is None:
+        return [sys.executable]
+    unpack(wheel, folder / "wheel")
+    return ["env", "-C", str(folder / "wheel"), sys.executable]
 
 
 def measure(targets: Sequence[Target], args: argparse.Namespace) -> dict[str, dict[str, list[Sample]]]:
@@ -189,19 +199,22 @@ def summary(bench: str, samples: dict[str, list[Sample]], kind: str = "") -> dic
         "bench": bench + kind,
         "ours": round(mine),
         "peer": round(theirs),
-        "ratio": round(mine / theirs, 3),
+        "ratio": median_ratio([sample.rate for sample in ours], [sample.rate for sample in peer]),
         "unit": UNITS[bench],
         "direct": round(statistics.median(sample.rate for sample in direct)),
     }
     for name, found in (("ours", ours), ("peer", peer)):
         result[f"{name}_p99_us"] = round(statistics.median(sample.p99_us for sample in found))
         result[f"{name}_cpu_us"] = round(statistics.median(sample.cpu_us for sample in found), 1)
-    result["cpu_ratio"] = round(
-        statistics.median(sample.cpu_us for sample in peer) / statistics.median(sample.cpu_us for sample in ours), 3
-    )
+    result["cpu_ratio"] = median_ratio([sample.cpu_us for sample in peer], [sample.cpu_us for sample in ours])
     if "docker" in samples and not kind:
         result["docker"] = round(statistics.median(sample.rate for sample in samples["docker"]))
     return result
+
+
+def median_ratio(above: Sequence[float], below: Sequence[float]) -> float:
+    """Compare round by round: a machine's speed changes from one to the next."""
+    return round(statistics.median(one / other for one, other in zip(above, below, strict=True)), 3)
 
 
 async def configure(path: Path, backends: Sequence[int], tcp_port: int, http_port: int) -> None:

@@ -71,6 +71,8 @@ class End:
         "sock",
     )
 
+    __deletable__ = ("peer",)  # for mypyc
+
     peer: End
 
     def __init__(self, reactor: Reactor, sock: Socket, owner: Owner) -> None:
@@ -216,7 +218,7 @@ class End:
             is_last: writing is shut down next, and both go in one packet.
         """
         if self.pending:
-            self.pending += data
+            self.pending += bytes(data)
             return False
         try:
             sent = self._send(data, _MORE if is_last else 0)

@@ -8,7 +8,7 @@ from swarmpy.worker.dataplane.proxy.connection import Shared
 from swarmpy.worker.dataplane.proxy.end import ORDINARY, End
 from swarmpy.worker.dataplane.proxy.http_tracker import Exchange, announce_close, error_response
 from swarmpy.worker.dataplane.proxy.pool import Pool
-from swarmpy.worker.dataplane.proxy.reactor import Socket
+from swarmpy.worker.dataplane.proxy.reactor import Reactor, Socket
 from swarmpy.worker.dataplane.proxy.tcp import TcpConnection
 
 _BAD_GATEWAY: Final = error_response("502 Bad Gateway", "The task closed the connection without an answer.")
@@ -20,9 +20,11 @@ _UNAVAILABLE: Final = error_response(
 class HttpEnd(End):
     """An end whose bytes pass through its connection's tracker until that has become opaque."""
 
-    __slots__ = ()
+    __slots__ = ("_connection",)
 
-    owner: HttpConnection
+    def __init__(self, reactor: Reactor, sock: Socket, owner: HttpConnection) -> None:
+        super().__init__(reactor, sock, owner)
+        self._connection = owner
 
     def on_events(self, events: int) -> None:
         if events != ORDINARY or self.blocked or self.pending:
@@ -31,7 +33,7 @@ class HttpEnd(End):
             self.pump()
 
     def _move(self) -> bool:
-        owner = self.owner
+        owner = self._connection
         if owner.exchange.opaque and owner.is_tunnel():
             return super()._move()
         size = self.receive()
@@ -48,7 +50,7 @@ class HttpEnd(End):
         return False
 
     def fail_writing(self) -> None:
-        if self.owner.is_tunnel():
+        if self._connection.is_tunnel():
             super().fail_writing()
             return
         self.failed = True
@@ -110,7 +112,7 @@ class HttpConnection(TcpConnection):
             self.replay = bytes(data)
         elif self.replay:
             small = len(self.replay) + len(data) <= self.shared.limits.replay_bytes
-            self.replay = self.replay + data if small else b""
+            self.replay = self.replay + bytes(data) if small else b""
         if not upstream.write(data) and self.upstream is upstream:
             self.client.blocked = True
 

@@ -95,6 +95,7 @@ class Exchange:
         "opaque",
         "replayable",
     )
+    __deletable__ = ("_request_parser", "_requests", "_response_parser", "_responses")  # for mypyc
 
     def __init__(self) -> None:
         self.begun = 0
@@ -238,6 +239,7 @@ class _RequestEvents:
     """What httptools calls while it parses requests."""
 
     __slots__ = ("_exchange", "parser")
+    __deletable__ = ("parser",)
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
@@ -271,6 +273,7 @@ class _ResponseEvents:
     """What httptools calls while it parses responses."""
 
     __slots__ = ("_exchange", "parser")
+    __deletable__ = ("parser",)
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange

@@ -8,11 +8,12 @@ import os
 import resource
 import socket
 from collections.abc import Iterator
+from typing import Any
 
+import httptools
 import pytest
 
 from swarmpy.model.endpoints import AppProtocol
-from swarmpy.worker.dataplane.proxy.http_connection import HttpConnection
 from tests.support.balancer import Handler, Rig, eventually, hang_up, reset, rig
 from tests.support.http_peers import read_head, read_reply, serving
 
@@ -130,14 +131,13 @@ async def test_a_tunnel_whose_backend_is_gone_is_cut_by_the_next_write() -> None
 
 
 async def test_a_fault_in_one_connection_cuts_that_one_and_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    on_request = HttpConnection.on_request
+    class Faulty(httptools.HttpRequestParser):
+        def feed_data(self, data: Any) -> None:
+            if b"/fault" in bytes(data):
+                raise RuntimeError("a fault of our own")
+            super().feed_data(data)
 
-    def faulty(self: HttpConnection, data: memoryview) -> None:
-        if b"/fault" in bytes(data):
-            raise RuntimeError("a fault of our own")
-        on_request(self, data)
-
-    monkeypatch.setattr(HttpConnection, "on_request", faulty)
+    monkeypatch.setattr(httptools, "HttpRequestParser", Faulty)  # methods of ours cannot be replaced when compiled
     async with rig(HTTP) as r, asyncio.timeout(DEADLINE_S):
         r.ready([await r.peers.start("t", serving(b"t"))])
         good, bad = await r.open(), await r.open()

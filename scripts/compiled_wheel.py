@@ -1,0 +1,98 @@
+"""Builds a wheel whose balancer is compiled by mypyc, and runs the data plane's tests on what is in it.
+
+    python -m scripts.compiled_wheel [FOLDER]
+
+It is for the Python and the kind of processor that build it, and needs a C compiler and Python's headers.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+import zipfile
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parents[1]
+PROXY: Final = "swarmpy/worker/dataplane/proxy"
+COMPILED: Final = (
+    *("connection", "deadlines", "end", "http_connection", "http_tracker"),
+    *("listener", "pool", "reactor", "rotation", "share", "tcp"),
+)
+"""What each connection and request goes through."""
+TESTS: Final = (
+    "tests/unit/worker/dataplane",
+    "tests/properties/test_dataplane_share.py",
+    "tests/e2e/test_gate_zero_loss.py",
+)
+
+_SOURCES: Final = ("swarmpy", "pyproject.toml", "README.md", "LICENSE")
+_BESIDE_TESTS: Final = ("tests", "scripts", "examples", "pyproject.toml")
+_SETUP: Final = """
+from mypyc.build import mypycify
+from setuptools import setup
+
+setup(ext_modules=mypycify({paths}, group_name={library!r}))
+"""
+_BUILD: Final = "import sys; from setuptools import build_meta; build_meta.build_wheel(sys.argv[1])"
+
+
+def copy(names: Iterable[str], into: Path) -> None:
+    """Copy files and folders of the checkout; links become what they lead to."""
+    for name in names:
+        if (ROOT / name).is_dir():
+            shutil.copytree(ROOT / name, into / name, ignore=shutil.ignore_patterns("__pycache__"))
+        else:
+            shutil.copy(ROOT / name, into / name)
+
+
+def build(folder: Path) -> Path:
+    """Build the wheel in an empty folder, and return its file."""
+    copy(_SOURCES, folder)
+    # The modules' common library would otherwise lie beside the package.
+    library = f"{PROXY}/compiled".replace("/", ".")
+    (folder / "setup.py").write_text(_SETUP.format(paths=[f"{PROXY}/{name}.py" for name in COMPILED], library=library))
+    done = subprocess.run(
+        [sys.executable, "-c", _BUILD, "dist"], cwd=folder, capture_output=True, text=True, check=False
+    )
+    if done.returncode:
+        sys.exit(f"the wheel cannot be built:\n{done.stdout}{done.stderr}")
+    (wheel,) = (folder / "dist").iterdir()
+    return wheel
+
+
+def unpack(wheel: Path, folder: Path) -> None:
+    """Make a folder one from which `python -m` runs the wheel's modules."""
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(folder)
+
+
+def passes(wheel: Path, folder: Path) -> bool:
+    """Run the tests in an empty folder: compiled code checks types at run time, where the interpreter does not."""
+    unpack(wheel, folder)
+    copy(_BESIDE_TESTS, folder)
+    return not subprocess.run([sys.executable, "-m", "pytest", "-q", *TESTS], cwd=folder, check=False).returncode
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("folder", type=Path, nargs="?", default=ROOT / "dist", help="where the wheel goes")
+    folder: Path = parser.parse_args().folder
+    if not shutil.which("cc") or not Path(sysconfig.get_path("include"), "Python.h").exists():
+        sys.exit("a C compiler and Python's headers are needed: apt-get install gcc python3-dev")
+    with tempfile.TemporaryDirectory() as sources, tempfile.TemporaryDirectory() as tried:
+        wheel = build(Path(sources))
+        if not passes(wheel, Path(tried)):
+            sys.exit("the tests fail on the compiled wheel, so it is not kept")
+        folder.mkdir(parents=True, exist_ok=True)
+        print(shutil.copy(wheel, folder))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
