@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import struct
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Final
+from typing import Any, Final
 
 TEXT: Final = 1
 BINARY: Final = 2
@@ -17,7 +17,8 @@ _FAMILIES: Final = {4: (b"TCP4", 0x11), 6: (b"TCP6", 0x21)}
 _HEAD: Final = struct.Struct("!BBH")
 _PORTS: Final = struct.Struct("!HH")
 
-Endpoint = tuple[str, int]
+Endpoint = tuple[Any, ...]
+"""Address and port, as sockets tell them: of IPv6 two more numbers follow."""
 
 
 def preamble(version: int, client: Endpoint, local: Endpoint) -> bytes:

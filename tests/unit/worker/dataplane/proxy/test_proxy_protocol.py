@@ -10,7 +10,7 @@ import pytest
 from swarmpy.model.endpoints import AppProtocol, ServicePort
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.proxy.proxy_protocol import preamble
-from tests.support.balancer import SERVICE, TARGET, Rig, rig
+from tests.support.balancer import SERVICE, TARGET, Rig, hang_up, rig
 
 SIGNATURE = bytes.fromhex("0d0a0d0a000d0a515549540a")
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -87,3 +87,18 @@ async def test_a_backend_that_a_kept_connection_moves_to_is_told_too() -> None:
         writer.close()
         await writer.wait_closed()
     assert got == {"one": expected, "two": expected}
+
+
+async def test_a_client_by_ipv6_is_served_and_named() -> None:
+    async def first_line(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(await reader.readline())
+
+    async with rig() as r, asyncio.timeout(20):
+        sock = socket.create_server(("::", 0), family=socket.AF_INET6)
+        port = sock.getsockname()[1]
+        await r.balancer.listen(ListenKey("::", port), sock, SERVICE, ServicePort(TARGET, proxy_protocol=1))
+        r.ready([await r.peers.start("t", first_line)])
+        reader, writer = await asyncio.open_connection("::1", port)
+        own = writer.get_extra_info("sockname")[1]
+        assert await reader.readline() == f"PROXY TCP6 ::1 ::1 {own} {port}\r\n".encode()
+        await hang_up(writer)
