@@ -156,13 +156,14 @@ class Manager:
         self._random_bytes = random_bytes
         identity = settings.identity
         self._live = LiveIdentity(settings.state_dir, identity, lambda: self._lock.node_key)
-        self._standstill = StalledLeader(self._set_leadership, clock)
+        config = DriverConfig(nodes=lambda: len(self._store.view().all(NODES)))
+        self._standstill = StalledLeader(self._set_leadership, clock, config.slowdown)
         machine = StateMachine(apply=self._apply, restore=self._restore, leadership=self._standstill.hear)
         self._raft = RaftThread(
             settings.directory / LOG,
             Metadata(identity.cluster_id, place.member_id),
             machine,
-            config=DriverConfig(nodes=lambda: len(self._store.view().all(NODES))),
+            config=config,
             clock=clock,
             network=Network(self._live.current, feature_level=settings.feature_level, addr=self._address),
             rng=random.Random(random_bytes(8)),

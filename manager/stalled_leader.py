@@ -38,10 +38,13 @@ class StalledLeader:
 
     Args:
         tell: is told of every change.
+        slowdown: returns how many times as long as usual the others wait before they elect.
     """
 
-    def __init__(self, tell: Callable[[Leadership], None], clock: Clock) -> None:
-        self._tell, self._clock = tell, clock
+    def __init__(
+        self, tell: Callable[[Leadership], None], clock: Clock, slowdown: Callable[[], float] = lambda: 1
+    ) -> None:
+        self._tell, self._clock, self._slowdown = tell, clock, slowdown
         self._heard = Leadership(is_leader=False, term=0, leader_id=NOBODY)
         self._is_passed_over = False
 
@@ -58,7 +61,7 @@ class StalledLeader:
             before, ticks = ticks, raft.ticks
             looks = looks + 1 if ticks == before else 0
             can_be_passed_over = self._heard.is_leader and len(raft.status().conf.voters) >= LEAST_VOTERS
-            if looks >= MOST_LOOKS and can_be_passed_over and not self._is_passed_over:
+            if looks >= MOST_LOOKS * self._slowdown() and can_be_passed_over and not self._is_passed_over:
                 self._is_passed_over = True
                 log.error("raft_stands_still", reason="the disk of this manager's log does not answer; others lead")
                 self._tell(Leadership(is_leader=False, term=self._heard.term, leader_id=NOBODY))

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+import contextlib
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
 import grpc.aio
@@ -33,6 +34,9 @@ log = structlog.get_logger()
 
 PROTOCOL: Final = 1
 HELLO_DEADLINE_S: Final = 10.0
+LARGE_BYTES: Final = 1024 * 1024
+LARGE_AT_ONCE: Final = 16
+"""Sessions that may be writing large endpoints: each has a copy, and a new leader tells all nodes everything."""
 
 Context: TypeAlias = "grpc.aio.ServicerContext[pb.WorkerMessage, pb.ManagerMessage]"
 
@@ -56,6 +60,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         self._clock = clock
         self._random_bytes = random_bytes
         self._peer = peer
+        self._large = asyncio.Semaphore(LARGE_AT_ONCE)
 
     async def Session(self, request_iterator: AsyncIterator[pb.WorkerMessage], context: Any) -> None:  # type: ignore[override]  # noqa: N802  # gRPC's name; a coroutine handler, which the stub does not know
         """Serve one worker until it goes, is replaced, or this manager ends the session."""
@@ -138,8 +143,9 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     async def _write(self, session: WorkerSession, context: Any) -> None:
         """Send what there is to send, until the session ends."""
         while session.ended is None:
-            for message in self._dispatcher.messages_for(session):
-                await context.write(message)
+            is_large = session.endpoints_bytes(self._dispatcher.endpoints) > LARGE_BYTES
+            async with self._large if is_large else contextlib.nullcontext():
+                await _write_all(self._dispatcher.messages_for(session), context)
             await session.wait()
 
     async def _read(self, session: WorkerSession, requests: AsyncIterator[pb.WorkerMessage]) -> None:
@@ -181,6 +187,12 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     async def _report(self, session: WorkerSession, sequence: int, reports: Sequence[pb.TaskReport]) -> None:
         rows = tuple(Report(r.task_id, from_proto(r.status, TaskStatus).in_short()) for r in reports)
         await self._dispatcher.statuses.put(Batch(session.node_id, rows, lambda: session.acknowledge(sequence)))
+
+
+async def _write_all(messages: Iterable[pb.ManagerMessage], context: Any) -> None:
+    """Write messages. Of a function of its own, the last one is not kept while the session waits for more."""
+    for message in messages:
+        await context.write(message)
 
 
 async def _read_hello(requests: AsyncIterator[pb.WorkerMessage]) -> pb.Hello:

@@ -170,6 +170,10 @@ class WorkerSession:
         await self._wake.wait()
         self._wake.clear()
 
+    def endpoints_bytes(self, endpoints: EndpointSet) -> int:
+        """Return how large the endpoints are that `take` would give now."""
+        return sum(len(update.data) for update in endpoints.since(self._endpoints_sent)) if self.wants_endpoints else 0
+
     def take(
         self, view: View, endpoints: EndpointSet, watermark: Watermark, managers: tuple[str, ...]
     ) -> Iterator[pb.ManagerMessage]:

@@ -59,9 +59,12 @@ class DriverConfig:
     node: NodeConfig = field(default_factory=NodeConfig)
 
     def present_tick_s(self) -> float:
-        """Return how long a tick is now.
+        return self.tick_s * self.slowdown()
+
+    def slowdown(self) -> float:
+        """Return how many times as long as usual a tick is now.
 
         The leader of thousands of nodes stands still for longer when it collects garbage, and to replace it costs each
         of them a new session. So it is waited for longer; one whose connections end is replaced as soon as ever.
         """
-        return self.tick_s * min(max(1, self.nodes() / NODES_A_TICK), SLOWEST)
+        return min(max(1, self.nodes() / NODES_A_TICK), SLOWEST)

@@ -77,7 +77,7 @@ def _of_grpc(number: int, details: str) -> SwarmError:
     """Return the error for a failure of gRPC itself, in words for people."""
     code = _CODES.get(number, Code.INTERNAL)
     if code is Code.RESOURCE_EXHAUSTED and _TOO_LARGE in details:
-        return SwarmError(code, "the request or its answer takes over 64 MiB: send less, or ask for less, at a time")
+        return SwarmError(code, "the request or its answer is too large: send less, or ask for less, at a time")
     if (reason := why_unconnected(number, details)) is not None:
         return SwarmError(code, f"cannot connect: {reason}")
     if code is Code.UNAVAILABLE:

@@ -35,11 +35,11 @@ class FakeLog:
 
 
 @contextmanager
-def watched(*voters: int) -> Iterator[tuple[FakeClock, FakeLog, StalledLeader, list[Leadership]]]:
+def watched(*voters: int, slowdown: int = 1) -> Iterator[tuple[FakeClock, FakeLog, StalledLeader, list[Leadership]]]:
     told: list[Leadership] = []
     clock = FakeClock()
     raft = FakeLog(*voters)
-    standstill = StalledLeader(told.append, clock)
+    standstill = StalledLeader(told.append, clock, lambda: slowdown)
     task = asyncio.ensure_future(standstill.watch(raft))
     try:
         yield clock, raft, standstill, told
@@ -84,3 +84,13 @@ async def test_who_has_no_majority_beside_it_or_does_not_lead_waits() -> None:
         raft.well = False
         await clock.advance(10 * LOOK_S)
         assert not told
+
+
+async def test_where_the_others_wait_longer_before_they_elect_so_does_the_leader() -> None:
+    with watched(1, 2, 3, slowdown=5) as (clock, raft, standstill, told):
+        standstill.hear(LEADS)
+        raft.well = False
+        await clock.advance(4 * MOST_LOOKS * LOOK_S)
+        assert told == [LEADS]
+        await clock.advance(2 * MOST_LOOKS * LOOK_S)
+        assert told == [LEADS, NOBODY_LEADS]

@@ -134,7 +134,7 @@ async def test_no_word_of_grpcs_own_is_shown(tmp_path: Path) -> None:
                 await call
             error = to_error(raised.value)
             assert (error.code, error.retryable) == (Code.RESOURCE_EXHAUSTED, False)
-            assert error.message == "the request or its answer takes over 64 MiB: send less, or ask for less, at a time"
+            assert error.message == "the request or its answer is too large: send less, or ask for less, at a time"
     async with unix_channel(tmp_path / "nobody") as channel:
         with pytest.raises(grpc.RpcError) as raised:
             await control_pb2_grpc.ControlStub(channel).GetNode(pb.GetNodeRequest(), timeout=10)

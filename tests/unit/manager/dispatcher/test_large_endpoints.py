@@ -1,0 +1,39 @@
+"""Large endpoints are copied for few sessions at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from swarmpy.manager.dispatcher import servicer
+from swarmpy.manager.store.tables import SERVICES
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.rpc.dial import WINDOW_BYTES
+from tests.support.clock import settle
+from tests.support.cluster import leading
+from tests.support.dispatching import dispatching
+from tests.support.store import put
+
+NAME_BYTES = 1 << 20
+
+
+async def test_a_node_gets_them_when_one_before_it_has_taken_its_own_or_has_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(servicer, "LARGE_AT_ONCE", 1)
+    async with dispatching(tmp_path, leads=False) as desk:
+        for number in range(2 * WINDOW_BYTES // NAME_BYTES):
+            await put(desk.store, SERVICES, Service(id=f"s{number}", spec=ServiceSpec(name=str(number) * NAME_BYTES)))
+        async with leading(desk.dispatcher), desk.worker("n1") as slow:
+            await slow.next("assignments")
+            async with desk.worker("n2") as waiting:
+                session = desk.dispatcher.session_of("n2")
+                assert session is not None
+                told = asyncio.create_task(waiting.next("endpoints"))
+                await settle()
+                assert session.endpoints_bytes(desk.dispatcher.endpoints) > WINDOW_BYTES, "none were taken for it"
+                slow.call.cancel()
+                assert len((await told).update) > WINDOW_BYTES
