@@ -18,6 +18,7 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import ENCODER, AppProtocol, EndpointsUpdate, ServicePort
+from swarmpy.worker.dataplane import store
 from swarmpy.worker.dataplane.client import DataPlaneClient
 from swarmpy.worker.dataplane.protocol import Applied, Hello
 from tests.support.balancer import Peers, hang_up
@@ -192,6 +193,10 @@ def web(
 
 async def test_a_killed_data_plane_serves_from_disk_before_a_worker_comes(process: Process) -> None:
     published = free_port()
+    saved = process.state / "dataplane" / "endpoints.msgpack"
+    saved.parent.mkdir(parents=True)
+    # No swarmpyd holds its VIPs while it is dead, so they are such as no new node of another test takes.
+    saved.write_bytes(ENCODER.encode(store.Saved(store.EMPTY.endpoints, vip_prefix="127.127")))
     process.start()
     async with backend(b"hello") as host_port:
         client = await connected(process.control)
@@ -202,8 +207,7 @@ async def test_a_killed_data_plane_serves_from_disk_before_a_worker_comes(proces
         assert ask(process.dns_port, "_http._tcp.web.swarm", "SRV") == [f"0 0 {host_port} 1.web.swarm."]
         assert ask_tcp(process.dns_port, "web.swarm", count=300) == [vip] * 300
         assert await fetch(ADDRESS, published) == await fetch(vip, 8088) == b"hello"
-        saved = process.state / "dataplane" / "endpoints.msgpack"
-        await eventually(lambda: hello.vip_prefix.encode() in saved.read_bytes() and b"t1" in saved.read_bytes())
+        await eventually(lambda: bool(store.load(saved).asked))  # which came last
         assert process.end(signal.SIGKILL) == -signal.SIGKILL
         await client.close()
         process.start()
