@@ -18,7 +18,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-ROOT: Final = Path(__file__).resolve().parents[1]
+from scripts.cluster import ROOT
+
 PROXY: Final = "swarmpy/worker/dataplane/proxy"
 COMPILED: Final = (
     *("connection", "deadlines", "end", "http_connection", "http_tracker"),
@@ -39,14 +40,15 @@ from setuptools import setup
 
 setup(ext_modules=mypycify({paths}, group_name={library!r}))
 """
-_BUILD: Final = "import sys; from setuptools import build_meta; build_meta.build_wheel(sys.argv[1])"
+BUILD: Final = "import sys; from setuptools import build_meta; getattr(build_meta, sys.argv[1])(sys.argv[2])"
+"""A program that is given a hook of the installed setuptools, and the folder for what that builds."""
 
 
-def copy(names: Iterable[str], into: Path) -> None:
-    """Copy files and folders of the checkout; links become what they lead to."""
+def copy(names: Iterable[str], into: Path, *, symlinks: bool = False) -> None:
+    """Copy files and folders of the checkout; links become what they lead to, unless `symlinks` keeps them."""
     for name in names:
         if (ROOT / name).is_dir():
-            shutil.copytree(ROOT / name, into / name, ignore=shutil.ignore_patterns("__pycache__"))
+            shutil.copytree(ROOT / name, into / name, symlinks=symlinks, ignore=shutil.ignore_patterns("__pycache__"))
         else:
             shutil.copy(ROOT / name, into / name)
 
@@ -58,7 +60,7 @@ def build(folder: Path) -> Path:
     library = f"{PROXY}/compiled".replace("/", ".")
     (folder / "setup.py").write_text(_SETUP.format(paths=[f"{PROXY}/{name}.py" for name in COMPILED], library=library))
     done = subprocess.run(
-        [sys.executable, "-c", _BUILD, "dist"], cwd=folder, capture_output=True, text=True, check=False
+        [sys.executable, "-c", BUILD, "build_wheel", "dist"], cwd=folder, capture_output=True, text=True, check=False
     )
     if done.returncode:
         sys.exit(f"the wheel cannot be built:\n{done.stdout}{done.stderr}")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 import sysconfig
@@ -15,13 +14,13 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import ROOT, STOP_TASKS, Block
+from scripts.compiled_wheel import BUILD, copy
 from tests.support.archives import extract
 from tests.support.node_process import until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 SOURCES = ("swarmpy", "manager", "worker", "tests", "pyproject.toml", "README.md", "LICENSE", "MANIFEST.in")
-BUILD = "import sys; from setuptools import build_meta; getattr(build_meta, sys.argv[1])(sys.argv[2])"
 COMMAND_S = 60
 
 
@@ -37,14 +36,10 @@ def build(kind: str, sources: Path, into: Path) -> Path:
 def sdist(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The archive of the checkout's sources, which is built of a copy: building leaves files beside them."""
     top = tmp_path_factory.mktemp("packages")
-    copy = top / "checkout"
-    copy.mkdir()
-    for name in SOURCES:
-        if (ROOT / name).is_dir():
-            shutil.copytree(ROOT / name, copy / name, symlinks=True, ignore=shutil.ignore_patterns("__pycache__"))
-        else:
-            shutil.copy(ROOT / name, copy / name)
-    return build("build_sdist", copy, top / "sdist")
+    checkout = top / "checkout"
+    checkout.mkdir()
+    copy(SOURCES, checkout, symlinks=True)
+    return build("build_sdist", checkout, top / "sdist")
 
 
 @pytest.fixture(scope="module")
