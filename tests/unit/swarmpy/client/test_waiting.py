@@ -224,14 +224,17 @@ def complete(cluster: FakeCluster, progress: Progress) -> None:
 async def test_converge_starts_over_when_the_watch_is_compacted(client: Client, cluster: FakeCluster) -> None:
     service = (await client.services.create(make_service().spec)).service
     cluster.refused_watches = 2
+    shown: list[Progress] = []
 
     def show(progress: Progress) -> None:
+        shown.append(progress)
         if not cluster.refused_watches:
             complete(cluster, progress)
 
     async with asyncio.timeout(10):
         await converge(client, service, monitor_s=3600.0, show=show)
     assert sum(method == "Watch" for method, _ in cluster.calls) == 3
+    assert shown[-1].converged
 
 
 async def test_converge_ends_early_once_the_manager_has_watched_the_update(
