@@ -128,6 +128,7 @@ class Listener:
     def close(self) -> None:
         """Stop accepting; what was accepted goes on."""
         self._closed = True
+        self._shared.reactor.remove(self._sock)
         self._shared.reactor.close(self._sock)
 
 

@@ -89,9 +89,12 @@ class Reactor:
         self._targets[sock.fileno()] = target
 
     def remove(self, sock: Socket) -> None:
-        """Forget a socket without closing it."""
-        del self._targets[sock.fileno()]
-        self._epoll.unregister(sock.fileno())
+        """Forget a socket without closing it; one that is not known stays so.
+
+        The kernel forgets a closed socket only with its last descriptor. So this comes first where there are others.
+        """
+        if self._targets.pop(sock.fileno(), None) is not None:
+            self._epoll.unregister(sock.fileno())
 
     def close(self, sock: Socket) -> None:
         """Forget and close a socket.

@@ -368,3 +368,17 @@ async def test_a_client_that_resets_before_it_is_accepted_holds_no_backend() -> 
         await eventually(lambda: r.row().failed == 1)
         assert r.row().active == 0
         over.set()
+
+
+async def test_a_port_is_given_up_and_taken_again_while_another_holds_its_socket() -> None:
+    """As the supervisor does: the kernel goes on telling of a socket until its last descriptor is closed."""
+    async with rig() as r:
+        r.ready([await r.peers.start("a", says(b""))])
+        with socket.create_server(("127.0.0.1", 0)) as held:
+            r.key = ListenKey(*held.getsockname())
+            for _ in range(2):
+                await r.balancer.unlisten(r.key)
+                await r.balancer.listen(r.key, held.dup(), SERVICE, ServicePort(TARGET))
+            reader, writer = await r.open()
+            writer.write(b"hi")
+            assert await reader.readexactly(2) == b"hi"
