@@ -22,7 +22,7 @@ from scripts.cluster import ROOT
 
 PROXY: Final = "swarmpy/worker/dataplane/proxy"
 COMPILED: Final = (
-    *("connection", "deadlines", "end", "http_connection", "http_tracker"),
+    *("admission", "connection", "deadlines", "end", "http_connection", "http_tracker"),
     *("listener", "pool", "reactor", "rotation", "share", "tcp"),
 )
 """What each connection and request goes through."""

@@ -11,6 +11,7 @@
     [network]
     publish-driver = "nftables"                  # or balancer
     publish-addresses = ["10.0.0.5"]             # where ports are published that name no address; else everywhere
+    balancer-processes = 4                       # how many carry connections; else half the cores, once one is busy
     address-pools = ["10.99.0.0/16"]             # where the node takes its containers' own addresses from
     data-path-port = 7789                        # of overlay networks, the same on all nodes; else 4789
 
@@ -69,6 +70,8 @@ VOLUME_PLUGINS: Final = ("/run/docker/plugins", "/etc/docker/plugins", "/usr/lib
 """Where programs put the sockets of volume drivers, and files that say where these are."""
 
 _SECTIONS: Final = ("containerd", "storage", "registry", "network", "access", "containers", "docker", "resources")
+_NETWORK_KEYS: Final = ("publish-driver", "publish-addresses", "balancer-processes", "address-pools", "data-path-port")
+_MOST_BALANCERS: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +99,7 @@ class NodeFile:
     registry: Mapping[str, object] = field(default_factory=dict)
     publish_driver: str = ""
     publish_addresses: tuple[str, ...] = ()
+    balancer_processes: int = 0
     address_pools: tuple[IPv4Network, ...] = ()
     data_path_port: int = 0
     allow_privileged: bool = False
@@ -148,7 +152,7 @@ def parse_node_file(text: str) -> NodeFile:
     if driver and driver not in DRIVERS:
         raise invalid(f"[storage] driver = {driver!r} is not one of {', '.join(DRIVERS)}")
     network = found.get("network", {})
-    _refuse_unknown("network", network, ("publish-driver", "publish-addresses", "address-pools", "data-path-port"))
+    _refuse_unknown("network", network, _NETWORK_KEYS)
     publish_driver = _text("network", network, "publish-driver")
     if publish_driver and publish_driver not in publishing.DRIVERS:
         raise invalid(f"[network] publish-driver = {publish_driver!r} is not one of {', '.join(publishing.DRIVERS)}")
@@ -167,6 +171,7 @@ def parse_node_file(text: str) -> NodeFile:
         registry=found.get("registry", {}),
         publish_driver=publish_driver,
         publish_addresses=_addresses(network.get("publish-addresses", [])),
+        balancer_processes=_balancers(network["balancer-processes"]) if "balancer-processes" in network else 0,
         address_pools=_pools(network.get("address-pools", [])),
         data_path_port=_data_path_port(network.get("data-path-port", 0)),
         allow_privileged=privileged,
@@ -188,6 +193,12 @@ def _addresses(found: object) -> tuple[str, ...]:
     except ValueError:
         """Said below."""
     raise invalid('[network] publish-addresses has to be a list of IP addresses, such as ["10.0.0.5", "127.0.0.1"]')
+
+
+def _balancers(found: object) -> int:
+    if isinstance(found, int) and not isinstance(found, bool) and 1 <= found <= _MOST_BALANCERS:
+        return found
+    raise invalid(f"[network] balancer-processes has to be a number from 1 to {_MOST_BALANCERS}, and not {found!r}")
 
 
 def _pools(found: object) -> tuple[IPv4Network, ...]:

@@ -73,7 +73,9 @@ async def measure(args: argparse.Namespace) -> None:
         folder = swarm.root / "nginx"
         folder.mkdir(mode=0o777)
         swarm.root.chmod(0o755)  # nginx drops to another user
-        (folder / "nginx.conf").write_text(NGINX.format(folder="FOLDER", listens="listen PLACE backlog=4096;"))
+        (folder / "nginx.conf").write_text(
+            NGINX.format(folder="FOLDER", listens="listen PLACE backlog=4096;", processes=1)
+        )
         web = PortSpec(target=TARGET, published=WEB)
         await swarm.create(process("web", "sh", "-c", SERVE, "sh", str(folder), replicas=2, ports=(web,)))
         echo = PortSpec(target=TARGET, published=ECHO_PORT, transport=Transport.UDP)

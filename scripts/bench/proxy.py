@@ -1,11 +1,11 @@
 """Requests and new connections a second: our data plane process against HAProxy, in the same run, loaded by wrk.
 
-Both balance two nginx listeners on loopback and are loaded in turn, several rounds; HAProxy runs one thread, in mode
-tcp beside plain ports and in mode http beside those of `protocol=http`. Where Docker is installed, its own proxy, which
-knows but one backend, is loaded too. With two or more processors each proxy has one to itself and the load the others.
-The last lines are one JSON object a bench, with the medians; where other work shares the machine, `cpu_ratio`
-(HAProxy's processor time for each request, divided by ours) says more than the rates. Run it with `python -m
-scripts.bench proxy`; needs wrk, nginx and haproxy.
+Both balance two nginx listeners on loopback and are loaded in turn, several rounds; HAProxy runs in mode tcp beside
+plain ports and in mode http beside those of `protocol=http`. Where Docker is installed, its own proxy, which knows but
+one backend, is loaded too. With two or more processors each proxy has `--cores` of them and the load the others. The
+last lines are one JSON object a bench, with the medians; where other work shares the machine, `cpu_ratio` (HAProxy's
+processor time for each request, divided by ours) says more than the rates. Run it with `python -m scripts.bench proxy`;
+needs wrk, nginx and haproxy.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ HTTP: Final = "_http"
 US_OF: Final = {"us": 1.0, "ms": 1e3, "s": 1e6}
 
 NGINX: Final = """
-worker_processes 1; daemon off; pid {folder}/nginx.pid; error_log {folder}/nginx.log;
+worker_processes {processes}; daemon off; pid {folder}/nginx.pid; error_log {folder}/nginx.log;
 events {{ worker_connections 8192; }}
 http {{
   access_log off; keepalive_requests 1000000000; keepalive_timeout 600s;
@@ -59,7 +59,7 @@ http {{
 """
 HAPROXY: Final = """
 global
-  nbthread 1
+  nbthread {threads}
   maxconn 8192
 defaults
   mode tcp
@@ -102,10 +102,13 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=1, help="length of a run")
     parser.add_argument("--connections", type=int, default=64, help="wrk's connections")
     parser.add_argument("--wheel", type=Path, help="run the data plane of this wheel, such as that of `make wheel`")
+    parser.add_argument("--cores", type=int, default=1, help="processes of ours, threads of HAProxy, and their cores")
     args = parser.parse_args()
+    if args.wheel and args.cores > 1:
+        parser.error("further processes are those of the installed project: install the wheel, and leave --wheel out")
     require(PACKAGES)
     with tempfile.TemporaryDirectory(prefix="proxy-bench-") as folder, contextlib.ExitStack() as stack:
-        targets = start(Path(folder), stack, args.wheel)
+        targets = start(Path(folder), stack, args.wheel, args.cores)
         results = measure(targets, args)
     for bench, samples in results.items():
         print(json.dumps(summary(bench, samples)))
@@ -113,32 +116,29 @@ def main() -> int:
     return 0
 
 
-def start(folder: Path, stack: contextlib.ExitStack, wheel: Path | None) -> list[Target]:
+def start(folder: Path, stack: contextlib.ExitStack, wheel: Path | None, cores: int) -> list[Target]:
     """Start backends and proxies; all are stopped with `stack`."""
     folder.chmod(0o755)  # nginx drops to another user where this is root
     backends = [free_port(), free_port()]
+    cpus = f"0-{cores - 1}"
     listens = " ".join(f"listen {ADDRESS}:{port} backlog=4096;" for port in backends)
-    (folder / "nginx.conf").write_text(NGINX.format(folder=folder, listens=listens))
-    nginx = stack.enter_context(running(["nginx", "-c", str(folder / "nginx.conf")], load_cpus(), backends))
+    (folder / "nginx.conf").write_text(NGINX.format(folder=folder, listens=listens, processes=cores))
+    nginx = stack.enter_context(running(["nginx", "-c", str(folder / "nginx.conf")], load_cpus(cores), backends))
     peer_port, peer_http_port = free_port(), free_port()
     servers = "\n".join(f"  server s{number} {ADDRESS}:{port}" for number, port in enumerate(backends))
-    configuration = HAPROXY.format(address=ADDRESS, port=peer_port, http_port=peer_http_port, servers=servers)
+    configuration = HAPROXY.format(
+        address=ADDRESS, port=peer_port, http_port=peer_http_port, servers=servers, threads=cores
+    )
     (folder / "haproxy.cfg").write_text(configuration)
     haproxy = ["haproxy", "-db", "-q", "-f", str(folder / "haproxy.cfg")]
-    peer = stack.enter_context(running(haproxy, "0", [peer_port]))
+    peer = stack.enter_context(running(haproxy, cpus, [peer_port]))
     tcp_port, http_port = free_port(), free_port()
-    plane = [
-        "-m",
-        "swarmpy.worker.dataplane",
-        "--state-dir",
-        str(folder / "state"),
-        "--addr",
-        ADDRESS,
-        "--dns-port",
-        "0",
-    ]
-    ours = stack.enter_context(running([*python(folder, wheel), *plane, "--log-level", "warning"], "0", []))
-    asyncio.run(configure(folder / "state" / "run" / "dataplane.sock", backends, tcp_port, http_port))
+    state = folder / "state"
+    state.mkdir()
+    (state / "node.toml").write_text(f"[network]\nbalancer-processes = {cores}\n")
+    plane = ["-m", "swarmpy.worker.dataplane", "--state-dir", str(state), "--addr", ADDRESS, "--dns-port", "0"]
+    ours = stack.enter_context(running([*python(folder, wheel), *plane, "--log-level", "warning"], cpus, []))
+    asyncio.run(configure(state / "run" / "dataplane.sock", backends, tcp_port, http_port))
     targets = [Target("direct", backends[0], nginx.pid), Target("haproxy", peer_port, peer.pid)]
     targets.append(Target("ours", tcp_port, ours.pid))
     if shutil.which("docker-proxy"):
@@ -146,7 +146,7 @@ def start(folder: Path, stack: contextlib.ExitStack, wheel: Path | None) -> list
         docker = f"exec docker-proxy -proto tcp -host-ip {ADDRESS} -host-port {port} -container-ip {ADDRESS}"
         # It says on descriptor 3 that it listens.
         command = ["sh", "-c", f"{docker} -container-port {backends[0]} 3>/dev/null"]
-        targets.append(Target("docker", port, stack.enter_context(running(command, "0", [port])).pid))
+        targets.append(Target("docker", port, stack.enter_context(running(command, cpus, [port])).pid))
     return [*targets, Target(f"haproxy{HTTP}", peer_http_port, peer.pid), Target(f"ours{HTTP}", http_port, ours.pid)]
 
 
@@ -166,7 +166,7 @@ def measure(targets: Sequence[Target], args: argparse.Namespace) -> dict[str, di
         print(f"{bench} ({UNITS[bench]}; p99 us; processor us a request)")
         for number in range(1, args.rounds + 1):
             for target in targets:
-                samples[target.name].append(load(target, args.seconds, args.connections, headers))
+                samples[target.name].append(load(target, args, headers))
             cells = (
                 f"{name} {found[-1].rate:>7.0f} {found[-1].p99_us:>6.0f} {found[-1].cpu_us:>5.1f}"
                 for name, found in samples.items()
@@ -176,12 +176,12 @@ def measure(targets: Sequence[Target], args: argparse.Namespace) -> dict[str, di
     return results
 
 
-def load(target: Target, seconds: int, connections: int, headers: Sequence[str]) -> Sample:
+def load(target: Target, args: argparse.Namespace, headers: Sequence[str]) -> Sample:
     """Run wrk once against `target`."""
     url = f"http://{ADDRESS}:{target.port}/"
-    wrk = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--latency", *headers, url]
+    wrk = ["wrk", f"-t{args.cores}", f"-c{args.connections}", f"-d{args.seconds}s", "--latency", *headers, url]
     before_s = processor_s(target.pid)
-    done = subprocess.run(pinned(wrk, load_cpus()), capture_output=True, text=True, check=True)
+    done = subprocess.run(pinned(wrk, load_cpus(args.cores)), capture_output=True, text=True, check=True)
     used_s = processor_s(target.pid) - before_s
     rate = re.search(r"Requests/sec:\s+([\d.]+)", done.stdout)
     p99 = re.search(r"99%\s+([\d.]+)(us|ms|s)", done.stdout)
@@ -266,8 +266,10 @@ def pinned(command: Sequence[str], cpus: str) -> list[str]:
     return ["taskset", "-c", cpus, *command] if len(os.sched_getaffinity(0)) > 1 else list(command)
 
 
-def load_cpus() -> str:
-    return f"1-{max(1, (os.cpu_count() or 1) - 1)}"
+def load_cpus(cores: int) -> str:
+    """Return the processors beside the proxies' first `cores`; all, if none is left."""
+    count = os.cpu_count() or 1
+    return f"{cores if cores < count else 0}-{count - 1}"
 
 
 def processor_s(pid: int) -> float:

@@ -16,6 +16,8 @@ from pathlib import Path
 import dnslib
 import pytest
 
+from scripts.cluster.processes import runs
+from swarmpy.daemon import proc
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import ENCODER, AppProtocol, EndpointsUpdate, ServicePort
 from swarmpy.worker.dataplane import store
@@ -252,6 +254,44 @@ async def test_updates_take_effect_and_are_counted(process: Process) -> None:
     assert process.end(signal.SIGTERM) == 0
 
 
+def balance_by_two(state: Path) -> None:
+    state.mkdir(exist_ok=True)
+    (state / "node.toml").write_text("[network]\nbalancer-processes = 2\n")
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+async def test_a_child_balances_and_ends_with_the_data_plane(process: Process, number: signal.Signals) -> None:
+    published = free_port()
+    balance_by_two(process.state)
+    pid = process.start().pid
+    async with contextlib.aclosing(Peers()) as peers, contextlib.AsyncExitStack() as clients:
+        worker = await connected(process.control)
+        await applied(worker, web(published, (await peers.start("t", serving(b"t"))).ports[0].port))
+        (child,) = map(int, proc.read(pid, f"task/{pid}/children").split())
+        async with asyncio.timeout(DEADLINE_S):
+            while True:
+                reader, writer = await asyncio.open_connection(ADDRESS, published)
+                clients.push_async_callback(hang_up, writer)
+                writer.write(POST)
+                assert (await read_reply(reader, deadline_s=DEADLINE_S)).body == b"t 2"
+                if has_client(child, writer.get_extra_info("sockname")[1]):
+                    break
+                await hang_up(writer)
+                await asyncio.sleep(0.02)
+        await worker.close()
+    assert process.end(number) == (0 if number is signal.SIGTERM else -number)
+    await eventually(lambda: not runs(child))
+
+
+def has_client(pid: int, port: int) -> bool:
+    """Return whether a process has the connection that comes from a port."""
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+    sockets = {f"socket:[{row[9]}]" for row in rows if row[2].endswith(f":{port:04X}")}
+    with contextlib.suppress(FileNotFoundError):  # it is still loading its modules
+        return any(str(link.readlink()) in sockets for link in Path(f"/proc/{pid}/fd").iterdir())
+    return False
+
+
 def test_a_start_that_cannot_succeed_says_why(process: Process) -> None:
     process.start()
     assert ask(process.dns_port, "swarm") == [ADDRESS]
@@ -342,6 +382,7 @@ async def test_a_restart_cuts_no_request_of_clients_that_keep_their_connections(
         await eventually(lambda: answered >= goal)
 
     with NodeProcess(dataplane=command) as node:
+        balance_by_two(node.state)
         await asyncio.to_thread(node.start)
         control = node.state / "run" / "dataplane.sock"
         async with contextlib.aclosing(Peers()) as peers, asyncio.timeout(4 * DEADLINE_S):

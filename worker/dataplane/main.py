@@ -10,10 +10,12 @@ import os
 import random
 import resource
 import signal
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import structlog
 import uvloop
@@ -25,20 +27,19 @@ from swarmpy.clock import Clock, SystemClock
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.lines import is_listening
 from swarmpy.errors import Code, SwarmError
+from swarmpy.node_file import read_node_file
 from swarmpy.old_asyncio import mend_timeouts
+from swarmpy.worker.dataplane.balancer_processes.balancers import Balancers
+from swarmpy.worker.dataplane.balancer_processes.starting import child_process, until_busy, usual_count
 from swarmpy.worker.dataplane.control import ControlServer
 from swarmpy.worker.dataplane.namespaces import PinnedNamespaces
-from swarmpy.worker.dataplane.plane import Balancing, DataPlane
+from swarmpy.worker.dataplane.plane import DataPlane
 from swarmpy.worker.dataplane.proxy.api import Limits
-from swarmpy.worker.dataplane.proxy.balancer import Balancer
 from swarmpy.worker.dataplane.sockets import DirectSockets, SocketProvider, SupervisorSockets
 from swarmpy.worker.machine.published import published_on
 
 DNS_PORTS: Final = (53, 5354)
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
-FAREWELL_S: Final = 2.0
-PATIENCE_S: Final = 4.0
-DRAIN_S: Final = 2.0  # with the other two 8: the supervisor kills after 10
 EX_CONFIG: Final = 78
 EX_TEMPFAIL: Final = 75
 UNIX_PATH_BYTES: Final = 107
@@ -173,12 +174,9 @@ async def serve(settings: Settings, *, clock: Clock) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     control = ControlServer()
-    balancer: Balancing = Balancer(
-        loop=loop,
-        clock=clock,
-        source=settings.data_address,
-        limits=Limits(farewell_s=FAREWELL_S, patience_s=PATIENCE_S, drain_s=DRAIN_S),
-        on_busy_changed=control.busy_changed,
+    processes = read_node_file(settings.state_dir).balancer_processes
+    balancer = Balancers(
+        clock=clock, source=settings.data_address, limits=Limits(), on_busy_changed=control.busy_changed
     )
     async with contextlib.AsyncExitStack() as stack:
         plane = DataPlane(
@@ -199,18 +197,32 @@ async def serve(settings: Settings, *, clock: Clock) -> None:
         await plane.listen()  # before a worker is told of no problems, and has the kernel lead what is not ours
         await control.start(settings.control_path, plane)
         stack.push_async_callback(control.close)
-        await run_until(stop, plane)
-        log.info("stopping: connections may end")
-        await plane.close()
+        async with running(use_more_cores(balancer, processes, settings, clock)):
+            async with running(plane.run()):
+                await stop.wait()
+            log.info("stopping: connections may end")
+            await plane.close()
     log.info("stopped")
 
 
-async def run_until(stop: asyncio.Event, plane: DataPlane) -> None:
-    """Run the data plane until `stop` is set; its failure is this one's."""
+@contextlib.asynccontextmanager
+async def running(work: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
+    """Do some work for as long as the context lasts; its failure is the context's."""
     async with asyncio.TaskGroup() as tasks:
-        life = tasks.create_task(plane.run())
-        await stop.wait()
-        life.cancel()
+        task = tasks.create_task(work)
+        yield
+        task.cancel()
+
+
+async def use_more_cores(balancer: Balancers, processes: int, settings: Settings, clock: Clock) -> None:
+    """Have so many processes balance, this one among them; for 0 as many as suit the machine, once one is busy."""
+    children = (processes or usual_count(len(os.sched_getaffinity(0)))) - 1
+    if not children:
+        return
+    if not processes:
+        await until_busy(clock, time.process_time, balancer.has_clients)
+    start = partial(child_process, log_level=settings.log_level, source=settings.data_address)
+    await balancer.run_children(children, start)
 
 
 def _log_loop_error(_loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:

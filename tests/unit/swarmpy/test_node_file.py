@@ -23,6 +23,7 @@ publish-driver = "nftables"
 publish-addresses = ["10.0.0.5", "::1"]
 address-pools = ["10.99.0.0/16", "10.98.0.0/20"]
 data-path-port = 7789
+balancer-processes = 4
 [access]
 group = "admins"
 [containers]
@@ -51,7 +52,7 @@ def test_a_file_that_says_everything(tmp_path: Path) -> None:
     assert found.publish_driver == "nftables"
     assert found.publish_addresses == ("10.0.0.5", "::1")
     assert found.address_pools == (IPv4Network("10.99.0.0/16"), IPv4Network("10.98.0.0/20"))
-    assert found.data_path_port == 7789
+    assert (found.data_path_port, found.balancer_processes) == (7789, 4)
     assert (found.allow_privileged, found.allow_devices) == (True, ("/dev/fuse", "/dev/dri"))
     assert (found.runtime, found.runtimes) == ("crun", {"kata": "io.containerd.kata.v2"})
     assert found.group == "admins"
@@ -65,6 +66,7 @@ def test_a_file_that_says_everything(tmp_path: Path) -> None:
     ("text", "words"),
     [
         ("[", "is not TOML"),
+        ("[network]\nbalancer-processes = 0", "balancer-processes has to be a number from 1 to 64, and not 0"),
         ("[dockre]", r"\[dockre\] is not one of the sections containerd, storage"),
         ("storage = 3", r"\[storage\] is not one"),
         ("[containerd]\nsokcet = ''", r"\[containerd\] knows no key 'sokcet', only socket"),

@@ -26,6 +26,15 @@ class ListenKey(NamedTuple):
     transport: TransportName = "tcp"
 
 
+class Arrival(NamedTuple):
+    """What a new connection is for; `preamble` is sent to each backend before the client's first byte."""
+
+    service_id: str
+    target: int
+    is_http: bool
+    preamble: bytes
+
+
 def descriptor_budget() -> int:
     """Return how many connections the soft limit of open files allows, at two descriptors each."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -52,7 +61,8 @@ class Limits:
         idle_timeout_s: connections without a byte for this long are cut; None cuts none.
         farewell_s: how long `Balancer.drain` waits for HTTP clients to ask once more and be told to go.
         patience_s: how long it then waits for what is under way, and for plain connections, before they are cut.
-        drain_s: how long `Balancer.close` lets connections end by themselves.
+        drain_s: how long `Balancer.close` lets connections end by themselves. With the two before it makes 8 s: the
+            supervisor kills after 10.
         max_flows: UDP clients of the whole process; one service has no more than it leaves free.
         flow_idle_s: a UDP client is forgotten once it has been silent for this long, or up to a minute longer.
         reclaim_flow_s: a service at its bound gets a new UDP client in place of one that was silent for this long.
@@ -72,7 +82,7 @@ class Limits:
     idle_timeout_s: float | None = None
     farewell_s: float = 2.0
     patience_s: float = 4.0
-    drain_s: float = 5.0
+    drain_s: float = 2.0
     max_flows: int = field(default_factory=lambda: min(_MOST_FLOWS, descriptor_budget() // 4))
     flow_idle_s: float = 60.0
     reclaim_flow_s: float = 1.0

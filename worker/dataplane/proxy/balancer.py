@@ -12,12 +12,13 @@ from typing import Final
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import Backend, ServiceEndpoint, ServicePort, Transport
-from swarmpy.worker.dataplane.proxy.api import CounterRow, Limits, ListenKey
+from swarmpy.worker.dataplane.proxy.admission import admit
+from swarmpy.worker.dataplane.proxy.api import Arrival, CounterRow, Limits, ListenKey
 from swarmpy.worker.dataplane.proxy.connection import Connection, Shared
 from swarmpy.worker.dataplane.proxy.deadlines import Deadlines
 from swarmpy.worker.dataplane.proxy.listener import Listener
 from swarmpy.worker.dataplane.proxy.pool import BusySet, Pool, Service
-from swarmpy.worker.dataplane.proxy.reactor import Reactor
+from swarmpy.worker.dataplane.proxy.reactor import Reactor, Socket
 from swarmpy.worker.dataplane.proxy.udp import Relay, relay
 
 _SWEEP_S: Final = 0.1
@@ -107,6 +108,14 @@ class Balancer:
             service = self._services[service_id] = Service(service_id, self._source)
         return service
 
+    def _pool(self, service_id: str, target: int, transport: Transport) -> Pool:
+        service = self._service(service_id)
+        pool = service.pools.get((target, transport))
+        if pool is None:
+            pool = service.pools[target, transport] = Pool(service, target, self._busy, transport)
+            pool.set_backends(service.backends)
+        return pool
+
     def _set_backends(self, service: Service, backends: tuple[Backend, ...]) -> None:
         service.backends = backends
         for pool in service.pools.values():
@@ -138,12 +147,7 @@ class Balancer:
                 Code.ALREADY_EXISTS,
                 f"{key.address}:{key.port} is already listened on; close the old listener with unlisten first",
             )
-        service = self._service(service_id)
-        at = (port.target, port.transport)
-        pool = service.pools.get(at)
-        if pool is None:
-            pool = service.pools[at] = Pool(service, port.target, self._busy, port.transport)
-            pool.set_backends(service.backends)
+        pool = self._pool(service_id, port.target, port.transport)
         kind = relay if port.transport is Transport.UDP else Listener
         self._listeners[key] = kind(self._shared, key, sock, pool, port)
 
@@ -153,6 +157,16 @@ class Balancer:
         if listener is not None:
             listener.close()
             self._forget_if_unused(listener.pool.service)
+
+    def hand_over_to(self, take: Callable[[Socket, Arrival], bool]) -> None:
+        """Offer each accepted connection to `take` from now on, which says whether another process has it."""
+        self._shared.hand_over = take
+
+    def adopt(self, sock: Socket, arrival: Arrival) -> None:
+        """Carry a connection that another process has accepted; its socket is the balancer's from now on."""
+        self._shared.reactor.has_copies = True
+        pool = self._pool(arrival.service_id, arrival.target, Transport.TCP)
+        admit(self._shared, pool, sock, arrival.is_http, arrival.preamble)
 
     def counters(self) -> list[CounterRow]:
         """Return a row for each target port listened on, followed by rows of its backends."""
@@ -191,6 +205,11 @@ class Balancer:
         async with asyncio.TaskGroup() as ends:
             ends.create_task(self._await_end(set(shared.connections), shared.limits.drain_s))
             ends.create_task(self._await_answers())
+        self.abort()
+
+    def abort(self) -> None:
+        """Cut all connections, and leave the event loop; there must be no listeners."""
+        shared = self._shared
         for connection in list(shared.connections):
             connection.abort()
         for flow in list(shared.flows):

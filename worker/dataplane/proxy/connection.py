@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 from swarmpy.clock import Clock
-from swarmpy.worker.dataplane.proxy.api import Limits
+from swarmpy.worker.dataplane.proxy.api import Arrival, Limits
 from swarmpy.worker.dataplane.proxy.deadlines import Deadlines
 from swarmpy.worker.dataplane.proxy.end import End
 from swarmpy.worker.dataplane.proxy.pool import Member, Passing, Pool
@@ -35,6 +36,7 @@ class Shared:
         flows: who sends datagrams, of all UDP ports.
         parting: those of them whose backend is withdrawn, and may answer for a moment.
         flowless: set while there are no flows.
+        hand_over: is offered each accepted socket, and says whether another process has taken a copy to carry.
     """
 
     loop: asyncio.AbstractEventLoop
@@ -53,6 +55,7 @@ class Shared:
     flows: set[Passing] = field(default_factory=set)
     parting: Deadlines[Passing] = field(default_factory=lambda: Deadlines(Limits().answer_s))
     flowless: asyncio.Event = field(default_factory=asyncio.Event)
+    hand_over: Callable[[Socket, Arrival], bool] | None = None
 
     def let_go(self, connection: Connection) -> None:
         """Wait for a connection no longer."""

@@ -1,4 +1,4 @@
-"""Accepts connections on one socket, within the limits."""
+"""Accepts connections on one socket."""
 
 from __future__ import annotations
 
@@ -9,20 +9,16 @@ from typing import Final
 import structlog
 
 from swarmpy.model.endpoints import AppProtocol, ServiceEndpoint, ServicePort
-from swarmpy.worker.dataplane.proxy.api import ListenKey
+from swarmpy.worker.dataplane.proxy.admission import admit
+from swarmpy.worker.dataplane.proxy.api import Arrival, ListenKey
 from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, Shared
-from swarmpy.worker.dataplane.proxy.end import RESET
-from swarmpy.worker.dataplane.proxy.http_connection import HttpConnection
 from swarmpy.worker.dataplane.proxy.pool import Pool, set_keepalive, set_no_pacing
 from swarmpy.worker.dataplane.proxy.proxy_protocol import Endpoint, preamble
 from swarmpy.worker.dataplane.proxy.reactor import Socket
-from swarmpy.worker.dataplane.proxy.share import share
-from swarmpy.worker.dataplane.proxy.tcp import TcpConnection
 
 log = structlog.get_logger()
 
 _BATCH: Final = 64
-_MOST_CUT: Final = 4
 _PAUSE_S: Final = 0.1
 _STREAM: Final = int(socket.SOCK_STREAM)
 
@@ -64,7 +60,7 @@ class Listener:
                     self._pause()
                     return
                 continue  # the client gave up while queued
-            self._admit(Socket(family, _STREAM, 0, descriptor), peer)
+            self._take(Socket(family, _STREAM, 0, descriptor), peer)
 
     def update(self, service: ServiceEndpoint) -> None:
         """Take over what changed about this port; connections already accepted stay as they are."""
@@ -80,36 +76,18 @@ class Listener:
     def crash(self) -> None:
         """The failed connection was cut by its own; accepting goes on."""
 
-    def _admit(self, sock: Socket, peer: Endpoint) -> None:
-        shared, pool = self._shared, self.pool
-        if not self._has_room() and not self._make_room():
-            pool.refused += 1
-            refuse(sock)
-            return
-        sock.setblocking(False)
-        kind = HttpConnection if self.is_http else TcpConnection
-        version = self.port.proxy_protocol
-        kind(shared, pool, sock, preamble(version, peer, self._asked(sock)) if version else b"").begin()
+    def _take(self, sock: Socket, peer: Endpoint) -> None:
+        shared, pool, version = self._shared, self.pool, self.port.proxy_protocol
+        first = preamble(version, peer, self._asked(sock)) if version else b""
+        hand_over = shared.hand_over
+        if hand_over is not None and hand_over(sock, Arrival(pool.service.service_id, pool.port, self.is_http, first)):
+            sock.close()
+        else:
+            admit(shared, pool, sock, self.is_http, first)
 
     def _asked(self, sock: Socket) -> Endpoint:
         """Return where the client connected: the kernel may have led it to the socket from there."""
         return sock.getsockname() if self._is_everywhere else (self.key.address, self.key.port)
-
-    def _has_room(self) -> bool:
-        shared = self._shared
-        return len(self.pool.service.clients) < share(shared.limits, connections=len(shared.connections))
-
-    def _make_room(self) -> bool:
-        """Cut idle connections of the service, a few at most; return whether it may hold one more now."""
-        shared = self._shared
-        for _ in range(_MOST_CUT):
-            idle = self.pool.service.clients.idle(shared.clock.monotonic(), shared.limits.reclaim_idle_s)
-            if idle is None:
-                break
-            idle.on_reclaimed()
-            if self._has_room():
-                return True
-        return False
 
     def _pause(self) -> None:
         """Leave connections in the queue for a moment: there are no descriptors for more."""
@@ -130,9 +108,3 @@ class Listener:
         self._closed = True
         self._shared.reactor.remove(self._sock)
         self._shared.reactor.close(self._sock)
-
-
-def refuse(sock: Socket) -> None:
-    """Close a connection at once so that the client sees a failure, not an empty answer."""
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
-    sock.close()

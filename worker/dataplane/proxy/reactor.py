@@ -58,6 +58,7 @@ class Reactor:
 
     Attributes:
         at_next_event: is called once, before whatever comes next is dispatched.
+        has_copies: another process may still have a descriptor of a socket that is closed here.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, buffer_bytes: int) -> None:
@@ -68,6 +69,7 @@ class Reactor:
         self._closing: list[Socket] = []
         self._dispatching = False
         self.at_next_event: Callable[[], None] | None = None
+        self.has_copies = False
         self.buffer = bytearray(buffer_bytes)
         self.view = memoryview(self.buffer)
         loop.add_reader(self._epoll.fileno(), self._ready)
@@ -102,7 +104,10 @@ class Reactor:
         Within a batch of events the closing waits for its end: else a new connection could get the same
         descriptor, and with it events of the old one.
         """
-        self._targets.pop(sock.fileno(), None)
+        if self.has_copies:
+            self.remove(sock)
+        else:
+            self._targets.pop(sock.fileno(), None)
         if self._dispatching:
             self._closing.append(sock)
         else:
@@ -115,10 +120,11 @@ class Reactor:
         self._again.append(reader)
 
     def shut_down(self) -> None:
-        """Leave the event loop; every target must be gone."""
+        """Leave the event loop, unless that is done; every target must be gone."""
         assert not self._targets, "sockets are still registered"
-        self._loop.remove_reader(self._epoll.fileno())
-        self._epoll.close()
+        if not self._epoll.closed:
+            self._loop.remove_reader(self._epoll.fileno())
+            self._epoll.close()
 
     def _ready(self) -> None:
         if self.at_next_event is not None:

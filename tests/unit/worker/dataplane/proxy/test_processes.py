@@ -1,0 +1,257 @@
+"""A balancer with children, which here are tasks of the test's event loop, on real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import AsyncIterator, Sequence
+
+import pytest
+from structlog.testing import capture_logs
+
+from swarmpy.model.endpoints import AppProtocol, Backend, ServicePort
+from swarmpy.worker.dataplane.balancer_processes import channel, messages
+from swarmpy.worker.dataplane.balancer_processes.balancers import RESTART_S, Balancers
+from swarmpy.worker.dataplane.balancer_processes.child import MOST_MISSED_COUNTS
+from swarmpy.worker.dataplane.balancer_processes.serving import serve
+from swarmpy.worker.dataplane.balancer_processes.starting import LOOK_EVERY_S, until_busy, usual_count
+from swarmpy.worker.dataplane.protocol import encode
+from swarmpy.worker.dataplane.proxy.api import CounterRow, Limits, ListenKey
+from tests.support.balancer import SERVICE, TARGET, Peers, backend, eventually, hang_up
+from tests.support.clock import FakeClock, settle
+from tests.support.http_peers import read_reply, serving
+
+Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+LIMITS = Limits(farewell_s=60.0, drain_s=0.0)
+PLAIN = ServicePort(TARGET)
+
+
+async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    while data := await reader.read(1 << 16):
+        writer.write(data)
+
+
+class Node:
+    """The data plane's side; each child connects to backends from an address of its own, 127.0.0.2 and so on."""
+
+    def __init__(self, stack: contextlib.AsyncExitStack, *, hangs: bool) -> None:
+        self.clock = FakeClock()
+        self.peers = Peers()
+        self.said_busy: frozenset[str] | None = None
+        self.balancers = Balancers(clock=self.clock, source="", limits=LIMITS, on_busy_changed=self._on_busy)
+        self.children: list[asyncio.Task[None]] = []
+        self.sources: list[str] = []
+        self.key = ListenKey("127.0.0.1", 0)
+        self._stack, self._hangs = stack, hangs
+
+    def _on_busy(self) -> None:
+        self.said_busy = self.balancers.busy()
+
+    @contextlib.asynccontextmanager
+    async def child(self, sock: socket.socket) -> AsyncIterator[None]:
+        source = f"127.0.0.{len(self.children) + 2}"
+        if self._hangs:
+            sock.sendall(encode(messages.Counts(rows=())))
+        task = asyncio.create_task(
+            hang() if self._hangs else serve(sock, clock=self.clock, source=source, limits=LIMITS)
+        )
+        self.children.append(task)
+        with sock:
+            try:
+                yield
+            finally:
+                task.cancel()
+                await asyncio.wait([task])
+
+    async def task(self, task_id: str) -> Backend:
+        async def noting(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            self.sources.append(writer.get_extra_info("peername")[0].removeprefix("127.0.0."))
+            await echo(reader, writer)
+
+        return await self.peers.start(task_id, noting)
+
+    def ready(self, backends: Sequence[Backend]) -> None:
+        self.balancers.apply({}, {SERVICE: tuple(backends)})
+
+    async def open(self) -> Stream:
+        reader, writer = await asyncio.open_connection(*self.key[:2])
+        self._stack.push_async_callback(hang_up, writer)
+        return reader, writer
+
+    async def served(self, count: int) -> list[Stream]:
+        streams = []
+        for _ in range(count):
+            streams.append(await self.open())
+            await speaks(streams[-1])
+        return streams
+
+    async def row(self, task_id: str = "") -> CounterRow:
+        await self.clock.advance(messages.COUNT_EVERY_S)
+        return next(row for row in self.balancers.counters() if row.task_id == task_id)
+
+
+async def hang() -> None:
+    await asyncio.Event().wait()
+
+
+async def speaks(stream: Stream) -> None:
+    stream[1].write(b"hi")
+    assert await stream[0].readexactly(2) == b"hi"
+
+
+@contextlib.asynccontextmanager
+async def node(children: int, port: ServicePort = PLAIN, *, hangs: bool = False) -> AsyncIterator[Node]:
+    async with asyncio.timeout(60), asyncio.TaskGroup() as group, contextlib.AsyncExitStack() as stack:
+        made = Node(stack, hangs=hangs)
+        stack.push_async_callback(made.peers.aclose)
+        stack.push_async_callback(made.balancers.close)
+        stack.push_async_callback(settle)
+        stack.callback(group.create_task(made.balancers.run_children(children, made.child)).cancel)
+        sock = socket.create_server(("127.0.0.1", 0), backlog=512)
+        made.key = ListenKey(*sock.getsockname())
+        await made.balancers.listen(made.key, sock, SERVICE, port)
+        await settle()
+        yield made
+
+
+async def test_processes_take_turns_and_are_counted_as_one() -> None:
+    async with node(2) as n:
+        n.ready([await n.task("a"), await n.task("b")])
+        await n.served(6)
+        assert n.sources == ["1", "2", "3"] * 2
+        rows = [await n.row(task_id) for task_id in ("", "a", "b")]
+        assert [(row.connections, row.active, row.bytes_in) for row in rows] == [(6, 6, 12), (3, 3, 6), (3, 3, 6)]
+
+
+async def test_a_withdrawn_task_is_busy_from_the_first_moment_until_its_last_connection_anywhere_has_ended() -> None:
+    async with node(1) as n:
+        n.ready([await n.task("old")])
+        here, there = await n.served(2)
+        await hang_up(here[1])
+        await eventually(lambda: n.peers.connections() == 1)
+        n.ready([await n.task("new")])
+        assert n.balancers.busy() == {"old"}
+        assert (await n.row("old")).active == 1
+        assert n.said_busy == {"old"}
+        await n.served(2)
+        assert (await n.row("new")).connections == 2
+        await speaks(there)
+        await hang_up(there[1])
+        await eventually(lambda: n.said_busy == frozenset())
+
+
+async def test_the_connections_of_a_removed_service_go_on() -> None:
+    async with node(1) as n:
+        n.ready([await n.task("a")])
+        streams = await n.served(2)
+        n.balancers.remove_service(SERVICE)
+        await settle()
+        for stream in streams:
+            await speaks(stream)
+            await hang_up(stream[1])
+        await eventually(lambda: n.said_busy == frozenset())
+
+
+async def test_a_child_is_told_of_more_backends_than_its_socket_holds() -> None:
+    async with node(1) as n:
+        first = await n.task("a")
+        n.ready([first])
+        await n.served(2)
+        n.ready([backend(f"task{number}", first.ports[0].port) for number in range(2000)])
+        await eventually(lambda: n.said_busy == {"a"})
+        while n.sources.count("2") < 2:
+            await n.served(1)
+        assert (await n.row("task0")).connections == 2
+
+
+async def test_a_child_sends_the_header_of_the_proxy_protocol() -> None:
+    async with node(1, ServicePort(TARGET, proxy_protocol=1)) as n:
+        n.ready([await n.task("a")])
+        for _ in range(2):
+            reader, writer = await n.open()
+            ports = writer.get_extra_info("sockname")[1], n.key.port
+            assert await reader.readline() == b"PROXY TCP4 127.0.0.1 127.0.0.1 %d %d\r\n" % ports
+        assert n.sources == ["1", "2"]
+
+
+async def test_a_child_that_dies_takes_only_its_own_connections_along_and_is_replaced() -> None:
+    async with node(1) as n:
+        first = await n.task("a")
+        n.ready([first])
+        here, there = await n.served(2)
+        assert (await n.row()).connections == 2
+        with capture_logs() as logs:
+            n.children[0].cancel()
+            await eventually(lambda: bool(logs))
+        with pytest.raises(ConnectionResetError):
+            await there[0].read()
+        await speaks(here)
+        await n.served(2)
+        await n.clock.advance(RESTART_S)
+        await n.served(2)
+        assert (n.sources[:4], set(n.sources[4:])) == (["1", "2", "1", "1"], {"1", "3"})
+        row = await n.row()
+        assert (row.connections, row.active) == (6, 5)
+
+
+async def test_a_child_that_hangs_gets_few_connections_and_is_given_up() -> None:
+    async with node(1, hangs=True) as n:
+        n.ready([await n.task("a")])
+        streams = [await n.open() for _ in range(200)]
+        await eventually(lambda: len(n.sources) > 150)
+        for _, writer in streams:
+            await hang_up(writer)
+        n.ready([])
+        await eventually(lambda: not n.peers.connections())
+        assert n.balancers.busy() == {"a"}
+        await n.clock.advance((MOST_MISSED_COUNTS + 1) * messages.COUNT_EVERY_S)
+        assert n.children[0].done()
+        assert n.said_busy == frozenset()
+
+
+async def test_what_a_child_does_not_read_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(channel, "MOST_UNSENT_BYTES", 100_000)
+    async with node(1, hangs=True) as n:
+        n.ready([await n.task("a")])
+        await n.served(1)
+        await n.open()
+        await settle()
+        for _ in range(10):
+            n.ready([backend(f"task{number}", 1) for number in range(500)])
+        await eventually(n.children[0].done)
+
+
+async def test_a_stop_waits_until_the_clients_of_children_were_told() -> None:
+    async with node(1, ServicePort(TARGET, app_protocol=AppProtocol.HTTP)) as n, asyncio.TaskGroup() as group:
+        n.ready([await n.peers.start("a", serving(b"a"))])
+
+        async def is_told_to_go(stream: Stream) -> bool:
+            stream[1].write(GET)
+            return (await read_reply(stream[0])).header("connection") == "close"
+
+        here, there = await n.open(), await n.open()
+        assert [await is_told_to_go(stream) for stream in (here, there)] == [False, False]
+        await hang_up(here[1])
+        draining = group.create_task(n.balancers.drain())
+        await settle()
+        assert not draining.done()
+        for stream in (await n.open(), await n.open(), there):
+            assert await is_told_to_go(stream)
+            await hang_up(stream[1])
+
+
+@pytest.mark.parametrize(("cores", "count"), [(1, 1), (2, 1), (3, 1), (4, 2), (16, 8), (128, 8)])
+def test_half_of_the_cores_balance(cores: int, count: int) -> None:
+    assert usual_count(cores) == count
+
+
+async def test_children_are_started_for_clients_that_keep_the_process_busy() -> None:
+    clock, used_s, has_clients = FakeClock(), 0.0, False
+    waiting = asyncio.create_task(until_busy(clock, lambda: used_s, lambda: has_clients))
+    await settle()
+    for share, has_clients, is_over in ((1.0, False, False), (0.4, True, False), (0.6, True, True)):  # noqa: B007
+        used_s += share * LOOK_EVERY_S
+        await clock.advance(LOOK_EVERY_S)
+        assert waiting.done() == is_over

@@ -1,0 +1,103 @@
+"""The data plane's view of one child: what it was told, and what it has said."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from swarmpy.clock import Clock, wait_at_most
+from swarmpy.model.endpoints import Backend
+from swarmpy.worker.dataplane.balancer_processes import messages
+from swarmpy.worker.dataplane.balancer_processes.channel import Channel
+from swarmpy.worker.dataplane.protocol import FrameDecoder
+from swarmpy.worker.dataplane.proxy.api import Arrival, CounterRow
+from swarmpy.worker.dataplane.proxy.reactor import Socket
+
+MOST_MISSED_COUNTS: Final = 6
+_UNREAD_BYTES: Final = 16 * 1024
+"""Makes room for some forty connections: further ones do not wait for a child that is behind, or hangs."""
+
+
+class Child:
+    """Speaks to a child through `sock`, which it owns.
+
+    Attributes:
+        rows: its last counters.
+    """
+
+    def __init__(self, sock: socket.socket, clock: Clock, on_busy_changed: Callable[[], None]) -> None:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _UNREAD_BYTES)
+        self._channel = Channel(sock, FrameDecoder(msgspec.msgpack.Decoder(messages.FromChild)), self._take)
+        self._clock = clock
+        self._on_busy_changed = on_busy_changed
+        self._known: dict[str, tuple[Backend, ...]] = {}
+        self._sent = 0
+        self._unconfirmed: dict[str, int] = {}  # withdrawn tasks, and after how many `Backends` it knows that
+        self._busy: frozenset[str] = frozenset()
+        self._over = {phase: asyncio.Event() for phase in messages.Phase}
+        self._is_ready = self._is_stopping = False
+        self._missed = 0
+        self.rows: tuple[CounterRow, ...] = ()
+
+    async def watch(self) -> str:
+        """Wait until it has ended, or has been silent for long; return the reason."""
+        try:
+            while self._missed <= MOST_MISSED_COUNTS:  # not by the clock: this process may be the one that stood still
+                await wait_at_most(self._clock, messages.COUNT_EVERY_S, asyncio.wait([self._channel.ended]))
+                if self._channel.ended.done():
+                    return self._channel.ended.result()
+                self._missed += 1
+            return f"it has said nothing for {MOST_MISSED_COUNTS * messages.COUNT_EVERY_S:g} s"
+        finally:
+            self._channel.close("it is given up")
+            for over in self._over.values():
+                over.set()
+
+    def offer(self, sock: Socket, arrival: Arrival, ready: tuple[Backend, ...]) -> bool:
+        """Give it a copy of a client's socket, whose service has `ready` backends; return whether it could take it."""
+        if not self._is_ready or self._is_stopping:
+            return False
+        if arrival.service_id not in self._known:
+            self._tell(arrival.service_id, ready)
+        return self._channel.offer(messages.Client(arrival=arrival, family=sock.family), sock.fileno())
+
+    def update(self, service_id: str, ready: tuple[Backend, ...] | None) -> None:
+        """Tell it the backends of a service, or None for its removal, if it knows that service."""
+        before = self._known.pop(service_id, None)
+        if before is not None:
+            self._tell(service_id, ready)
+            withdrawn = {backend.task_id for backend in before} - {backend.task_id for backend in ready or ()}
+            self._unconfirmed.update(dict.fromkeys(withdrawn, self._sent))
+
+    def busy(self) -> frozenset[str]:
+        """Return the withdrawn tasks that have connections there, or may get some as it has not heard of it yet."""
+        return self._busy.union(self._unconfirmed)
+
+    async def stop(self, phase: messages.Phase, most_s: float) -> None:
+        """Give it no more connections, and wait until it has gone through a phase of its stop."""
+        self._is_stopping = True
+        if self._is_ready:
+            self._channel.send(messages.Stop(phase=phase))
+            await wait_at_most(self._clock, most_s, self._over[phase].wait())
+
+    def _tell(self, service_id: str, ready: tuple[Backend, ...] | None) -> None:
+        if ready is not None:
+            self._known[service_id] = ready
+        self._sent += 1
+        self._channel.send(messages.Backends(service_id=service_id, ready=ready))
+
+    def _take(self, message: messages.FromChild) -> None:
+        self._missed = 0
+        match message:
+            case messages.Busy():
+                self._busy = message.task_ids
+                self._unconfirmed = {task: after for task, after in self._unconfirmed.items() if after > message.after}
+                self._on_busy_changed()
+            case messages.Counts():
+                self.rows, self._is_ready = message.rows, True
+            case messages.Stopped():
+                self._over[message.phase].set()

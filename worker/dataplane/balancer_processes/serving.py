@@ -1,0 +1,104 @@
+"""What runs in a child: a balancer without ports, which does as the socket on standard input says."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import socket
+
+import msgspec
+import structlog
+import uvloop
+
+from swarmpy import frugal
+from swarmpy import log as logs
+from swarmpy.clock import Clock, SystemClock
+from swarmpy.old_asyncio import mend_timeouts
+from swarmpy.worker.dataplane.balancer_processes import messages
+from swarmpy.worker.dataplane.balancer_processes.channel import Channel
+from swarmpy.worker.dataplane.protocol import FrameDecoder
+from swarmpy.worker.dataplane.proxy.api import Limits
+from swarmpy.worker.dataplane.proxy.balancer import Balancer
+from swarmpy.worker.dataplane.proxy.reactor import Socket
+
+log = structlog.get_logger()
+
+
+def main(log_level: str, source: str) -> None:
+    """Serve until the data plane closes the socket, or dies."""
+    for number in (signal.SIGTERM, signal.SIGINT):  # who signals all processes of the node means the data plane
+        signal.signal(number, signal.SIG_IGN)
+    logs.configure("balancer", level=log_level)
+    mend_timeouts()
+    frugal.settle()
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(serve(socket.socket(fileno=0), clock=SystemClock(), source=source, limits=Limits()))
+
+
+async def serve(sock: socket.socket, *, clock: Clock, source: str, limits: Limits) -> None:
+    """Carry the connections that come through `sock` until it ends; those that are left then are cut."""
+    await _Serving(sock, clock, source, limits).run()
+
+
+class _Serving:
+    def __init__(self, sock: socket.socket, clock: Clock, source: str, limits: Limits) -> None:
+        self._clock = clock
+        self._balancer = Balancer(
+            loop=asyncio.get_running_loop(), clock=clock, source=source, limits=limits, on_busy_changed=self._say_busy
+        )
+        self._channel = Channel(sock, FrameDecoder(msgspec.msgpack.Decoder(messages.ToChild)), self._take)
+        self._told = {phase: asyncio.Event() for phase in messages.Phase}
+        self._applied = 0
+        self._lost = 0
+
+    async def run(self) -> None:
+        try:
+            async with asyncio.TaskGroup() as group:
+                parts = (group.create_task(self._count()), group.create_task(self._stop_when_told()))
+                await self._channel.ended
+                for part in parts:
+                    part.cancel()
+        finally:
+            self._channel.close("this process ends")
+            self._balancer.abort()
+
+    def _take(self, message: messages.ToChild) -> None:
+        match message:
+            case messages.Client():
+                self._adopt(message)
+            case messages.Backends(service_id=service_id, ready=ready):
+                if ready is None:
+                    self._balancer.remove_service(service_id)
+                else:
+                    self._balancer.apply({}, {service_id: ready})
+                self._applied += 1
+                self._say_busy()
+            case messages.Stop(phase=phase):
+                self._told[phase].set()
+
+    def _adopt(self, client: messages.Client) -> None:
+        descriptor = self._channel.take_descriptor()
+        if descriptor is None:
+            self._lost += 1
+            return
+        try:
+            self._balancer.adopt(Socket(client.family, socket.SOCK_STREAM, 0, descriptor), client.arrival)
+        except Exception:  # the boundary between connections, as in the reactor
+            log.exception("a connection failed inside the balancer")
+
+    def _say_busy(self) -> None:
+        self._channel.send(messages.Busy(after=self._applied, task_ids=self._balancer.busy()))
+
+    async def _count(self) -> None:
+        while True:
+            self._channel.send(messages.Counts(rows=tuple(self._balancer.counters())))
+            if self._lost:
+                log.warning("connections were cut; raise the limit of open files (LimitNOFILE)", count=self._lost)
+                self._lost = 0
+            await self._clock.sleep(messages.COUNT_EVERY_S)
+
+    async def _stop_when_told(self) -> None:
+        for phase, step in ((messages.Phase.DRAIN, self._balancer.drain), (messages.Phase.CLOSE, self._balancer.close)):
+            await self._told[phase].wait()
+            await step()
+            self._channel.send(messages.Stopped(phase=phase))

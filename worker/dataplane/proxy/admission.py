@@ -1,0 +1,44 @@
+"""Takes up a new connection, if the limits leave room for it."""
+
+from __future__ import annotations
+
+import socket
+from typing import Final
+
+from swarmpy.worker.dataplane.proxy.connection import Shared
+from swarmpy.worker.dataplane.proxy.end import RESET
+from swarmpy.worker.dataplane.proxy.http_connection import HttpConnection
+from swarmpy.worker.dataplane.proxy.pool import Pool, Service
+from swarmpy.worker.dataplane.proxy.reactor import Socket
+from swarmpy.worker.dataplane.proxy.share import share
+from swarmpy.worker.dataplane.proxy.tcp import TcpConnection
+
+_MOST_CUT: Final = 4
+
+
+def admit(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble: bytes) -> None:
+    """Carry a client to a backend of the pool, or reset it: so it sees a failure, not an empty answer."""
+    if _has_room(shared, pool.service) or _make_room(shared, pool.service):
+        sock.setblocking(False)
+        kind = HttpConnection if is_http else TcpConnection
+        kind(shared, pool, sock, preamble).begin()
+    else:
+        pool.refused += 1
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
+        sock.close()
+
+
+def _has_room(shared: Shared, service: Service) -> bool:
+    return len(service.clients) < share(shared.limits, connections=len(shared.connections))
+
+
+def _make_room(shared: Shared, service: Service) -> bool:
+    """Cut idle connections of the service, a few at most; return whether it may hold one more now."""
+    for _ in range(_MOST_CUT):
+        idle = service.clients.idle(shared.clock.monotonic(), shared.limits.reclaim_idle_s)
+        if idle is None:
+            break
+        idle.on_reclaimed()
+        if _has_room(shared, service):
+            return True
+    return False
