@@ -41,7 +41,10 @@ async def move(cluster: Cluster, *nodes: Node) -> None:
 
 
 async def found(cluster: Cluster) -> None:
-    """Wait until all managers agree, every node is there, and the rows say where the managers are."""
+    """Wait until all managers agree, every node is there, and the rows and the workers say where the managers are.
+
+    A worker pauses for seconds while there is no leader, and is lost if all the managers that it knows move meanwhile.
+    """
     expected = {node.name: f"{node.address}:{CONTROL_PORT}" for node in cluster.managers}
 
     async def ask() -> bool:
@@ -49,7 +52,12 @@ async def found(cluster: Cluster) -> None:
         said = {name: row.manager.addr for name, row in rows.items() if row.manager is not None}
         return said == expected and all(row.state is NodeState.READY for row in await cluster.rows())
 
-    await until(ask, what=f"the managers are at {expected}", deadline_s=60.0)
+    async def workers_know() -> bool:
+        infos = [await worker.client.node.info() for worker in cluster.workers]
+        return all(set(expected.values()) <= set(info.managers) for info in infos)
+
+    await until(ask, what=f"the managers are at {expected}")
+    await until(workers_know, what=f"the workers know of {expected}")
 
 
 async def test_a_follower_and_then_the_leader_come_back_elsewhere(cluster: Cluster) -> None:
