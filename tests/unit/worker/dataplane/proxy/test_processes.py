@@ -134,7 +134,7 @@ async def test_a_withdrawn_task_is_busy_from_the_first_moment_until_its_last_con
         n.ready([await n.task("new")])
         assert n.balancers.busy() == {"old"}
         assert (await n.row("old")).active == 1
-        assert n.said_busy == {"old"}
+        assert n.said_busy == frozenset({"old"})
         await n.served(2)
         assert (await n.row("new")).connections == 2
         await speaks(there)
@@ -160,7 +160,7 @@ async def test_a_child_is_told_of_more_backends_than_its_socket_holds() -> None:
         n.ready([first])
         await n.served(2)
         n.ready([backend(f"task{number}", first.ports[0].port) for number in range(2000)])
-        await eventually(lambda: n.said_busy == {"a"})
+        await eventually(lambda: n.said_busy == frozenset({"a"}))
         while n.sources.count("2") < 2:
             await n.served(1)
         assert (await n.row("task0")).connections == 2
