@@ -196,11 +196,12 @@ async def test_files_both_ways(docker: Docker, tmp_path: Path) -> None:
 async def test_a_build(docker: Docker, tmp_path: Path) -> None:
     (tmp_path / "note").write_text("from here")
     (tmp_path / "Dockerfile").write_text("FROM box\nARG WHO\nCOPY note /\nRUN echo $WHO >> /note\nCMD cat /note\n")
-    built = await docker(f"build -t made:1 --build-arg WHO=us --label a=b {tmp_path}")
+    # On its own network buildah would leave tables on the machine, by which every connection is tracked from then on.
+    built = await docker(f"build --network host -t made:1 --build-arg WHO=us --label a=b {tmp_path}")
     assert "Successfully tagged made:1" in built.out, (built.out, built.err)
     assert (await docker("run --rm made:1")).out == "from hereus\n"
     assert (await docker("image inspect -f '{{json .Config.Labels}}' made:1")).out == '{"a":"b"}\n'
-    quiet = await docker(f"build -q {tmp_path}")
+    quiet = await docker(f"build --network host -q {tmp_path}")
     image_id = quiet.out.strip()
     assert image_id.startswith("sha256:"), quiet
     assert (await docker(f"image inspect -f '{{{{.Id}}}}' {image_id}")).out.strip() == image_id
@@ -209,11 +210,11 @@ async def test_a_build(docker: Docker, tmp_path: Path) -> None:
         Files({"context": tmp_path, "dockerfile": tmp_path}),
     )
     async with serving(by_buildkit, served), asking(by_buildkit) as channel:
-        result, *_ = await build(channel, {"build-arg:WHO": "them"}, "made:2")
+        result, *_ = await build(channel, {"build-arg:WHO": "them", "force-network-mode": "host"}, "made:2")
     assert (await docker("run --rm made:2")).out == "from herethem\n"
     assert (await docker("image inspect -f '{{.Id}}' made:2")).out.strip() == result["containerimage.digest"]
     (tmp_path / "Dockerfile").write_text("FROM box\nRUN false\n")
-    failed = await docker(f"build {tmp_path}")
+    failed = await docker(f"build --network host {tmp_path}")
     assert (failed.status, "exit status 1" in failed.err) == (1, True), failed
     assert (await docker("system prune -f")).status == 0
 

@@ -124,7 +124,7 @@ async def test_a_dockerfile_is_built(node: Node, registry: DockerRegistry, tmp_p
 
     async def build(*words: str) -> Output:
         environ = {"CONTAINERS_STORAGE_CONF": str(storage), "DOCKER_CONFIG": str(tmp_path)}
-        return await node.cli("image", "build", *words, check=False, environ=environ)
+        return await node.cli("image", "build", "--network", "host", *words, check=False, environ=environ)
 
     (tmp_path / "config.json").write_text('{"proxies": {"default": {"httpsProxy": "@proxy.test"}}}')
     built = await build("-q", "-t", "my/built:1", "-t", "also:2", "--build-arg", "WHO=swarm", str(context))
