@@ -115,6 +115,11 @@ class Rig:
             await hang_up(writer)
         await self.peers.aclose()
 
+    async def drain(self) -> None:
+        """Go through the first two phases of a stop."""
+        await self.balancer.bid_farewell()
+        await self.balancer.finish()
+
     async def stop_balancer(self) -> None:
         """Close the balancer within the test."""
         self.closed = True

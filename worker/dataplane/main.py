@@ -220,7 +220,7 @@ async def use_more_cores(balancer: Balancers, processes: int, settings: Settings
     if not children:
         return
     if not processes:
-        await until_busy(clock, time.process_time, balancer.has_clients)
+        await until_busy(clock, time.process_time, balancer.has_connections)
     start = partial(child_process, log_level=settings.log_level, source=settings.data_address)
     await balancer.run_children(children, start)
 

@@ -102,7 +102,7 @@ class DataPlaneMetrics(Collector):
         yield _proxy(active, counters, "active")
         lag = "Lateness of the data plane's timers, the worst since the last scrape"
         yield GaugeMetricFamily("swarmpy_dataplane_loop_lag_seconds", lag, counters.loop_lag_max_s)
-        yield GaugeMetricFamily("swarmpy_dataplane_resident_bytes", "Memory of the data plane", counters.rss_bytes)
+        yield GaugeMetricFamily("swarmpy_dataplane_resident_bytes", "Memory of its first process", counters.rss_bytes)
 
 
 def _proxy(family: Family, counters: Counters, name: str) -> Family:

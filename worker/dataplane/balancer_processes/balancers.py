@@ -15,14 +15,14 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.model.endpoints import Backend, ServiceEndpoint, ServicePort
 from swarmpy.worker.dataplane.balancer_processes.child import Child
-from swarmpy.worker.dataplane.balancer_processes.counters import remains, summed
+from swarmpy.worker.dataplane.balancer_processes.counters import Totals
 from swarmpy.worker.dataplane.balancer_processes.messages import Phase
 from swarmpy.worker.dataplane.proxy.api import Arrival, CounterRow, Limits, ListenKey
 from swarmpy.worker.dataplane.proxy.balancer import Balancer
 from swarmpy.worker.dataplane.proxy.reactor import Socket
 
 RESTART_S: Final = 5.0
-_LATE_S: Final = 0.25
+_LATE_S: Final = 0.2
 log = structlog.get_logger()
 
 Start = Callable[[socket.socket], AbstractAsyncContextManager[object]]
@@ -30,7 +30,7 @@ Start = Callable[[socket.socket], AbstractAsyncContextManager[object]]
 
 
 class Balancers:
-    """Has the methods of `Balancer`, and until `run_children` does nothing but pass them on."""
+    """What the data plane asks of a balancer; until `run_children` its own does it all."""
 
     def __init__(self, *, clock: Clock, source: str, limits: Limits, on_busy_changed: Callable[[], None]) -> None:
         self._clock = clock
@@ -39,21 +39,21 @@ class Balancers:
         self._own = Balancer(
             loop=asyncio.get_running_loop(), clock=clock, source=source, limits=limits, on_busy_changed=on_busy_changed
         )
-        self._backends: dict[str, tuple[Backend, ...]] = {}
         self._turns: deque[Child | None] = deque([None])  # None is this process
-        self._of_ended: list[CounterRow] = []
-        self._is_stopping = False
+        self._totals = Totals()
+        self._has_had_children = self._is_stopping = False
 
     @property
     def _children(self) -> list[Child]:
         return [child for child in self._turns if child is not None]
 
-    def has_clients(self) -> bool:
-        return not self._own.rests
+    def has_connections(self) -> bool:
+        return self._own.has_connections()
 
     async def run_children(self, count: int, start: Start) -> None:
         """Keep so many children running until cancelled, which comes after `close`."""
         log.info("further processes balance", count=count)
+        self._has_had_children = True
         self._own.hand_over_to(self._hand_over)
         async with asyncio.TaskGroup() as group:
             for _ in range(count):
@@ -65,7 +65,9 @@ class Balancers:
                 reason = await self._run_child(start)
             except OSError as error:
                 reason = f"it cannot be started: {error}"
-            log.error("a process of the balancer is lost, with its connections", reason=reason, again_in_s=RESTART_S)
+            log.error(
+                "a process of the balancer has ended, with any connections it had", reason=reason, again_in_s=RESTART_S
+            )
             await self._clock.sleep(RESTART_S)
 
     async def _run_child(self, start: Start) -> str:
@@ -78,29 +80,23 @@ class Balancers:
                     return await child.watch()
                 finally:
                     self._turns.remove(child)
-                    self._of_ended = remains(self._own.counters(), (*self._of_ended, *child.rows))
                     self._on_busy_changed()
 
-    def _hand_over(self, sock: Socket, arrival: Arrival) -> bool:
-        """Give a connection to the next child that can take it, unless this process's turn comes first."""
-        ready = self._backends.get(arrival.service_id)
-        while ready is not None:  # else the service was removed, and its port is about to be
+    def _hand_over(self, sock: Socket, arrival: Arrival, ready: tuple[Backend, ...], has_room: bool) -> bool:
+        """Give a connection to the next process that can take it; return whether that is a child."""
+        for _ in range(len(self._turns)):
             child = self._turns[0]
             self._turns.rotate(-1)
-            if child is None:
-                break
-            if child.offer(sock, arrival, ready):
-                return True
+            if has_room if child is None else child.offer(sock, arrival, ready):
+                return child is not None
         return False
 
     def apply(self, services: Mapping[str, ServiceEndpoint], backends: Mapping[str, tuple[Backend, ...]]) -> None:
-        self._backends.update(backends)
         self._own.apply(services, backends)
         for child, (service_id, ready) in itertools.product(self._children, backends.items()):
             child.update(service_id, ready)
 
     def remove_service(self, service_id: str) -> None:
-        self._backends.pop(service_id, None)
         self._own.remove_service(service_id)
         for child in self._children:
             child.update(service_id, None)
@@ -116,11 +112,13 @@ class Balancers:
 
     def counters(self) -> list[CounterRow]:
         own = self._own.counters()
-        others = [*self._of_ended, *(row for child in self._children for row in child.rows)]
-        return summed(own, others) if others else own
+        if not self._has_had_children:
+            return own
+        return self._totals.of({turn: own if turn is None else turn.rows for turn in self._turns})
 
     async def drain(self) -> None:
-        await self._stop(Phase.DRAIN, self._own.drain(), self._limits.farewell_s + self._limits.patience_s)
+        await self._stop(Phase.FAREWELL, self._own.bid_farewell(), self._limits.farewell_s)
+        await self._stop(Phase.FINISH, self._own.finish(), self._limits.patience_s)
 
     async def close(self) -> None:
         await self._stop(Phase.CLOSE, self._own.close(), self._limits.drain_s)

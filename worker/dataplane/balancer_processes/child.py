@@ -98,6 +98,7 @@ class Child:
                 self._unconfirmed = {task: after for task, after in self._unconfirmed.items() if after > message.after}
                 self._on_busy_changed()
             case messages.Counts():
-                self.rows, self._is_ready = message.rows, True
+                self.rows = message.rows
+                self._is_ready |= not self._is_stopping  # one that comes too late has nothing to stop
             case messages.Stopped():
                 self._over[message.phase].set()

@@ -3,36 +3,39 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable
+from collections.abc import Collection, Hashable, Iterable, Mapping
+from operator import attrgetter
 from typing import Final
 
 from swarmpy.worker.dataplane.proxy.api import CounterRow
 
-_KEY: Final = ("service_id", "port", "transport", "task_id")
-_COUNTS: Final = tuple(field.name for field in dataclasses.fields(CounterRow) if field.name not in _KEY)
+_NAMES: Final = ("service_id", "port", "transport", "task_id")
+_COUNTS: Final = tuple(field.name for field in dataclasses.fields(CounterRow) if field.name not in _NAMES)
+_key: Final = attrgetter(*_NAMES)
 
 
-def summed(own: Iterable[CounterRow], others: Iterable[CounterRow]) -> list[CounterRow]:
-    """Return the data plane's own rows with the counts of others added.
+class Totals:
+    """No sum goes back: a row that one balancer has dropped, or has ended with, counts as long as another has it."""
 
-    Of rows that only others have, those with open connections are kept: withdrawn backends that are busy there.
-    """
-    rows = {_key(row): row for row in own}
-    for row in others:
-        key = _key(row)
-        if (before := rows.get(key)) is not None:
-            sums = {name: getattr(row, name) + getattr(before, name) for name in _COUNTS}
-            rows[key] = dataclasses.replace(row, **sums)
-        elif row.active:
-            rows[key] = row
-    return list(rows.values())
+    def __init__(self) -> None:
+        self._shares: dict[Hashable, dict[Hashable, CounterRow]] = {}
 
-
-def remains(own: Iterable[CounterRow], ended: Iterable[CounterRow]) -> list[CounterRow]:
-    """Return what is to be added from now on for balancers that have ended, so that no count goes back."""
-    nothing = (CounterRow(row.service_id, row.port, row.task_id, transport=row.transport) for row in own)
-    return summed(nothing, (dataclasses.replace(row, active=0) for row in ended))
+    def of(self, rows: Mapping[Hashable, Iterable[CounterRow]]) -> list[CounterRow]:
+        """Return the sums of the rows that the balancers have now."""
+        shares: dict[Hashable, dict[Hashable, CounterRow]] = {}
+        for balancer, its_rows in rows.items():
+            for row in its_rows:
+                shares.setdefault(_key(row), {})[balancer] = row
+        for key, present in shares.items():
+            for balancer, row in self._shares.get(key, {}).items():
+                if balancer not in present:
+                    present[balancer] = dataclasses.replace(row, active=0)
+        self._shares = shares
+        return [_sum(present.values()) for present in shares.values()]
 
 
-def _key(row: CounterRow) -> tuple[object, ...]:
-    return tuple(getattr(row, name) for name in _KEY)
+def _sum(rows: Collection[CounterRow]) -> CounterRow:
+    first, *others = rows
+    if not others:
+        return first
+    return dataclasses.replace(first, **{name: sum(getattr(row, name) for row in rows) for name in _COUNTS})

@@ -29,9 +29,10 @@ class Client(Message, frozen=True):
 
 
 class Phase(enum.Enum):
-    """The two parts of an orderly stop, named after the balancer's methods."""
+    """The parts of an orderly stop. All processes begin each at the same time: new clients come to one, for all."""
 
-    DRAIN = "drain"
+    FAREWELL = "farewell"
+    FINISH = "finish"
     CLOSE = "close"
 
 

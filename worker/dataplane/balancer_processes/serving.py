@@ -98,7 +98,8 @@ class _Serving:
             await self._clock.sleep(messages.COUNT_EVERY_S)
 
     async def _stop_when_told(self) -> None:
-        for phase, step in ((messages.Phase.DRAIN, self._balancer.drain), (messages.Phase.CLOSE, self._balancer.close)):
+        steps = (self._balancer.bid_farewell, self._balancer.finish, self._balancer.close)
+        for phase, step in zip(messages.Phase, steps, strict=True):
             await self._told[phase].wait()
             await step()
             self._channel.send(messages.Stopped(phase=phase))

@@ -1,10 +1,11 @@
-"""Takes up a new connection, if the limits leave room for it."""
+"""Takes up a new connection, if the limits leave room for it, or leaves it to another process."""
 
 from __future__ import annotations
 
 import socket
 from typing import Final
 
+from swarmpy.worker.dataplane.proxy.api import Arrival
 from swarmpy.worker.dataplane.proxy.connection import Shared
 from swarmpy.worker.dataplane.proxy.end import RESET
 from swarmpy.worker.dataplane.proxy.http_connection import HttpConnection
@@ -26,6 +27,19 @@ def admit(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble: byt
         pool.refused += 1
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
         sock.close()
+
+
+def hand_over(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble: bytes) -> bool:
+    """Offer a client to other processes, with the turn of the next backend; return whether one has it now."""
+    offer, member, service = shared.hand_over, pool.rotation.next(), pool.service
+    if offer is None or member is None:
+        return False
+    arrival = Arrival(service.service_id, pool.port, member.task_id, is_http, preamble)
+    if not offer(sock, arrival, service.backends, _has_room(shared, service)):
+        return False
+    pool.rotation.skip()
+    sock.close()
+    return True
 
 
 def _has_room(shared: Shared, service: Service) -> bool:

@@ -27,10 +27,16 @@ class ListenKey(NamedTuple):
 
 
 class Arrival(NamedTuple):
-    """What a new connection is for; `preamble` is sent to each backend before the client's first byte."""
+    """What a new connection is for.
+
+    Attributes:
+        task_id: the backend whose turn it is.
+        preamble: is sent to each backend before the client's first byte.
+    """
 
     service_id: str
     target: int
+    task_id: str
     is_http: bool
     preamble: bytes
 
@@ -59,8 +65,8 @@ class Limits:
         replay_bytes: largest HTTP request kept to be sent again when a reused backend connection was dead.
         linger_s: how long an HTTP client that was answered and told to go is read before it is cut.
         idle_timeout_s: connections without a byte for this long are cut; None cuts none.
-        farewell_s: how long `Balancer.drain` waits for HTTP clients to ask once more and be told to go.
-        patience_s: how long it then waits for what is under way, and for plain connections, before they are cut.
+        farewell_s: how long `Balancer.bid_farewell` waits for HTTP clients to ask once more and be told to go.
+        patience_s: how long `Balancer.finish` waits for what is under way, and for plain connections.
         drain_s: how long `Balancer.close` lets connections end by themselves. With the two before it makes 8 s: the
             supervisor kills after 10.
         max_flows: UDP clients of the whole process; one service has no more than it leaves free.

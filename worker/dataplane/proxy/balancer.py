@@ -14,7 +14,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import Backend, ServiceEndpoint, ServicePort, Transport
 from swarmpy.worker.dataplane.proxy.admission import admit
 from swarmpy.worker.dataplane.proxy.api import Arrival, CounterRow, Limits, ListenKey
-from swarmpy.worker.dataplane.proxy.connection import Connection, Shared
+from swarmpy.worker.dataplane.proxy.connection import Connection, HandOver, Shared
 from swarmpy.worker.dataplane.proxy.deadlines import Deadlines
 from swarmpy.worker.dataplane.proxy.listener import Listener
 from swarmpy.worker.dataplane.proxy.pool import BusySet, Pool, Service
@@ -102,6 +102,10 @@ class Balancer:
         """Return the withdrawn tasks that still have connections (HTTP: requests in flight)."""
         return self._busy.task_ids()
 
+    def has_connections(self) -> bool:
+        """Return whether there are clients by TCP."""
+        return bool(self._shared.connections)
+
     def _service(self, service_id: str) -> Service:
         service = self._services.get(service_id)
         if service is None:
@@ -158,14 +162,16 @@ class Balancer:
             listener.close()
             self._forget_if_unused(listener.pool.service)
 
-    def hand_over_to(self, take: Callable[[Socket, Arrival], bool]) -> None:
-        """Offer each accepted connection to `take` from now on, which says whether another process has it."""
-        self._shared.hand_over = take
+    def hand_over_to(self, others: HandOver) -> None:
+        """Offer each accepted connection to other processes from now on."""
+        self._shared.hand_over = others
 
     def adopt(self, sock: Socket, arrival: Arrival) -> None:
-        """Carry a connection that another process has accepted; its socket is the balancer's from now on."""
+        """Carry a connection that another process has accepted; its socket is the balancer's."""
         self._shared.reactor.has_copies = True
         pool = self._pool(arrival.service_id, arrival.target, Transport.TCP)
+        if (member := pool.members.get(arrival.task_id)) is not None:
+            pool.rotation.turn_to(member)
         admit(self._shared, pool, sock, arrival.is_http, arrival.preamble)
 
     def counters(self) -> list[CounterRow]:
@@ -173,16 +179,18 @@ class Balancer:
         pools = itertools.chain.from_iterable(service.pools.values() for service in self._services.values())
         return list(itertools.chain.from_iterable(pool.rows() for pool in pools))
 
-    async def drain(self) -> None:
-        """Tell HTTP clients to go, with the answers to their next requests, and let end what is under way.
+    # -- an orderly stop, in its three phases
 
-        HTTP ports serve whoever comes meanwhile; `close` comes next. Either part ends when those that it is about have
-        gone, at the latest after `limits.farewell_s` and `limits.patience_s`.
-        """
+    async def bid_farewell(self) -> None:
+        """Tell HTTP clients to go, with the answers to their next requests; wait for that up to `limits.farewell_s`."""
         shared = self._shared
         shared.draining = True
         told = {connection for connection in shared.connections if connection.can_be_told()}
         await self._await_end(told, shared.limits.farewell_s)
+
+    async def finish(self) -> None:
+        """Let what is under way end for up to `limits.patience_s`, then cut it. HTTP ports serve whoever comes."""
+        shared = self._shared
         for key, listener in tuple(self._listeners.items()):
             if isinstance(listener, Listener) and not listener.is_http:
                 await self.unlisten(key)  # who came now could not be told to go, and would be cut soon

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from swarmpy.clock import Clock
+from swarmpy.model.endpoints import Backend
 from swarmpy.worker.dataplane.proxy.api import Arrival, Limits
 from swarmpy.worker.dataplane.proxy.deadlines import Deadlines
 from swarmpy.worker.dataplane.proxy.end import End
@@ -17,6 +18,9 @@ from swarmpy.worker.dataplane.proxy.reactor import BROKEN, WRITABLE, Reactor, So
 
 OUT_OF_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 _HUP: Final = 0x10
+
+HandOver = Callable[[Socket, Arrival, tuple[Backend, ...], bool], bool]
+"""Is told a client, its service's backends, and whether there is room here; says whether a process took a copy."""
 
 
 @dataclass(slots=True)
@@ -36,7 +40,7 @@ class Shared:
         flows: who sends datagrams, of all UDP ports.
         parting: those of them whose backend is withdrawn, and may answer for a moment.
         flowless: set while there are no flows.
-        hand_over: is offered each accepted socket, and says whether another process has taken a copy to carry.
+        hand_over: how other processes are offered the connections that are accepted here.
     """
 
     loop: asyncio.AbstractEventLoop
@@ -55,7 +59,7 @@ class Shared:
     flows: set[Passing] = field(default_factory=set)
     parting: Deadlines[Passing] = field(default_factory=lambda: Deadlines(Limits().answer_s))
     flowless: asyncio.Event = field(default_factory=asyncio.Event)
-    hand_over: Callable[[Socket, Arrival], bool] | None = None
+    hand_over: HandOver | None = None
 
     def let_go(self, connection: Connection) -> None:
         """Wait for a connection no longer."""

@@ -9,8 +9,8 @@ from typing import Final
 import structlog
 
 from swarmpy.model.endpoints import AppProtocol, ServiceEndpoint, ServicePort
-from swarmpy.worker.dataplane.proxy.admission import admit
-from swarmpy.worker.dataplane.proxy.api import Arrival, ListenKey
+from swarmpy.worker.dataplane.proxy.admission import admit, hand_over
+from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, Shared
 from swarmpy.worker.dataplane.proxy.pool import Pool, set_keepalive, set_no_pacing
 from swarmpy.worker.dataplane.proxy.proxy_protocol import Endpoint, preamble
@@ -79,10 +79,7 @@ class Listener:
     def _take(self, sock: Socket, peer: Endpoint) -> None:
         shared, pool, version = self._shared, self.pool, self.port.proxy_protocol
         first = preamble(version, peer, self._asked(sock)) if version else b""
-        hand_over = shared.hand_over
-        if hand_over is not None and hand_over(sock, Arrival(pool.service.service_id, pool.port, self.is_http, first)):
-            sock.close()
-        else:
+        if shared.hand_over is None or not hand_over(shared, pool, sock, self.is_http, first):
             admit(shared, pool, sock, self.is_http, first)
 
     def _asked(self, sock: Socket) -> Endpoint:

@@ -34,6 +34,18 @@ class Rotation(Generic[T]):
         if member in self._ring:
             self._resting[member] = until_s
 
+    def next(self) -> T | None:
+        """Return the member whose turn it is, whether it rests or not."""
+        return self._ring[0] if self._ring else None
+
+    def skip(self) -> None:
+        """Move on by one: that member has had its turn elsewhere."""
+        self._ring.rotate(-1)
+
+    def turn_to(self, member: T) -> None:
+        """Move on to one of the members: those before it have had their turns elsewhere."""
+        self._ring.rotate(-self._ring.index(member))
+
     def pick(self, now_s: float, tried: Collection[T] = ()) -> T | None:
         """Return the member whose turn it is and move on; None if each one is in `tried` or there is none."""
         ring = self._ring

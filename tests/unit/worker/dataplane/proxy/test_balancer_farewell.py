@@ -27,7 +27,7 @@ async def test_an_idle_client_is_told_with_its_next_answer() -> None:
         writer.write(GET)
         assert (await read_reply(reader)).header("connection") is None
         async with asyncio.TaskGroup() as tasks:
-            draining = tasks.create_task(r.balancer.drain())
+            draining = tasks.create_task(r.drain())
             await settle()
             assert not draining.done()
             writer.write(POST)
@@ -43,7 +43,7 @@ async def test_clients_are_accepted_and_told_while_others_are_waited_for() -> No
         _reader, idle = await r.open()
         await eventually(lambda: r.row().active == 1)
         async with asyncio.TaskGroup() as tasks:
-            draining = tasks.create_task(r.balancer.drain())
+            draining = tasks.create_task(r.drain())
             await settle()
             reader, writer = await r.open()
             writer.write(GET)
@@ -71,7 +71,7 @@ async def test_an_answer_begun_before_is_followed_by_one_more_that_tells() -> No
         writer.write(GET)
         await reader.readuntil(b"ha")
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(r.balancer.drain())
+            tasks.create_task(r.drain())
             await settle()
             release.set()
             assert await reader.readexactly(2) == b"lf"
@@ -99,7 +99,7 @@ async def test_who_has_had_a_long_answer_is_neither_waited_for_nor_cut() -> None
         writer.write(GET)
         await reader.readuntil(b"ha")
         async with asyncio.TaskGroup() as tasks:
-            draining = tasks.create_task(r.balancer.drain())
+            draining = tasks.create_task(r.drain())
             await settle()
             release.set()
             await draining
@@ -123,7 +123,7 @@ async def test_of_pipelined_answers_only_the_last_tells() -> None:
         writer.write(GET + GET)
         await eventually(lambda: r.peers.connections() == 1)
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(r.balancer.drain())
+            tasks.create_task(r.drain())
             await settle()
             seen = []
             for _ in range(2):
@@ -139,7 +139,7 @@ async def test_a_client_that_stays_silent_is_closed_in_order_in_the_end() -> Non
         reader, writer = await r.open()
         writer.write(GET)
         await read_reply(reader)
-        await r.balancer.drain()
+        await r.drain()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(r.stop_balancer())
             assert await reader.read() == b""
@@ -163,7 +163,7 @@ async def test_http_ports_serve_new_clients_while_a_tunnel_may_end() -> None:
         tunnel.write(UPGRADE)
         await read_head(tunnel_reader)
         async with asyncio.TaskGroup() as tasks:
-            draining = tasks.create_task(r.balancer.drain())
+            draining = tasks.create_task(r.drain())
             await settle()
             reader, writer = await r.open()
             writer.write(GET)
@@ -181,7 +181,7 @@ async def test_who_comes_to_a_plain_port_is_left_to_the_next_process() -> None:
         writer.write(GET)
         await read_reply(reader)
         async with asyncio.TaskGroup() as tasks:
-            draining = tasks.create_task(r.balancer.drain())
+            draining = tasks.create_task(r.drain())
             await settle()
             with pytest.raises(ConnectionRefusedError):  # by the test's socket, of which nobody has a copy
                 await r.open()
@@ -199,7 +199,7 @@ async def test_what_goes_on_for_too_long_is_cut(protocol: AppProtocol) -> None:
         reader, writer = await r.open()
         writer.write(UPGRADE)
         await read_head(reader)
-        await r.balancer.drain()
+        await r.drain()
         with pytest.raises(ConnectionResetError):
             await reader.read()
 

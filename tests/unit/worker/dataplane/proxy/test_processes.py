@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import socket
 from collections.abc import AsyncIterator, Sequence
 
@@ -13,7 +14,7 @@ from structlog.testing import capture_logs
 from swarmpy.model.endpoints import AppProtocol, Backend, ServicePort
 from swarmpy.worker.dataplane.balancer_processes import channel, messages
 from swarmpy.worker.dataplane.balancer_processes.balancers import RESTART_S, Balancers
-from swarmpy.worker.dataplane.balancer_processes.child import MOST_MISSED_COUNTS
+from swarmpy.worker.dataplane.balancer_processes.child import MOST_MISSED_COUNTS, Child
 from swarmpy.worker.dataplane.balancer_processes.serving import serve
 from swarmpy.worker.dataplane.balancer_processes.starting import LOOK_EVERY_S, until_busy, usual_count
 from swarmpy.worker.dataplane.protocol import encode
@@ -36,13 +37,14 @@ async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 class Node:
     """The data plane's side; each child connects to backends from an address of its own, 127.0.0.2 and so on."""
 
-    def __init__(self, stack: contextlib.AsyncExitStack, *, hangs: bool) -> None:
+    def __init__(self, stack: contextlib.AsyncExitStack, limits: Limits, *, hangs: bool) -> None:
         self.clock = FakeClock()
         self.peers = Peers()
         self.said_busy: frozenset[str] | None = None
-        self.balancers = Balancers(clock=self.clock, source="", limits=LIMITS, on_busy_changed=self._on_busy)
+        self.balancers = Balancers(clock=self.clock, source="", limits=limits, on_busy_changed=self._on_busy)
         self.children: list[asyncio.Task[None]] = []
         self.sources: list[str] = []
+        self.asked: list[str] = []
         self.key = ListenKey("127.0.0.1", 0)
         self._stack, self._hangs = stack, hangs
 
@@ -68,6 +70,7 @@ class Node:
     async def task(self, task_id: str) -> Backend:
         async def noting(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             self.sources.append(writer.get_extra_info("peername")[0].removeprefix("127.0.0."))
+            self.asked.append(task_id)
             await echo(reader, writer)
 
         return await self.peers.start(task_id, noting)
@@ -102,9 +105,11 @@ async def speaks(stream: Stream) -> None:
 
 
 @contextlib.asynccontextmanager
-async def node(children: int, port: ServicePort = PLAIN, *, hangs: bool = False) -> AsyncIterator[Node]:
+async def node(
+    children: int, port: ServicePort = PLAIN, limits: Limits = LIMITS, *, hangs: bool = False
+) -> AsyncIterator[Node]:
     async with asyncio.timeout(60), asyncio.TaskGroup() as group, contextlib.AsyncExitStack() as stack:
-        made = Node(stack, hangs=hangs)
+        made = Node(stack, limits, hangs=hangs)
         stack.push_async_callback(made.peers.aclose)
         stack.push_async_callback(made.balancers.close)
         stack.push_async_callback(settle)
@@ -120,7 +125,7 @@ async def test_processes_take_turns_and_are_counted_as_one() -> None:
     async with node(2) as n:
         n.ready([await n.task("a"), await n.task("b")])
         await n.served(6)
-        assert n.sources == ["1", "2", "3"] * 2
+        assert (n.sources, n.asked) == (["1", "2", "3"] * 2, ["a", "b"] * 3)
         rows = [await n.row(task_id) for task_id in ("", "a", "b")]
         assert [(row.connections, row.active, row.bytes_in) for row in rows] == [(6, 6, 12), (3, 3, 6), (3, 3, 6)]
 
@@ -131,9 +136,11 @@ async def test_a_withdrawn_task_is_busy_from_the_first_moment_until_its_last_con
         here, there = await n.served(2)
         await hang_up(here[1])
         await eventually(lambda: n.peers.connections() == 1)
+        assert (await n.row("old")).connections == 2
         n.ready([await n.task("new")])
         assert n.balancers.busy() == {"old"}
-        assert (await n.row("old")).active == 1
+        row = await n.row("old")
+        assert (row.connections, row.active) == (2, 1)
         assert n.said_busy == frozenset({"old"})
         await n.served(2)
         assert (await n.row("new")).connections == 2
@@ -161,9 +168,9 @@ async def test_a_child_is_told_of_more_backends_than_its_socket_holds() -> None:
         await n.served(2)
         n.ready([backend(f"task{number}", first.ports[0].port) for number in range(2000)])
         await eventually(lambda: n.said_busy == frozenset({"a"}))
-        while n.sources.count("2") < 2:
-            await n.served(1)
-        assert (await n.row("task0")).connections == 2
+        await n.served(2)
+        assert n.sources == ["1", "2"] * 2
+        assert [(await n.row(task_id)).connections for task_id in ("task0", "task1")] == [1, 1]
 
 
 async def test_a_child_sends_the_header_of_the_proxy_protocol() -> None:
@@ -174,6 +181,13 @@ async def test_a_child_sends_the_header_of_the_proxy_protocol() -> None:
             ports = writer.get_extra_info("sockname")[1], n.key.port
             assert await reader.readline() == b"PROXY TCP4 127.0.0.1 127.0.0.1 %d %d\r\n" % ports
         assert n.sources == ["1", "2"]
+
+
+async def test_children_get_what_the_data_plane_has_no_room_for() -> None:
+    async with node(1, limits=dataclasses.replace(LIMITS, max_connections_per_service=1)) as n:
+        n.ready([await n.task("a")])
+        await n.served(4)
+        assert n.sources == ["1", "2", "2", "2"]
 
 
 async def test_a_child_that_dies_takes_only_its_own_connections_along_and_is_replaced() -> None:
@@ -240,6 +254,38 @@ async def test_a_stop_waits_until_the_clients_of_children_were_told() -> None:
         for stream in (await n.open(), await n.open(), there):
             assert await is_told_to_go(stream)
             await hang_up(stream[1])
+
+
+async def test_plain_ports_stay_open_until_the_clients_of_children_were_told() -> None:
+    async with node(1, ServicePort(TARGET, app_protocol=AppProtocol.HTTP)) as n, asyncio.TaskGroup() as group:
+        n.ready([await n.peers.start("a", serving(b"a"))])
+        plain = socket.create_server(("127.0.0.1", 0))
+        await n.balancers.listen(ListenKey(*plain.getsockname()), plain, SERVICE, PLAIN)
+        here, there = await n.open(), await n.open()
+        for reader, writer in (here, there):
+            writer.write(GET)
+            await read_reply(reader)
+        await hang_up(here[1])
+        await eventually(lambda: not n.balancers.has_connections())
+        draining = group.create_task(n.balancers.drain())
+        await settle()
+        assert plain.fileno() >= 0
+        await hang_up(there[1])
+        await draining
+        assert plain.fileno() < 0
+
+
+async def test_a_child_that_is_ready_only_after_the_stop_has_begun_is_not_waited_for() -> None:
+    ours, theirs = socket.socketpair()
+    with theirs:
+        child = Child(ours, FakeClock(), lambda: None)
+        watching = asyncio.create_task(child.watch())
+        await child.stop(messages.Phase.FAREWELL, 1.0)
+        theirs.sendall(encode(messages.Counts(rows=(CounterRow(SERVICE, TARGET),))))
+        await eventually(lambda: bool(child.rows))
+        async with asyncio.timeout(60):
+            await child.stop(messages.Phase.CLOSE, 1.0)
+    assert await watching == "the other side has closed it"
 
 
 @pytest.mark.parametrize(("cores", "count"), [(1, 1), (2, 1), (3, 1), (4, 2), (16, 8), (128, 8)])
