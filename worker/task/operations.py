@@ -126,7 +126,7 @@ class Operations:
         if held.assignment.local:
             self._on_local(held.id, held.status)
         else:
-            self._reports.put(held.id, held.status)
+            self._reports.put(held.id, held.status, desired=held.assignment.desired_state)
             self._on_service(held.assignment, before, held.status)
 
     def save(self, held: Held) -> None:

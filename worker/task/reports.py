@@ -1,8 +1,8 @@
 """Statuses on their way to the manager: the newest of each task, in batches, kept until acknowledged. Sans-IO.
 
-Leading edge: what people wait for (running, ready, stopped) wakes the sender at once, and while a batch is in flight
-newer statuses replace older ones. A state that a task only passes through may wait a moment, so that a start that
-takes 20 ms costs the manager one write.
+Leading edge: what is waited for (running, ready, stopped, prepared and held) wakes the sender at once, and while a
+batch is in flight newer statuses replace older ones. A state that a task only passes through may wait a moment, so that
+a start that takes 20 ms costs the manager one write.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ class StatusReports:
         self._timer: Timer | None = None
         self.wake: Callable[[], None] = _nobody_listens
 
-    def put(self, task_id: str, status: TaskStatus) -> None:
-        """Report `status` in place of an older one of the task."""
+    def put(self, task_id: str, status: TaskStatus, *, desired: TaskState = TaskState.RUNNING) -> None:
+        """Report `status` in place of an older one of a task that is on its way to the `desired` state."""
         self._waiting[task_id] = status
         if self._due:
             return
-        if status.state >= TaskState.RUNNING:
+        if status.state >= min(desired, TaskState.RUNNING):
             self._fall_due()
         elif self._timer is None:
             self._timer = self._timers.after(PASSING_DELAY_S, self._fall_due)

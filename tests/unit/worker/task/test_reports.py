@@ -47,6 +47,15 @@ async def test_what_people_wait_for_goes_at_once(desk: Desk) -> None:
     assert desk.reports.take() == (1, {"a": RUNNING})
 
 
+async def test_so_does_the_state_in_which_a_task_is_held_as_an_update_waits_for_it(desk: Desk) -> None:
+    ready = TaskStatus(state=TaskState.READY)
+    desk.reports.put("a", PREPARING, desired=TaskState.READY)
+    desk.reports.put("b", ready)
+    assert desk.reports.take() is None
+    desk.reports.put("a", ready, desired=TaskState.READY)
+    assert desk.reports.take() == (1, {"a": ready, "b": ready})
+
+
 async def test_a_passing_state_waits_and_is_overtaken(desk: Desk) -> None:
     desk.reports.put("a", PREPARING)
     assert (desk.wakes, desk.reports.take()) == (0, None)
