@@ -15,9 +15,8 @@ from typing import Final
 
 from scripts.bench.cluster import Followed, gone, process_spec
 from scripts.bench.report import cell, median, report, table
-from scripts.cluster import Cluster, until
+from scripts.cluster import Cluster
 from swarmpy.client import Client
-from swarmpy.model.states import NodeState
 
 KILL_TARGET_S: Final = 0.3
 VANISH_TARGET_S: Final = 8.0
@@ -45,33 +44,27 @@ async def kill_tasks(client: Client, replicas: int, rounds: int) -> list[float]:
     return times
 
 
-async def vanish_once(cluster: Cluster, client: Client, number: int, replicas: int) -> float:
-    """Kill everything of a worker node; return the seconds until all its tasks run elsewhere. The node comes back."""
-    node = cluster.nodes[1 + number % (NODES - 1)]
-    node_id = next(n.id for n in await client.nodes.list() if n.description.hostname == node.name)
-    service = (await client.services.create(process_spec(f"vanish{number}", replicas=replicas))).service
-    async with Followed(client, service) as followed:
-        await followed.until(lambda f: len(f.running()) == replicas)
-        began_s = time.perf_counter()
-        node.vanish()
-        await followed.until(lambda f: sum(t.node_id != node_id for t in f.running()) == replicas)
-        took_s = time.perf_counter() - began_s
-    await client.services.remove(service.id)
-    node.start()
+async def vanish_once(replicas: int) -> float:
+    """Kill everything of a worker node; return the seconds until all its tasks run elsewhere.
 
-    async def back() -> bool:
-        return (await client.nodes.get(node_id)).state is NodeState.READY
-
-    await until(back, what=f"{node.name} is READY again")
-    await gone(client, service.id)
-    return took_s
+    Each time in a new cluster: a node that has come back is waited for longer.
+    """
+    async with Cluster(workers=NODES - 1) as cluster:
+        client, node = cluster.client, cluster.workers[0]
+        node_id = next(n.id for n in await client.nodes.list() if n.description.hostname == node.name)
+        service = (await client.services.create(process_spec("vanish", replicas=replicas))).service
+        async with Followed(client, service) as followed:
+            await followed.until(lambda f: len(f.running()) == replicas)
+            began_s = time.perf_counter()
+            node.vanish()
+            await followed.until(lambda f: sum(t.node_id != node_id for t in f.running()) == replicas)
+            return time.perf_counter() - began_s
 
 
 async def measure(rounds: int, replicas: int) -> None:
     async with Cluster(workers=NODES - 1) as cluster:
-        client = cluster.client
-        killed = await kill_tasks(client, max(replicas, rounds), rounds)
-        vanished = [await vanish_once(cluster, client, number, replicas) for number in range(rounds)]
+        killed = await kill_tasks(cluster.client, max(replicas, rounds), rounds)
+    vanished = [await vanish_once(replicas) for _ in range(rounds)]
     rows = [
         ("kill -9 of a task to its replacement RUNNING", killed, KILL_TARGET_S, DOCKER_KILL_S),
         ("a worker node vanishes to all its tasks RUNNING elsewhere", vanished, VANISH_TARGET_S, DOCKER_VANISH_S),
