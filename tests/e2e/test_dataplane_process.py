@@ -6,11 +6,10 @@ import asyncio
 import contextlib
 import signal
 import socket
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import dnslib
@@ -18,51 +17,17 @@ import pytest
 
 from scripts.cluster.processes import runs
 from swarmpy.daemon import proc
-from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import ENCODER, AppProtocol, EndpointsUpdate, ServicePort
 from swarmpy.worker.dataplane import store
-from swarmpy.worker.dataplane.client import DataPlaneClient
-from swarmpy.worker.dataplane.protocol import Applied, Hello
 from tests.support.balancer import Peers, hang_up
 from tests.support.dataplane import service, task
+from tests.support.dataplane_process import ADDRESS, DEADLINE_S, Process, applied, connected, eventually
 from tests.support.http_peers import read_reply, serving
 from tests.support.node_process import NodeProcess
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.e2e
-DEADLINE_S = 60.0
 POST = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi"
-ADDRESS = "127.0.0.1"
-
-
-class Process:
-    """A data plane process in a state directory of its own, whose ports it binds itself."""
-
-    def __init__(self, state: Path) -> None:
-        self.state = state
-        self.dns_port = free_port()
-        self.control = state / "run" / "dataplane.sock"
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def start(self) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "swarmpy.worker.dataplane", "--state-dir", str(self.state), "--addr", ADDRESS]
-        self._process = subprocess.Popen([*command, "--dns-port", str(self.dns_port)], stderr=subprocess.PIPE)
-        return self._process
-
-    def end(self, number: signal.Signals | None = None) -> int:
-        """Send a signal, or wait for an end of its own accord; return the exit code."""
-        assert self._process is not None
-        if number is not None:
-            self._process.send_signal(number)
-        code = self._process.wait(DEADLINE_S)
-        assert self._process.stderr is not None
-        self._process.stderr.close()
-        self._process = None
-        return code
-
-    @property
-    def running(self) -> bool:
-        return self._process is not None
 
 
 @pytest.fixture
@@ -73,35 +38,6 @@ def process() -> Iterator[Process]:
         yield made
         if made.running:
             made.end(signal.SIGKILL)
-
-
-async def eventually(true: Callable[[], bool]) -> None:
-    """Wait until something is so."""
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not true():
-        assert time.monotonic() < deadline_s, "it did not come true"
-        await asyncio.sleep(0.02)
-
-
-async def connected(control: Path) -> DataPlaneClient:
-    """Connect, waiting for the process to come up, and for its VIPs."""
-    deadline_s = time.monotonic() + DEADLINE_S
-    while True:
-        with contextlib.suppress(SwarmError):
-            return await DataPlaneClient.connect(control, node_id="node", cluster_id="cluster")
-        assert time.monotonic() < deadline_s, "the data plane does not come up"
-        await asyncio.sleep(0.02)
-
-
-async def applied(client: DataPlaneClient, update: EndpointsUpdate) -> Hello:
-    """Send an update; return the Hello with VIPs once the update is in force."""
-    await client.send_endpoints(ENCODER.encode(update))
-    done = False
-    async with asyncio.timeout(DEADLINE_S), contextlib.aclosing(client.events()) as events:
-        while not (done and client.hello and client.hello.vip_prefix and client.hello.dns_port):
-            done = await anext(events) == Applied(revision=update.revision) or done
-    assert client.hello is not None
-    return client.hello
 
 
 def ask(dns_port: int, name: str, qtype: str = "A") -> list[str]:

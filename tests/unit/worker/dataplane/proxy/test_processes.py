@@ -297,7 +297,7 @@ async def test_children_are_started_for_clients_that_keep_the_process_busy() -> 
     clock, used_s, has_clients = FakeClock(), 0.0, False
     waiting = asyncio.create_task(until_busy(clock, lambda: used_s, lambda: has_clients))
     await settle()
-    for share, has_clients, is_over in ((1.0, False, False), (0.4, True, False), (0.6, True, True)):  # noqa: B007
+    for share, has_clients, is_over in ((1.0, False, False), (0.4, True, False), (0.6, True, True)):  # noqa: B007  # read above
         used_s += share * LOOK_EVERY_S
         await clock.advance(LOOK_EVERY_S)
         assert waiting.done() == is_over
