@@ -43,7 +43,7 @@ async def child_process(sock: socket.socket, *, log_level: str, source: str) -> 
     """
     with sock:
         # Not the event loop's own, which forks: that would copy the page tables of all endpoints.
-        process = subprocess.Popen([*_COMMAND, log_level, source], stdin=sock.fileno())  # noqa: ASYNC220
+        process = subprocess.Popen([*_COMMAND, log_level, source], stdin=sock.fileno())  # noqa: ASYNC220  # see above
     try:
         yield
     finally:
