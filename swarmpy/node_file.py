@@ -70,7 +70,7 @@ VOLUME_PLUGINS: Final = ("/run/docker/plugins", "/etc/docker/plugins", "/usr/lib
 """Where programs put the sockets of volume drivers, and files that say where these are."""
 
 _SECTIONS: Final = ("containerd", "storage", "registry", "network", "access", "containers", "docker", "resources")
-_NETWORK_KEYS: Final = ("publish-driver", "publish-addresses", "balancer-processes", "address-pools", "data-path-port")
+_NETWORK_KEYS: Final = ("publish-driver", "publish-addresses", "address-pools", "data-path-port", "balancer-processes")
 _MOST_BALANCERS: Final = 64
 
 
