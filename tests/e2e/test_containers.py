@@ -92,8 +92,9 @@ async def test_a_container_is_run_by_the_runtime_that_it_chooses(worker: RigWork
     worker.containers.preparation.runtimes = OciRuntimes(NodeFile(runtimes={"own": str(program)}))
     assert await said(worker, "usual", "echo by runc") == "by runc\n"
     assert not calls.exists()
-    assert await said(worker, "one", "echo by another", isolation=Isolation(runtime="own")) == "by another\n"
-    assert " start one" in calls.read_text()
+    # An id of its own: containerd uses a shim again that is left of another test, and `sh` misses its directory.
+    assert await said(worker, "chosen", "echo by another", isolation=Isolation(runtime="own")) == "by another\n"
+    assert " start chosen" in calls.read_text()
     worker.put(task("two", ("true",), isolation=Isolation(runtime="gone")))
     assert "this node has no runtime gone" in (await worker.state_of("two", REJECTED)).error
 
