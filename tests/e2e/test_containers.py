@@ -92,7 +92,7 @@ async def test_a_container_is_run_by_the_runtime_that_it_chooses(worker: RigWork
     worker.containers.preparation.runtimes = OciRuntimes(NodeFile(runtimes={"own": str(program)}))
     assert await said(worker, "usual", "echo by runc") == "by runc\n"
     assert not calls.exists()
-    # An id of its own: containerd uses a shim again that is left of another test, and `sh` misses its directory.
+    # An id of its own: under that of another test a shim may be left, whose directory is gone.
     assert await said(worker, "chosen", "echo by another", isolation=Isolation(runtime="own")) == "by another\n"
     assert " start chosen" in calls.read_text()
     worker.put(task("two", ("true",), isolation=Isolation(runtime="gone")))

@@ -19,9 +19,9 @@ from scripts.cluster.processes import runs
 from swarmpy.daemon import proc
 from swarmpy.model.endpoints import ENCODER, AppProtocol, EndpointsUpdate, ServicePort
 from swarmpy.worker.dataplane import store
-from tests.support.balancer import Peers, hang_up
+from tests.support.balancer import Peers, eventually, hang_up
 from tests.support.dataplane import service, task
-from tests.support.dataplane_process import ADDRESS, DEADLINE_S, Process, applied, connected, eventually
+from tests.support.dataplane_process import ADDRESS, DEADLINE_S, Process, applied, connected
 from tests.support.http_peers import read_reply, serving
 from tests.support.node_process import NodeProcess
 from tests.support.ports import free_port
@@ -145,7 +145,7 @@ async def test_a_killed_data_plane_serves_from_disk_before_a_worker_comes(proces
         assert ask(process.dns_port, "_http._tcp.web.swarm", "SRV") == [f"0 0 {host_port} 1.web.swarm."]
         assert ask_tcp(process.dns_port, "web.swarm", count=300) == [vip] * 300
         assert await fetch(ADDRESS, published) == await fetch(vip, 8088) == b"hello"
-        await eventually(lambda: bool(store.load(saved).asked))  # which came last
+        await eventually(lambda: bool(store.load(saved).asked), deadline_s=DEADLINE_S)  # which came last
         assert process.end(signal.SIGKILL) == -signal.SIGKILL
         await client.close()
         process.start()
@@ -216,7 +216,7 @@ async def test_a_child_balances_and_ends_with_the_data_plane(process: Process, n
                 await asyncio.sleep(0.02)
         await worker.close()
     assert process.end(number) == (0 if number is signal.SIGTERM else -number)
-    await eventually(lambda: not runs(child))
+    await eventually(lambda: not runs(child), deadline_s=DEADLINE_S)
 
 
 def has_client(pid: int, port: int) -> bool:
@@ -315,7 +315,7 @@ async def test_a_restart_cuts_no_request_of_clients_that_keep_their_connections(
 
     async def more(count: int) -> None:
         goal = answered + count
-        await eventually(lambda: answered >= goal)
+        await eventually(lambda: answered >= goal, deadline_s=DEADLINE_S)
 
     with NodeProcess(dataplane=command) as node:
         balance_by_two(node.state)
@@ -343,7 +343,7 @@ async def restarted(node: NodeProcess) -> None:
     before = node.pid("dataplane")
     with node.supervisor() as supervisor:
         supervisor.restart("dataplane")
-    await eventually(lambda: pid_of(node) not in (0, before))
+    await eventually(lambda: pid_of(node) not in (0, before), deadline_s=DEADLINE_S)
     await (await connected(node.state / "run" / "dataplane.sock")).close()
 
 

@@ -63,6 +63,12 @@ class Peers:
         await eventually(lambda: not self._writers)
 
 
+async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Be a backend that sends back what it gets."""
+    while data := await reader.read(1 << 16):
+        writer.write(data)
+
+
 def backend(task_id: str, port: int, *, slot: int = 1) -> Backend:
     """Return a ready backend of the test's service at a loopback port."""
     return Backend(task_id, SERVICE, slot, "node", "127.0.0.1", (HostPort(TARGET, port),))

@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 from swarmpy.errors import SwarmError
@@ -49,14 +48,6 @@ class Process:
     @property
     def running(self) -> bool:
         return self._process is not None
-
-
-async def eventually(true: Callable[[], bool]) -> None:
-    """Wait until something is so."""
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not true():
-        assert time.monotonic() < deadline_s, "it did not come true"
-        await asyncio.sleep(0.02)
 
 
 async def connected(control: Path) -> DataPlaneClient:

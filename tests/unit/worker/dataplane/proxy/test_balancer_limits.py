@@ -13,14 +13,9 @@ import pytest
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.worker.dataplane.proxy.api import Limits, ListenKey, descriptor_budget
 from swarmpy.worker.dataplane.proxy.pool import BusySet
-from tests.support.balancer import SERVICE, TARGET, Rig, backend, eventually, hang_up, rig
+from tests.support.balancer import SERVICE, TARGET, Rig, backend, echo, eventually, hang_up, rig
 from tests.support.clock import settle
 from tests.support.ports import free_port
-
-
-async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    while data := await reader.read(1 << 16):
-        writer.write(data)
 
 
 async def ping(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

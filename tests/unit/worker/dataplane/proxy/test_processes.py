@@ -19,7 +19,7 @@ from swarmpy.worker.dataplane.balancer_processes.serving import serve
 from swarmpy.worker.dataplane.balancer_processes.starting import LOOK_EVERY_S, until_busy, usual_count
 from swarmpy.worker.dataplane.protocol import encode
 from swarmpy.worker.dataplane.proxy.api import CounterRow, Limits, ListenKey
-from tests.support.balancer import SERVICE, TARGET, Peers, backend, eventually, hang_up
+from tests.support.balancer import SERVICE, TARGET, Peers, backend, echo, eventually, hang_up
 from tests.support.clock import FakeClock, settle
 from tests.support.http_peers import read_reply, serving
 
@@ -27,11 +27,6 @@ Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 LIMITS = Limits(farewell_s=60.0, drain_s=0.0)
 PLAIN = ServicePort(TARGET)
-
-
-async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    while data := await reader.read(1 << 16):
-        writer.write(data)
 
 
 class Node:
