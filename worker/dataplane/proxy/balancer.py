@@ -211,8 +211,8 @@ class Balancer:
         for connection in list(shared.connections):
             connection.on_closing()
         async with asyncio.TaskGroup() as ends:
-            ends.create_task(self._await_end(set(shared.connections), shared.limits.drain_s))
             ends.create_task(self._await_answers())
+            await self._await_end(set(shared.connections), shared.limits.drain_s)
         self.abort()
 
     def abort(self) -> None:

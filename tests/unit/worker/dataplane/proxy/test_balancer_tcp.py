@@ -355,6 +355,16 @@ async def test_stopping_lets_connections_end() -> None:
             await closing
 
 
+async def test_a_connection_that_ends_as_the_stop_begins_is_not_waited_for() -> None:
+    async with rig(limits=Limits(drain_s=3600.0)) as r, asyncio.timeout(20):
+        r.ready([await r.peers.start("t", says(b"ok"))])
+        reader, _ = await r.open()
+        assert await reader.readexactly(2) == b"ok"
+        (connection,) = r.balancer._shared.connections
+        asyncio.get_running_loop().call_soon(connection.close)
+        await r.stop_balancer()
+
+
 async def test_a_client_that_resets_before_it_is_accepted_holds_no_backend() -> None:
     over = asyncio.Event()
 
