@@ -58,7 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", tempfile.gettempdir())
     stack = contextlib.ExitStack()
     config.add_cleanup(stack.close)
-    stack.enter_context(a_run())
+    stack.enter_context(a_run(in_memory=not os.environ.get("SWARMPY_ON_DISK")))
     if config.getoption("dist", "no") != "no":
         stack.enter_context(shared_server())
 

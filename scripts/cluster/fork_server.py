@@ -19,7 +19,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from scripts.cluster import continuing
+from scripts.cluster import continuing, huge_pages
 from swarmpy.daemon.enter import enter_network
 
 REQUEST_BYTES: Final = 1 << 20
@@ -99,5 +99,6 @@ def main(descriptor: int) -> None:
     for name in _modules():
         importlib.import_module(name)
     continuing.install(Path(sys.modules[_PACKAGE].__path__[0]).parent)
+    huge_pages.collapse()
     with socket.socket(fileno=descriptor) as asked:
         _serve(asked)

@@ -19,6 +19,7 @@ from typing import Final
 
 from scripts.cluster import processes
 from swarmpy.daemon import proc
+from swarmpy.worker.volume.mounting import mount, unmount, unmount_below
 
 VARIABLE: Final = "SWARMPY_RUN"
 """Environment variable that names the directory of the run that a process belongs to."""
@@ -26,20 +27,25 @@ _PREFIX: Final = "swarmpy-"
 _LOCK: Final = "lock"
 _NAMESPACES: Final = Path("/run/netns")
 _CGROUPS: Final = Path("/sys/fs/cgroup")
+_LEAST_MEMORY_BYTES: Final = 6 << 30
+"""What a machine needs for a run in memory: the files of all tests take half a gigabyte at times."""
 
 
 @contextlib.contextmanager
-def a_run() -> Iterator[Path]:
+def a_run(*, in_memory: bool = False) -> Iterator[Path]:
     """Have all temporary files of this process and its children be in the run's directory, and end with nothing left.
 
     Within another run it is that one.
+
+    Args:
+        in_memory: whether the directory is to be a tmpfs, if we may mount one and the machine has memory to spare.
     """
     if VARIABLE in os.environ:
         yield Path(os.environ[VARIABLE])
         return
     top = Path(tempfile.gettempdir())
     end_lost_runs(top)
-    directory, lock = _begin(top)
+    directory, lock = _begin(top, in_memory=in_memory)
     before = {name: os.environ.get(name) for name in (VARIABLE, "TMPDIR")}
     os.environ |= {VARIABLE: str(directory), "TMPDIR": str(directory)}
     tempfile.tempdir = None  # looked up anew
@@ -71,9 +77,12 @@ def end_lost_runs(top: Path) -> list[Path]:
     return lost
 
 
-def _begin(top: Path) -> tuple[Path, int]:
+def _begin(top: Path, *, in_memory: bool) -> tuple[Path, int]:
     while True:
         directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=top))
+        if in_memory and os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >= _LEAST_MEMORY_BYTES:
+            with contextlib.suppress(PermissionError):
+                mount("tmpfs", str(directory), "tmpfs", 0, "")
         directory.chmod(0o711)  # tasks of other users have to pass
         (directory / _LOCK).touch()
         # Between these two another run may take it for a lost one, and remove it.
@@ -106,6 +115,8 @@ def _end(directory: Path) -> None:
     processes.kill_all(lambda: _members(directory))
     if os.geteuid() == 0:
         _end_of_machine(directory)
+    if directory.is_mount() and (problem := unmount(str(directory))):
+        raise RuntimeError(problem)
     shutil.rmtree(directory)
 
 
@@ -132,7 +143,6 @@ def _end_of_machine(directory: Path) -> None:
     # Heavy, and needed by few runs.
     from swarmpy.worker.engine import node_key
     from swarmpy.worker.network.ending import end_networks
-    from swarmpy.worker.volume.mounting import unmount_below
 
     for run_directory in (*directory.glob("*/run"), *directory.glob("*/*/run")):
         key = node_key(run_directory.parent)

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.e2e
 BEGIN = """
 import subprocess, sys, tempfile
 from scripts.cluster.run import a_run, name
-with a_run() as directory:
+with a_run(in_memory=True) as directory:
     sleeper = subprocess.Popen(["sleep", "1000"], start_new_session=True)
     # A task has an environment of its own.
     task = subprocess.Popen(["sleep", "1000"], env={"SWARMPY_TASK_ID": "a"}, cwd=directory, start_new_session=True)

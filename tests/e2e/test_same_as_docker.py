@@ -21,6 +21,7 @@ REASON = lacking() or why_not()
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.root,
+    pytest.mark.slow,
     pytest.mark.skipif(bool(REASON), reason=REASON or "Docker can be run"),
     pytest.mark.asyncio,
     pytest.mark.timeout(600),

@@ -19,6 +19,7 @@ class FakeClock:
         self._ahead_s = 0.0
         self._order = itertools.count()
         self._sleepers: list[tuple[float, int, asyncio.Future[None]]] = []
+        self._stirred = asyncio.Event()
 
     def now(self) -> float:
         return self._now_s + self._ahead_s
@@ -36,17 +37,20 @@ class FakeClock:
             return
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         heapq.heappush(self._sleepers, (self._now_s + delay_s, next(self._order), woken))
+        self._stirred.set()
         await woken
 
     async def through(self, work: Coroutine[Any, Any, T]) -> T:
         """Return what `work` does; time goes on as it sleeps, and stands still while it waits for the machine alone."""
         task = asyncio.ensure_future(work)
+        task.add_done_callback(lambda _: self._stirred.set())
         try:
             while not task.done():
                 if self._sleepers:
                     await self.advance(self._sleepers[0][0] - self._now_s)
                 else:
-                    await asyncio.sleep(0)
+                    self._stirred.clear()
+                    await self._stirred.wait()
         finally:
             task.cancel()
         return await task
