@@ -136,7 +136,7 @@ async def joining(identity: Identity, address: str) -> SwarmError:
 async def test_two_managers_cannot_have_one_state_directory(cluster: Cluster) -> None:
     node = cluster.manager
     arguments = ("--state-dir", str(node.state_dir), "--addr", node.address, "--data-addr", node.address)
-    command = [sys.executable, "-m", "manager", *arguments]
+    command = [sys.executable, "-m", "swarmpy.manager", *arguments]
     second = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60, check=False)
     assert second.returncode == REFUSED_CONFIGURATION
     assert f"{node.state_dir}/manager is in use by another process" in second.stderr

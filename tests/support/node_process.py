@@ -208,4 +208,6 @@ class NodeProcess:
         until(none_left, what="everything is killed")
         if self.daemon:
             self.daemon.wait(DEADLINE_S)
+            if error is not None:
+                error.add_note(f"the node's log:\n{self.log()}")
         shutil.rmtree(self.directory)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-import socket
 import ssl
 from asyncio.sslproto import SSLProtocol
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -33,16 +32,10 @@ from swarmpy.security.names import NodeName, from_alternative_names
 from swarmpy.security.x509 import new_csr_pem, new_key_pem, validity
 from swarmpy.worker.membership.join import Admission, request_admission
 from tests.support.founding import found
+from tests.support.ports import free_port
 from tests.support.store import running_store
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-
-
-def unused_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 @dataclass
@@ -72,7 +65,7 @@ async def open_door() -> AsyncIterator[Door]:
     async with running_store() as store:
         await store.update(sow)
         authority = Authority(store, SystemClock(), os.urandom)
-        address = Address("127.0.0.1", unused_port())
+        address = Address("127.0.0.1", free_port())
         async with door_of(authority).serve(lambda: founding.identity, address):
             tokens = founding.seed.cluster.join_tokens
             yield Door(store, authority, founding.identity, address, tokens.worker, tokens.manager)
@@ -169,7 +162,7 @@ async def test_whatever_is_no_manager_is_called_so() -> None:
     async with listening(silence) as address:
         error = await refusal(address, token, deadline_s=0.2)
         assert (error.code, "did not answer within 0.2 s" in error.message) == (Code.UNAVAILABLE, True)
-    error = await refusal(Address("127.0.0.1", unused_port()), token)
+    error = await refusal(Address("127.0.0.1", free_port()), token)
     assert (error.code, "connection refused" in error.message) == (Code.UNAVAILABLE, True)
 
 

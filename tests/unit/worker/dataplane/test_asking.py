@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from typing import Any
 
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.dataplane.asking import NameServer, ask
 from tests.support.clock import settle
+from tests.support.ports import free_port
 
 QUERY = b"ab\x01\x00question"
 LONG = b"ab\x81\x80" + b"x" * 70_000
@@ -60,9 +60,6 @@ async def test_what_does_not_fit_is_asked_for_again_by_tcp() -> None:
 
 
 async def test_nobody_there_is_said_at_once() -> None:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as unused:
-        unused.bind(("127.0.0.1", 0))
-        port = unused.getsockname()[1]
     with pytest.raises(SwarmError, match="does not answer") as raised:
-        await ask(QUERY, NameServer("127.0.0.1", port))
+        await ask(QUERY, NameServer("127.0.0.1", free_port()))
     assert raised.value.code is Code.UNAVAILABLE

@@ -15,6 +15,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.worker.health.checks import Check, CheckKind
 from swarmpy.worker.health.probers import probe, probe_http, probe_ports
+from tests.support.ports import free_port
 
 
 @asynccontextmanager
@@ -86,11 +87,9 @@ async def test_tcp_wants_every_port_to_listen() -> None:
 
 
 async def test_udp_ports_are_to_be_listened_at_and_are_sent_nothing() -> None:
-    with socket.socket(type=socket.SOCK_DGRAM) as heard, socket.socket(type=socket.SOCK_DGRAM) as closed:
-        for sock in (heard, closed):
-            sock.bind(("127.0.0.1", 0))
-        there, deaf = (HostPort(53, sock.getsockname()[1], Transport.UDP) for sock in (heard, closed))
-        closed.close()
+    with socket.socket(type=socket.SOCK_DGRAM) as heard:
+        heard.bind(("127.0.0.1", 0))
+        there, deaf = (HostPort(53, port, Transport.UDP) for port in (heard.getsockname()[1], free_port()))
         good = await probe_ports(Check(CheckKind.TCP, ports=(there,)), "127.0.0.1")
         bad = await probe_ports(Check(CheckKind.TCP, ports=(there, deaf)), "127.0.0.1")
         heard.setblocking(False)

@@ -160,9 +160,12 @@ async def test_a_child_is_told_of_more_backends_than_its_socket_holds() -> None:
     async with node(1) as n:
         first = await n.task("a")
         n.ready([first])
-        await n.served(2)
+        streams = await n.served(2)
         n.ready([backend(f"task{number}", first.ports[0].port) for number in range(2000)])
         await eventually(lambda: n.said_busy == frozenset({"a"}))
+        for _, writer in streams:
+            await hang_up(writer)
+        await eventually(lambda: n.said_busy == frozenset())  # the child has read all: till then it gets no client
         await n.served(2)
         assert n.sources == ["1", "2"] * 2
         assert [(await n.row(task_id)).connections for task_id in ("task0", "task1")] == [1, 1]
