@@ -160,11 +160,15 @@ def all_pids() -> list[int]:
 
 
 def remnants(groups: set[int]) -> list[int]:
-    """Return the processes whose session and group are one of `groups`, whose leader is gone."""
-    found = []
-    for pid in all_pids():
+    """Return the processes whose session and group are one of `groups`, whose leader is gone.
+
+    A number that a process has again is a stranger's, and so is its group.
+    """
+    pids, found = all_pids(), []
+    leaderless = groups.difference(pids)
+    for pid in pids:
         stat = read_stat(pid)
-        if stat and stat.group in groups and stat.session == stat.group and pid != stat.group and not stat.zombie:
+        if stat and stat.group in leaderless and stat.session == stat.group and not stat.zombie:
             found.append(pid)
     return found
 
