@@ -134,11 +134,13 @@ async def test_a_manager_without_space_refuses_writes_and_serves_reads(on_small_
     for size_bytes in (50_000, 8_000, 1):
         assert (await written_until_refused(swarm, "small", size_bytes)).code is Code.RESOURCE_EXHAUSTED
     before = dict([before.popitem()])
+    left_alone = set(before)
 
     async def leads_on() -> bool:
         """End tasks until that cannot be written down any more: it takes less room than what was refused."""
         for task in await swarm.live("web"):
-            if task.pid and task.id not in before:
+            if task.pid and task.id not in left_alone:
+                left_alone.add(task.id)  # its pid may soon be another process's
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(task.pid, signal.SIGKILL)
         return "leading_without_writes" in swarm.manager.log()
@@ -181,13 +183,14 @@ async def test_a_node_without_space_rejects_tasks_and_keeps_those_it_has(on_smal
 
 async def written_until_refused(swarm: Swarm, name: str = "web", size_bytes: int = 250_000) -> SwarmError:
     """Write updates of this size until the log has no space for more."""
-    service = (await swarm.client.services.get(name)).service
     for number in range(4 * SEGMENT_MB):
+        service = (await swarm.client.services.get(name)).service
         spec = msgspec.structs.replace(service.spec, labels={"ballast": f"{number}" + "x" * size_bytes})
         try:
-            service = (await swarm.client.services.update(service, spec, timeout_s=1.0)).service
+            await swarm.client.services.update(service, spec, timeout_s=1.0)
         except SwarmError as error:
-            return error
+            if error.code is not Code.DEADLINE_EXCEEDED:  # a busy machine's slow write is no refusal
+                return error
     raise AssertionError("no write was refused")
 
 

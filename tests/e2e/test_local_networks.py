@@ -219,7 +219,7 @@ async def test_our_own_command_line_makes_them_where_there_is_no_swarm(docker: D
 
 @pytest.mark.skipif(COMPOSE is None, reason="not installed: docker-compose (PyPI: compose-go)")
 async def test_compose_brings_a_project_up_changes_it_and_takes_it_down(docker: Docker, tmp_path: Path) -> None:
-    port = free_port("127.0.0.1")
+    port = free_port()
     file = tmp_path / "compose.yaml"
     file.write_text(SHOP.replace("PORT", str(port)))
     compose = Docker(docker.node, COMPOSE, here=tmp_path)

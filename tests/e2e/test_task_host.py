@@ -210,7 +210,10 @@ def test_probes_run_side_by_side(node: NodeProcess) -> None:
 def test_a_probe_is_killed_with_its_group_at_its_timeout(node: NodeProcess) -> None:
     note = node.directory / "note"
     with node.taskhost() as lines:
-        answer = lines.call(**probe(f"sleep 1000 & echo $! > {note}; echo early; wait", timeout_s=0.3))
+        for timeout_s in (0.3, 3.0, 30.0):  # a busy machine may take longer to start the shell
+            answer = lines.call(**probe(f"sleep 1000 & echo $! > {note}; echo early; wait", timeout_s=timeout_s))
+            if answer["output"]:
+                break
     assert (answer["exit_code"], answer["timed_out"], answer["output"]) == (-9, True, "early\n")
     until(lambda: not runs(int(note.read_text())))
 

@@ -195,7 +195,7 @@ while True:
 
 
 async def test_a_program_with_a_port_of_its_own_is_reached_there(bench: Bench) -> None:
-    port = free_port("0.0.0.0")
+    port = free_port()
     own = python(OWN_PORT, ports=(port,), env=(f"OWN={port}",))
     bench.manager.assign(own)
     status = await bench.manager.ready("task1")

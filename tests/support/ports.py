@@ -8,21 +8,21 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-# Below those that the kernel gives to clients: other tests open connections all the time.
-_PORTS: Final = range(3000, 10000)
+# Below those that the kernel gives to clients, that nodes give to tasks, and that tests publish by number.
+_PORTS: Final = range(5400, 8000)
 
 
-def free_port(address: str = "127.0.0.1") -> int:
-    """Return a port that was free a moment ago over TCP and UDP, and that no other test of this run is given."""
+def free_port() -> int:
+    """Return a port that was free a moment ago everywhere, by TCP and UDP; no other test of this run is given it."""
     given = Path(tempfile.gettempdir(), "ports")
     given.mkdir(exist_ok=True)
-    while True:
-        port = random.SystemRandom().choice(_PORTS)
+    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
             try:
                 (given / str(port)).touch(exist_ok=False)
-                tcp.bind((address, port))
-                udp.bind((address, port))
+                tcp.bind(("", port))
+                udp.bind(("", port))
             except OSError:
                 continue
             return port
+    raise RuntimeError(f"this run has used up the ports from {_PORTS.start} to {_PORTS.stop - 1}")

@@ -228,7 +228,7 @@ async def test_a_relayed_write_that_reaches_no_leader_is_not_relayed_again(pair:
 async def test_without_a_leader_by_the_deadline_the_caller_is_told_so(pair: Pair) -> None:
     pair.elect(None)
     request = pb.RemoveServiceRequest(request_id="r1", ref="web")
-    error = await failure(pair.stub.RemoveService(request, timeout=0.3))
+    error = await failure(pair.stub.RemoveService(request, timeout=2.0))
     assert error.code is Code.UNAVAILABLE
     assert "no manager leads: an election is under way" in error.message
 

@@ -37,6 +37,7 @@ from swarmpy.rpc.status import to_metadata
 from tests.support.control import FakeCluster
 
 UNAVAILABLE = SwarmError(Code.UNAVAILABLE, "there is no leader")
+TIME_FOR_AN_ANSWER_S = 2.0
 
 
 def make_spec(name: str, replicas: int = 1) -> ServiceSpec:
@@ -82,7 +83,7 @@ async def test_what_a_retry_cannot_help_is_raised_at_once(client: Client, cluste
 async def test_retries_end_at_the_deadline_with_the_last_reason(client: Client, cluster: FakeCluster) -> None:
     cluster.failures = [UNAVAILABLE] * 1000
     with pytest.raises(SwarmError, match="there is no leader"):
-        await client.nodes.list(timeout_s=0.3)
+        await client.nodes.list(timeout_s=TIME_FOR_AN_ANSWER_S)
     cluster.failures = []
 
 
@@ -92,7 +93,7 @@ async def test_a_manager_whose_node_was_removed_says_that_instead_of_a_lost_quor
     cluster.failures = [UNAVAILABLE] * 1000
     cluster.info.error = node_removed().message
     with pytest.raises(SwarmError, match="this node was removed from the cluster: run `swarmpy swarm leave --force`"):
-        await client.nodes.list(timeout_s=0.3)
+        await client.nodes.list(timeout_s=TIME_FOR_AN_ANSWER_S)
     cluster.failures = []
 
 

@@ -32,7 +32,7 @@ class Held:
 
     def __init__(self, loop: Loop, hand: Hand) -> None:
         self.sockets = BoundSockets(loop)
-        self.port = free_port(EVERYWHERE)
+        self.port = free_port()
         self._loop = loop
         self._hand = hand
 

@@ -15,7 +15,6 @@ import msgspec
 from swarmpy.model.endpoints import EndpointsUpdate, HostPort
 from swarmpy.worker.dataplane.plane import DataPlane
 from swarmpy.worker.dataplane.protocol import (
-    TASK_NAME_SERVER,
     Applied,
     Configure,
     Hello,
@@ -118,7 +117,7 @@ async def test_an_update_reaches_names_balancer_and_listeners(tmp_path: Path) ->
 async def test_a_port_that_the_kernel_leads_to_a_task_is_answered_by_ipv6(tmp_path: Path) -> None:
     """The kernel translates IPv4 alone; a port outlives the data plane as the task does, and goes with it."""
     led = (NodePort(transport="tcp", port=80), NodePort(transport="udp", port=53))
-    proxy = TaskNamespace(task_id="proxy", netns="/pins/proxy", port=free_port(TASK_NAME_SERVER), ports=led)
+    proxy = TaskNamespace(task_id="proxy", netns="/pins/proxy", port=free_port(), ports=led)
     namespaces = FakeNamespaces()
     namespaces.there[Path(proxy.netns)] = 1
     async with running(tmp_path, namespaces=namespaces) as node:
@@ -318,7 +317,7 @@ async def test_a_restarted_data_plane_serves_names_in_the_same_tasks_and_drops_t
     tmp_path: Path,
 ) -> None:
     namespaces = FakeNamespaces()
-    tasks = [TaskNamespace(task_id=f"t{n}", netns=f"/pins/t{n}", port=free_port(TASK_NAME_SERVER)) for n in (1, 2)]
+    tasks = [TaskNamespace(task_id=f"t{n}", netns=f"/pins/t{n}", port=free_port()) for n in (1, 2)]
     namespaces.there = {Path(namespace.netns): n for n, namespace in enumerate(tasks)}
     async with running(tmp_path, namespaces=namespaces) as node:
         node.plane.configure(ME)

@@ -14,6 +14,7 @@ from swarmpy.model.endpoints import HostPort, PublishMode, ServicePort, Transpor
 from swarmpy.worker.executor import ports as module
 from swarmpy.worker.executor.ports import BLOCK, PORTS, QUARANTINE_S, PortPool, ephemeral_range
 from tests.support.clock import FakeClock
+from tests.support.ports import free_port
 
 WEB = ServicePort(target=8000)
 
@@ -123,9 +124,9 @@ def test_ports_of_tasks_taken_over_are_not_given_again(pools: Pools) -> None:
 
 def test_a_port_of_host_mode_is_that_port_or_an_error(pools: Pools) -> None:
     pool = pools()
+    number = free_port()
     with socket.socket() as taken:
-        taken.bind((pools.address, 0))
-        number = taken.getsockname()[1]
+        taken.bind((pools.address, number))
         host = ServicePort(target=80, published=number, mode=PublishMode.HOST)
         with pytest.raises(SwarmError, match=f"port {number}/tcp on {pools.address} .* another program has") as caught:
             pool.pick([WEB, host])
@@ -140,9 +141,7 @@ def test_a_port_of_host_mode_is_that_port_or_an_error(pools: Pools) -> None:
 
 def test_a_port_of_host_mode_is_on_the_address_that_was_asked_for(pools: Pools) -> None:
     pool = pools()
-    with socket.socket() as taken:
-        taken.bind((pools.address, 0))
-        number = taken.getsockname()[1]
+    number = free_port()
     there = pools.address.rpartition(".")[0] + ".255"
     chosen = [
         ServicePort(target=80, published=number, mode=PublishMode.HOST, address=address)
@@ -158,10 +157,10 @@ def test_a_port_of_host_mode_is_on_the_address_that_was_asked_for(pools: Pools) 
 
 def test_a_port_of_host_mode_is_everywhere_unless_another_program_has_it_somewhere(pools: Pools) -> None:
     pool = pools(published_on="0.0.0.0")
+    number = free_port()
     with socket.socket() as taken:
-        taken.bind((pools.address.rpartition(".")[0] + ".255", 0))
+        taken.bind((pools.address.rpartition(".")[0] + ".255", number))
         taken.listen()
-        number = taken.getsockname()[1]
         host = ServicePort(target=80, published=number, mode=PublishMode.HOST)
         (port,) = pool.pick([host])
         assert port.address == pools.address
@@ -196,10 +195,7 @@ def test_host_mode_without_a_number_takes_a_free_one(pools: Pools) -> None:
 
 def test_a_target_has_as_many_ports_of_its_node_as_are_published(pools: Pools) -> None:
     pool = pools()
-    with socket.socket() as one, socket.socket() as other:
-        for taken in (one, other):
-            taken.bind((pools.address, 0))
-        numbers = sorted(taken.getsockname()[1] for taken in (one, other))
+    numbers = sorted((free_port(), free_port()))
     on_host = [ServicePort(target=80, published=number, mode=PublishMode.HOST) for number in (0, *numbers)]
     picked = pool.pick([*on_host, ServicePort(target=80, transport=Transport.UDP)])
     tcp = [port.port for port in picked if port.transport is Transport.TCP]

@@ -85,7 +85,7 @@ class Servers:
         """Pin a namespace for a task, and return what the worker says of it."""
         path = Path("/pins") / task_id
         self.namespaces.there[path] = len(self.namespaces.there) + 1
-        port = free_port(TASK_NAME_SERVER)
+        port = free_port()
         return TaskNamespace(
             task_id=task_id, netns=str(path), port=port, forward=forward, servers=servers, networks=networks
         )

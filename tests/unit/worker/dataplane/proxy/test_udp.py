@@ -15,6 +15,7 @@ from swarmpy.worker.dataplane.proxy.api import CounterRow, Limits, ListenKey
 from swarmpy.worker.dataplane.proxy.balancer import Balancer
 from tests.support.balancer import SERVICE, eventually
 from tests.support.clock import FakeClock
+from tests.support.ports import free_port
 
 PORT = ServicePort(target=53, published=53, transport=Transport.UDP)
 DEADLINE_S = 60.0
@@ -242,8 +243,9 @@ async def test_a_datagram_that_all_refuse_is_sent_to_each_once() -> None:
 async def test_a_datagram_waits_for_a_backend_that_begins_to_listen() -> None:
     async with rig() as r:
         late = r.echo("late")
+        place = ("127.0.0.1", free_port())
+        late.listen_at(place)
         r.ready([late])
-        place = late.sock.getsockname()
         r._echoes.remove(late)
         late.close()
         client = r.client()
