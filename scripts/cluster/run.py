@@ -28,7 +28,7 @@ _LOCK: Final = "lock"
 _NAMESPACES: Final = Path("/run/netns")
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _LEAST_MEMORY_BYTES: Final = 6 << 30
-"""What a machine needs for a run in memory: the files of all tests take half a gigabyte at times."""
+"""What a machine needs for a run in memory: the files of all tests take some 300 MB at times."""
 
 
 @contextlib.contextmanager
