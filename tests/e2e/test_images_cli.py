@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -118,13 +119,16 @@ async def test_a_dockerfile_is_built(node: Node, registry: DockerRegistry, tmp_p
     (context / "Dockerfile").write_text(DOCKERFILE)
     (context / "Bad").write_text("FROM scratch\nCOPY nothere /\n")
     shutil.copy(shutil.which("busybox") or "", context / "busybox")
-    storage.write_text(
-        f"[storage]\ndriver = 'vfs'\nrunroot = '{tmp_path}/buildah-run'\ngraphroot = '{tmp_path}/buildah'\n"
-    )
+    storage.write_text(f"[storage]\ndriver = 'vfs'\nrunroot = '{tmp_path}/run'\ngraphroot = '{tmp_path}/graph'\n")
+
+    # In a network of its own: buildah leaves the bridge and the rules of its default network behind.
+    (tmp_path / "buildah").write_text(f'#!/bin/sh\nexec unshare --net {shutil.which("buildah")} "$@"\n')
+    (tmp_path / "buildah").chmod(0o755)
+    path = f"{tmp_path}:{os.environ['PATH']}"
 
     async def build(*words: str) -> Output:
-        environ = {"CONTAINERS_STORAGE_CONF": str(storage), "DOCKER_CONFIG": str(tmp_path)}
-        return await node.cli("image", "build", "--network", "host", *words, check=False, environ=environ)
+        environ = {"CONTAINERS_STORAGE_CONF": str(storage), "DOCKER_CONFIG": str(tmp_path), "PATH": path}
+        return await node.cli("image", "build", *words, check=False, environ=environ)
 
     (tmp_path / "config.json").write_text('{"proxies": {"default": {"httpsProxy": "@proxy.test"}}}')
     built = await build("-q", "-t", "my/built:1", "-t", "also:2", "--build-arg", "WHO=swarm", str(context))
