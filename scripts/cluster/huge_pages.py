@@ -1,4 +1,4 @@
-"""Puts what a process has loaded into huge pages: a fork of it, and that one's end, then take a fifth of the time."""
+"""Puts what a process has loaded into huge pages: a fork of it, and that one's end, then take about half the time."""
 
 from __future__ import annotations
 
