@@ -61,7 +61,7 @@ async def said(worker: RigWorker, task_id: str, command: str, **fields: object) 
     """Run a shell command in a container to its end; return what it said."""
     worker.put(task(task_id, ("sh", "-c", command), **fields))  # type: ignore[arg-type]  # keywords of tests
     await worker.state_of(task_id, COMPLETE)
-    return worker.log(task_id)
+    return await worker.output(task_id)
 
 
 async def test_a_container_has_namespaces_of_its_own_and_dockers_limits(worker: RigWorker) -> None:
@@ -284,7 +284,7 @@ async def test_stop_signals_of_spec_and_image(worker: RigWorker) -> None:
     worker.stop(two)
     assert (await worker.state_of("one", SHUTDOWN)).exit_code == 7
     assert (await worker.state_of("two", SHUTDOWN)).exit_code == 5
-    assert worker.log("one") == "up\nbye\n"
+    assert await worker.output("one") == "up\nbye\n"
 
 
 async def test_what_ignores_its_signal_is_killed(worker: RigWorker) -> None:

@@ -55,7 +55,7 @@ async def said(worker: RigWorker, command: str, *mounts: Mount) -> str:
     task_id = f"task{next(NUMBERS)}"
     worker.put(task(task_id, ("sh", "-c", command), mounts=mounts))
     await worker.state_of(task_id, TaskState.COMPLETE)
-    return worker.log(task_id)
+    return await worker.output(task_id)
 
 
 @pytest.mark.parametrize("flags", ["ro", "rw,nosuid,nodev,noexec"])

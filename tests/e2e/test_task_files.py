@@ -57,7 +57,7 @@ async def test_containers_see_configs(rig: Rig) -> None:
         await worker.state_of("one", TaskState.RUNNING)
         worker.put(task("three", ("sh", "-c", "cat /site"), configs=(SITE,)))
         await worker.state_of("three", TaskState.COMPLETE)
-        assert worker.log("three") == "listen 80\n"
+        assert await worker.output("three") == "listen 80\n"
         worker.remove("one", "two", "three")
         await worker.gone("one", "two", "three")
         assert not payloads.exists()

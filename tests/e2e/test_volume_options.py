@@ -66,7 +66,7 @@ async def run(*command: str) -> None:
 async def write(worker: RigWorker, task_id: str, mounts: tuple[Mount, ...], command: str, image: str = "web:1") -> str:
     worker.put(task(task_id, ("sh", "-c", command), mounts=mounts, image=image))
     await worker.state_of(task_id, COMPLETE)
-    return worker.log(task_id)
+    return await worker.output(task_id)
 
 
 async def test_memory_is_shared_until_its_last_user_has_gone(rig: Rig) -> None:
@@ -145,7 +145,7 @@ async def test_memory_of_a_container_bears_its_own_mode_where_the_image_has_a_di
             mounts = (Mount(type=MountType.TMPFS, target="/data", options=options),)
             worker.put(task(name, ("sh", "-c", f"{look}; true"), mounts=mounts))
             await worker.state_of(name, COMPLETE)
-            assert worker.log(name).replace("sh: /data/echo: Permission denied\n", "") == said
+            assert (await worker.output(name)).replace("sh: /data/echo: Permission denied\n", "") == said
 
 
 async def test_a_part_of_a_volume_is_all_that_a_task_sees(rig: Rig) -> None:

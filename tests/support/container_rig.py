@@ -281,6 +281,11 @@ class RigWorker:
         lines = path.read_text().splitlines() if path.exists() else []
         return "".join(str(msgspec.json.decode(line)["log"]) for line in lines)
 
+    async def output(self, task_id: str) -> str:
+        """Return all that a task has said which has ended: its state tells of the end before its log is complete."""
+        await until(lambda: self.logs.get(task_id) is None, f"the log of {task_id} is complete")
+        return self.log(task_id)
+
     def acknowledge(self) -> None:
         """Take note of all statuses, as a manager does."""
         while (batch := self.runner.reports.take()) is not None:

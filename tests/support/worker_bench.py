@@ -47,9 +47,12 @@ class Bench:
         return [c for c in self.manager.logs if c.subscription_id == subscription_id]
 
     async def finished(self, version: ServiceVersion, task_id: str = "task1") -> TaskStatus:
-        """Assign a task and return its final status."""
+        """Assign a task and return its final status, once its log is complete: that comes later."""
         self.manager.assign(version, task_id)
-        return await self.manager.status(task_id, TaskState.COMPLETE)
+        status = await self.manager.status(task_id, TaskState.COMPLETE)
+        if status.state is not TaskState.REJECTED:
+            await self.manager.until(lambda: self.worker.logs.get(task_id) is None, f"the log of {task_id} is complete")
+        return status
 
 
 @asynccontextmanager
