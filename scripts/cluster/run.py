@@ -19,6 +19,7 @@ from typing import Final
 
 from scripts.cluster import processes
 from swarmpy.daemon import proc
+from swarmpy.worker.machine.resources import total_memory_bytes
 from swarmpy.worker.volume.mounting import mount, unmount, unmount_below
 
 VARIABLE: Final = "SWARMPY_RUN"
@@ -80,7 +81,7 @@ def end_lost_runs(top: Path) -> list[Path]:
 def _begin(top: Path, *, in_memory: bool) -> tuple[Path, int]:
     while True:
         directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=top))
-        if in_memory and os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >= _LEAST_MEMORY_BYTES:
+        if in_memory and total_memory_bytes(Path("/proc/meminfo").read_text()) >= _LEAST_MEMORY_BYTES:
             with contextlib.suppress(PermissionError):
                 mount("tmpfs", str(directory), "tmpfs", 0, "")
         directory.chmod(0o711)  # tasks of other users have to pass

@@ -59,9 +59,8 @@ async def worker(rig: Rig) -> AsyncIterator[RigWorker]:
 
 async def said(worker: RigWorker, task_id: str, command: str, **fields: object) -> str:
     """Run a shell command in a container to its end; return what it said."""
-    worker.put(task(task_id, ("sh", "-c", command), **fields))  # type: ignore[arg-type]  # keywords of tests
-    await worker.state_of(task_id, COMPLETE)
-    return await worker.output(task_id)
+    assignment = task(task_id, ("sh", "-c", command), **fields)  # type: ignore[arg-type]  # keywords of tests
+    return await worker.run_to_end(assignment)
 
 
 async def test_a_container_has_namespaces_of_its_own_and_dockers_limits(worker: RigWorker) -> None:

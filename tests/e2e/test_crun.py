@@ -53,9 +53,7 @@ async def worker(rig: Rig, tmp_path: Path, request: pytest.FixtureRequest) -> As
 async def said(worker: RigWorker, command: str, *mounts: Mount) -> str:
     # An id of its own: the shim of a former task of that id may still be there, in a directory that is gone.
     task_id = f"task{next(NUMBERS)}"
-    worker.put(task(task_id, ("sh", "-c", command), mounts=mounts))
-    await worker.state_of(task_id, TaskState.COMPLETE)
-    return await worker.output(task_id)
+    return await worker.run_to_end(task(task_id, ("sh", "-c", command), mounts=mounts))
 
 
 @pytest.mark.parametrize("flags", ["ro", "rw,nosuid,nodev,noexec"])

@@ -55,9 +55,7 @@ async def test_containers_see_configs(rig: Rig) -> None:
         assert "Read-only file system" in said[3]
     async with rig.worker() as worker:  # without a manager that would answer
         await worker.state_of("one", TaskState.RUNNING)
-        worker.put(task("three", ("sh", "-c", "cat /site"), configs=(SITE,)))
-        await worker.state_of("three", TaskState.COMPLETE)
-        assert await worker.output("three") == "listen 80\n"
+        assert await worker.run_to_end(task("three", ("sh", "-c", "cat /site"), configs=(SITE,))) == "listen 80\n"
         worker.remove("one", "two", "three")
         await worker.gone("one", "two", "three")
         assert not payloads.exists()

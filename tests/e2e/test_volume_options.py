@@ -24,7 +24,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
 ]
-RUNNING, COMPLETE, REJECTED = TaskState.RUNNING, TaskState.COMPLETE, TaskState.REJECTED
+RUNNING, REJECTED = TaskState.RUNNING, TaskState.REJECTED
 TMPFS = {"type": "tmpfs", "device": "tmpfs", "o": "size=1m,uid=1000"}
 
 
@@ -64,9 +64,7 @@ async def run(*command: str) -> None:
 
 
 async def write(worker: RigWorker, task_id: str, mounts: tuple[Mount, ...], command: str, image: str = "web:1") -> str:
-    worker.put(task(task_id, ("sh", "-c", command), mounts=mounts, image=image))
-    await worker.state_of(task_id, COMPLETE)
-    return await worker.output(task_id)
+    return await worker.run_to_end(task(task_id, ("sh", "-c", command), mounts=mounts, image=image))
 
 
 async def test_memory_is_shared_until_its_last_user_has_gone(rig: Rig) -> None:
@@ -143,9 +141,8 @@ async def test_memory_of_a_container_bears_its_own_mode_where_the_image_has_a_di
             ("open", {"mode": "1777", "uid": "7", "exec": "true", "size": "10%"}, "1777 7\nruns\n"),
         ):
             mounts = (Mount(type=MountType.TMPFS, target="/data", options=options),)
-            worker.put(task(name, ("sh", "-c", f"{look}; true"), mounts=mounts))
-            await worker.state_of(name, COMPLETE)
-            assert (await worker.output(name)).replace("sh: /data/echo: Permission denied\n", "") == said
+            output = await worker.run_to_end(task(name, ("sh", "-c", f"{look}; true"), mounts=mounts))
+            assert output.replace("sh: /data/echo: Permission denied\n", "") == said
 
 
 async def test_a_part_of_a_volume_is_all_that_a_task_sees(rig: Rig) -> None:

@@ -286,6 +286,12 @@ class RigWorker:
         await until(lambda: self.logs.get(task_id) is None, f"the log of {task_id} is complete")
         return self.log(task_id)
 
+    async def run_to_end(self, assignment: Assignment) -> str:
+        """Run a task that is to complete, and return its output."""
+        self.put(assignment)
+        await self.state_of(assignment.id, TaskState.COMPLETE)
+        return await self.output(assignment.id)
+
     def acknowledge(self) -> None:
         """Take note of all statuses, as a manager does."""
         while (batch := self.runner.reports.take()) is not None:
