@@ -30,7 +30,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
 ]
-RUNNING, COMPLETE, FAILED = TaskState.RUNNING, TaskState.COMPLETE, TaskState.FAILED
+RUNNING, FAILED = TaskState.RUNNING, TaskState.FAILED
 SHUTDOWN, REJECTED = TaskState.SHUTDOWN, TaskState.REJECTED
 SERVE = ("sh", "-c", "mkdir -p /w; echo hello > /w/index.html; exec httpd -f -p 80 -h /w")
 FOREVER = ("sh", "-c", "trap 'echo bye; exit 7' TERM; echo up; while :; do sleep 0.05; done")
