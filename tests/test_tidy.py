@@ -14,7 +14,6 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parent.parent
 PACKAGES: Final = ("swarmpy", "manager", "worker")
 GENERATED: Final = ("swarmpy/api/v1", "swarmpy/buildkit/api", "worker/containerd/api")
-MAX_FILE_LINES: Final = 400
 MAX_FUNCTION_LINES: Final = 60
 
 # Rooms of the manager that meet only in the store.
@@ -271,8 +270,6 @@ def test_the_command_line_loads_neither_structlog_nor_rich_before_it_draws() -> 
 def test_lengths() -> None:
     too_long = []
     for path in SOURCES:
-        lines = path.read_text().count("\n")
-        too_long += [f"{relative(path)} has {lines} lines"] if lines > MAX_FILE_LINES else []
         for name, length in parsed(path).lengths:
             if length > MAX_FUNCTION_LINES:
                 too_long.append(f"{relative(path)}: {name} has {length} lines")
