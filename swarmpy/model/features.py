@@ -7,7 +7,7 @@ from typing import Final
 
 from swarmpy.errors import invalid
 
-LEVEL: Final = 6
+LEVEL: Final = 7
 """What this release can do."""
 
 CONFIGS: Final = 2
