@@ -31,7 +31,7 @@ from swarmpy.model.states import word
 from swarmpy.notation.names import service_name
 
 FILTERS: Final = ("id", "label", "mode", "name", "runtime")
-_WORDS: Final = {"rollback": ("previous",), "registryAuthFrom": ("spec", "previous-spec")}
+_WORDS: Final = {"rollback": ("none", "previous"), "registryAuthFrom": ("spec", "previous-spec")}
 """What parameters of an update may say. Credentials are kept by registry, whichever spec they came with."""
 
 
@@ -109,7 +109,7 @@ async def update(call: Call) -> web.Response:
     for name, known in _WORDS.items():
         if call.query(name) not in ("", *known):
             raise ApiError(400, f"unsupported {name} value {call.query(name)!r}: it is {' or '.join(known)}")
-    if call.query("rollback"):
+    if call.query("rollback") == "previous":
         if service.previous_spec is None:
             raise ApiError(
                 400, f"rpc error: code = FailedPrecondition desc = {service.id} does not have a previous spec"

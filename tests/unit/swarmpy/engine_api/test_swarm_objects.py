@@ -191,6 +191,16 @@ async def test_an_update_of_a_service_passes_over_no_word(api: Api) -> None:
     assert (await api(f"{update}&registryAuthFrom=previous-spec", **shown["Spec"]))[0] == 200
 
 
+async def test_rollback_none_is_a_plain_update(api: Api) -> None:
+    # Docker CLI 29 sends it with every update.
+    path = f"/services/{await make_web(api)}"
+    for value in ("1", "2"):
+        _, shown = await api(f"GET {path}")
+        spec = {**shown["Spec"], "Labels": {"step": value}}
+        assert (await api(f"POST {path}/update?version={shown['Version']['Index']}&rollback=none", **spec))[0] == 200
+        assert (await api(f"GET {path}"))[1]["Spec"]["Labels"] == {"step": value}
+
+
 @pytest.mark.parametrize("address", ["https://index.docker.io/v1/", "registry.example/team", ""])
 async def test_credentials_are_for_the_registry_of_the_image(api: Api, cluster: FakeCluster, address: str) -> None:
     auth = json.dumps({"username": "a", "password": "b", "serveraddress": address}).encode()
