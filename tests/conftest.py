@@ -1,4 +1,4 @@
-"""What all tests share: the rule for root-only tests, and how long properties are looked at."""
+"""What all tests share: plugins, the environment, and the profiles of hypothesis."""
 
 from __future__ import annotations
 
@@ -20,6 +20,8 @@ from hypothesis.internal.constants_ast import Constants
 
 from scripts.cluster.forks import shared_server
 from scripts.cluster.run import a_run
+from tests.support.needs import SEARCH_PATH
+from tests.support.needs_plugin import NeedsPlugin
 
 ROOT: Final = Path(__file__).parent.parent
 
@@ -56,6 +58,8 @@ sys.dont_write_bytecode = False
 def pytest_configure(config: pytest.Config) -> None:
     """Have the tests be one run, which leaves nothing but pytest's own directories: these are to be looked at."""
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", tempfile.gettempdir())
+    os.environ["PATH"] = SEARCH_PATH
+    config.pluginmanager.register(NeedsPlugin())
     stack = contextlib.ExitStack()
     config.add_cleanup(stack.close)
     stack.enter_context(a_run(in_memory=not os.environ.get("SWARMPY_ON_DISK")))
@@ -89,16 +93,3 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Have long modules begin first where processes share the tests, so that none of them is left alone at the end."""
     if config.getoption("dist", "no") != "no" or hasattr(config, "workerinput"):
         items.sort(key=lambda item: ("e2e" not in item.keywords, "slow" not in item.keywords))
-    skip_root_only(items)
-
-
-def skip_root_only(items: list[pytest.Item]) -> None:
-    """Skip root-only tests for other users; where CI demands them, being another user is a failure instead."""
-    if os.geteuid() == 0:
-        return
-    reason = "needs root: cgroups, namespaces and other users"
-    for item in items:
-        if "root" in item.keywords:
-            if os.environ.get("SWARMPY_REQUIRE_ROOT_TESTS"):
-                raise pytest.UsageError("SWARMPY_REQUIRE_ROOT_TESTS is set, but this is not root")
-            item.add_marker(pytest.mark.skip(reason=reason))

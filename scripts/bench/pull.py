@@ -20,7 +20,7 @@ from scripts.bench.report import median, report, table
 from swarmpy.clock import SystemClock
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.worker.image.images import Images
-from tests.support import containerd_process, docker_registry
+from tests.support import needs
 from tests.support.containerd_process import NAMESPACE, ContainerdProcess
 from tests.support.docker_registry import DockerRegistry
 from tests.support.images import Entry, ImageBuilder, push, tar_bytes
@@ -38,8 +38,8 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3, help="pulls of each client")
     parser.add_argument("--layers-at-once", type=int, default=3, help="of ours; ctr's default is 3 as well")
     args = parser.parse_args()
-    if missing := docker_registry.lacking() or containerd_process.lacking():
-        print(f"skipped: {missing}")
+    if missing := needs.unmet("root", "containerd", "docker-registry"):
+        print(f"skipped: {needs.remedies(missing)}")
         return 0
     with DockerRegistry() as registry:
         publish(registry, args.size_mb, args.layers)

@@ -8,18 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from scripts.bench.dockers import Dockers, why_not
-from tests.support.container_node import lacking
+from scripts.bench.dockers import Dockers
 from tests.support.single_node import single_node
 
 DOCKER = shutil.which("docker")
-REASON = lacking() or why_not() or ("" if DOCKER else "not installed: docker (Debian: docker.io)")
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "Docker can be run"),
-    pytest.mark.asyncio,
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio, pytest.mark.needs("dockerd", "docker")]
 LINES = (
     "network create -d overlay --subnet 10.77.0.0/24 --attachable front",
     "config create -l a=b page -",

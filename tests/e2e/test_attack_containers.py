@@ -16,16 +16,13 @@ from scripts.cluster import Node, until
 from scripts.cluster.node import PROGRAM
 from scripts.cluster.processes import await_true, runs
 from tests.support import docker_registry
-from tests.support.container_node import lacking
 from tests.support.images import busybox_image, push
 from tests.support.single_node import single_node
 
-REASON = lacking() or docker_registry.lacking()
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
     pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.needs("containers", "docker-registry"),
 ]
 FOREVER = "trap 'exit 0' TERM; while :; do sleep 0.05; done"
 TALKER = "trap 'echo bye; echo failed >&2; exit 3' USR1; echo begun; while :; do sleep 0.05; done"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 import subprocess
 import tempfile
@@ -125,8 +124,7 @@ def small_disk() -> Iterator[Path]:
     disk.rmdir()
 
 
-@pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount file systems")
+@pytest.mark.needs("root")
 async def test_on_a_full_disk_what_was_killed_runs_again(small_disk: Path) -> None:
     async with Swarm(2, state_dirs={"node2": small_disk / "state"}) as swarm:
         node = swarm.nodes[1]

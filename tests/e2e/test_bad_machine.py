@@ -23,10 +23,9 @@ from tests.support.swarm import Swarm, process
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount file systems"),
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.xdist_group("bad_machine"),
+    pytest.mark.needs("root"),
 ]
 
 SEGMENT_MB = DEFAULT_SEGMENT_BYTES >> 20

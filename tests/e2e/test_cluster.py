@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -11,7 +10,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from scripts.cluster import Cluster, Localhost, Namespaces, Node, can_make_namespaces, until
+from scripts.cluster import Cluster, Localhost, Namespaces, Node, until
 from scripts.cluster.processes import runs
 from swarmpy.daemon import proc
 from swarmpy.model.node import Node as NodeRow
@@ -113,9 +112,7 @@ async def test_what_a_node_leaves_is_told(tmp_path: Path, sleeper: subprocess.Po
     assert node.stopped() == []
 
 
-@pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make network namespaces")
-@pytest.mark.skipif(not can_make_namespaces(), reason="no network namespaces here: install iproute2 and util-linux")
+@pytest.mark.needs("netns")
 async def test_links_are_cut_and_restored() -> None:
     network = Namespaces()
     async with Cluster(workers=2, spec=PATIENT, network=network) as cluster:

@@ -15,11 +15,7 @@ from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
 from swarmpy.node_file import NAME
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root: only there a node has a Docker socket by default"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("root")]
 
 
 async def test_a_worker_answers_what_is_asked_about_the_cluster() -> None:

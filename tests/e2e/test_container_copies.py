@@ -17,16 +17,13 @@ from scripts.cluster import Node, until
 from scripts.cluster.node import PROGRAM
 from swarmpy.worker.volume.mounting import mounts_below
 from tests.support import docker_registry
-from tests.support.container_node import lacking
 from tests.support.images import Entry, busybox_image, directory, push, symlink
 from tests.support.single_node import remove_containers, single_node
 
-REASON = lacking() or docker_registry.lacking()
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
     pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.needs("containers", "docker-registry"),
 ]
 
 

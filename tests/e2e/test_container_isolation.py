@@ -14,16 +14,13 @@ import pytest_asyncio
 from scripts.cluster import Node, until
 from swarmpy.node_file import NAME
 from tests.support import docker_registry
-from tests.support.container_node import lacking
 from tests.support.images import busybox_image, push
 from tests.support.single_node import single_node
 
-REASON = lacking() or docker_registry.lacking() or ("" if Path("/dev/fuse").exists() else "there is no /dev/fuse")
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
     pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.needs("containers", "docker-registry", "fuse"),
 ]
 OPEN_FUSE = "exec 3<>/dev/fuse && echo opened"
 MAKE_FUSE = "mknod /tmp/fuse c 10 229 && exec 3<>/tmp/fuse"

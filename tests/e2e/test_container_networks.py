@@ -9,14 +9,9 @@ import pytest
 
 from scripts.cluster import Node
 from swarmpy.docker_names import task_host
-from tests.support.container_node import lacking
 from tests.support.overlay_swarm import IMAGE, SERVE, OverlaySwarm, counts, service
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 SERVE_NAME: Final = "mkdir -p /w; echo $0 > /w/index.html; exec httpd -f -p 80 -h /w"
 
 

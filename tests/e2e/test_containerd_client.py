@@ -34,13 +34,9 @@ from swarmpy.worker.containerd.types import (
     content_resource,
     snapshot_resource,
 )
-from tests.support.container_node import ContainerNode, lacking
+from tests.support.container_node import ContainerNode
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 
 KEEP = {"containerd.io/gc.root": "test"}
 

@@ -14,14 +14,10 @@ from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.driver import choose_driver
 from swarmpy.worker.containerd.runtime import read_runtime
 from swarmpy.worker.containerd.types import Event, ProcessStatus, TaskExit
-from tests.support.container_node import ContainerNode, kill_hard, lacking
+from tests.support.container_node import ContainerNode, kill_hard
 from tests.support.node_process import DEADLINE_S, NodeProcess, until
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 
 FOREVER = ("sh", "-c", "trap 'exit 7' TERM; while :; do sleep 0.05; done")
 

@@ -19,17 +19,12 @@ from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.node_file import NodeFile
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
-from tests.support.container_node import lacking
 from tests.support.container_rig import ADDRESS, Rig, RigWorker, until
 from tests.support.container_tasks import task
 from tests.support.images import Entry, busybox_image, directory
 from tests.support.ports import free_port
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 RUNNING, FAILED = TaskState.RUNNING, TaskState.FAILED
 SHUTDOWN, REJECTED = TaskState.SHUTDOWN, TaskState.REJECTED
 SERVE = ("sh", "-c", "mkdir -p /w; echo hello > /w/index.html; exec httpd -f -p 80 -h /w")

@@ -16,16 +16,11 @@ import pytest
 from swarmpy.daemon import proc
 from swarmpy.model.states import TaskState
 from swarmpy.worker.containerd.runtime import namespace_of
-from tests.support.container_node import lacking
 from tests.support.container_rig import DEADLINE_S, Rig, until
 from tests.support.container_tasks import task
 from tests.support.programs import Child
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 RUNNING, FAILED, SHUTDOWN = TaskState.RUNNING, TaskState.FAILED, TaskState.SHUTDOWN
 ENDS_BY_SIGNAL = ("sh", "-c", "trap 'exit 9' USR1; while :; do sleep 0.05; done")
 FOREVER = ("sh", "-c", "trap 'exit 7' TERM; while :; do sleep 0.05; done")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import shutil
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Final
@@ -15,13 +14,11 @@ from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.node_file import NodeFile
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
-from tests.support.container_node import lacking
 from tests.support.container_rig import Rig, RigWorker
 from tests.support.container_tasks import task
 from tests.support.images import busybox_image, directory
 
-REASON = lacking() or ("" if shutil.which("crun") else "not installed: crun")
-pytestmark = [pytest.mark.e2e, pytest.mark.root, pytest.mark.skipif(bool(REASON), reason=REASON or "crun can be run")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "crun")]
 NUMBERS: Final = itertools.count()
 
 # crun refuses a machine whose controllers are spread over both versions of control groups: it is shown the first alone.

@@ -6,7 +6,6 @@ import asyncio
 import gzip
 import io
 import os
-import shutil
 import tarfile
 import time
 from collections.abc import AsyncIterator, Iterator
@@ -18,16 +17,11 @@ import pytest_asyncio
 
 from swarmpy.model.spec import ContainerSpec, Isolation, ServiceSpec, TaskSpec
 from tests.support.buildkit_client import Files, asking, build, serving
-from tests.support.docker_cli import DEADLINE_S, REASON, Docker
+from tests.support.docker_cli import DEADLINE_S, Docker
 from tests.support.images import ImageBuilder, busybox_entries, tar_bytes, write_layout_tar
 from tests.support.single_node import single_node
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
-    pytest.mark.asyncio(loop_scope="module"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers", "docker")]
 SOCKETS = """
 [[docker.sockets]]
 path = "HERE/docker.sock"
@@ -192,7 +186,7 @@ async def test_files_both_ways(docker: Docker, tmp_path: Path) -> None:
     await docker("rm files")
 
 
-@pytest.mark.skipif(shutil.which("buildah") is None, reason="not installed: buildah (Debian: buildah)")
+@pytest.mark.needs("buildah")
 async def test_a_build(docker: Docker, tmp_path: Path) -> None:
     (tmp_path / "note").write_text("from here")
     (tmp_path / "Dockerfile").write_text("FROM box\nARG WHO\nCOPY note /\nRUN echo $WHO >> /note\nCMD cat /note\n")

@@ -8,12 +8,9 @@ import socket
 import pytest
 
 from swarmpy.docker_names import task_host
-from swarmpy.worker.network.esp.ability import why_unencrypted
-from tests.support.container_node import lacking
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, service
 
-REASON = lacking() or why_unencrypted()
-pytestmark = [pytest.mark.e2e, pytest.mark.root, pytest.mark.skipif(bool(REASON), reason=REASON or "it can")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "ipsec")]
 
 IP = 0x0800
 UDP, ESP = 17, 50

@@ -12,11 +12,7 @@ import pytest
 
 from scripts.cluster import Cluster
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount file systems"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("root")]
 DISK_BYTES = 1 << 30
 
 

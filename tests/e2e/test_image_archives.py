@@ -7,7 +7,6 @@ import gzip
 import io
 import json
 import random
-import shutil
 import tarfile
 from pathlib import Path
 
@@ -22,9 +21,8 @@ from swarmpy.registry.transport import Patience
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.image.assembly import ImageRoom, image_room
 from swarmpy.worker.image.fetch import ingest_ref
-from tests.support.containerd_process import NAMESPACE, ContainerdProcess, lacking
+from tests.support.containerd_process import NAMESPACE, ContainerdProcess
 from tests.support.docker_registry import USER, DockerRegistry
-from tests.support.docker_registry import lacking as lacking_registry
 from tests.support.image_room import DRIVER, clear
 from tests.support.images import (
     Entry,
@@ -37,12 +35,7 @@ from tests.support.images import (
     write_layout_tar,
 )
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containerd can be run"),
-]
-needs_registry = pytest.mark.skipif(bool(lacking_registry()), reason=lacking_registry() or "docker-registry can be run")
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
 
 
 def room(client: Containerd) -> ImageRoom:
@@ -132,11 +125,10 @@ async def test_our_archives_are_read_by_others(parts: ImageRoom, tmp_path: Path,
         (row,) = json.load(archive.extractfile("manifest.json") or io.BytesIO())
         assert row["RepoTags"] == ["web:1"]
         assert set(row["Layers"]) < set(archive.getnames())
-    if shutil.which("ctr"):
-        command = ["ctr", "--address", str(containerd.socket), "--namespace", NAMESPACE, "image", "import"]
-        other = await asyncio.create_subprocess_exec(*command, str(tmp_path / "out.tar"), stdout=-1)
-        assert b"library/web:1" in (await other.communicate())[0]
-        assert other.returncode == 0
+    command = ["ctr", "--address", str(containerd.socket), "--namespace", NAMESPACE, "image", "import"]
+    other = await asyncio.create_subprocess_exec(*command, str(tmp_path / "out.tar"), stdout=-1)
+    assert b"library/web:1" in (await other.communicate())[0]
+    assert other.returncode == 0
 
 
 @pytest.mark.parametrize(
@@ -246,7 +238,7 @@ async def test_history_keeps_the_newest(parts: ImageRoom, tmp_path: Path) -> Non
     assert left == [("3",), ("2",)]
 
 
-@needs_registry
+@pytest.mark.needs("docker-registry")
 @pytest.mark.parametrize("password", [False, True])
 async def test_pushed_to_and_pulled_from_debians_registry(
     parts: ImageRoom, client: Containerd, tmp_path: Path, password: bool
@@ -267,7 +259,7 @@ async def test_pushed_to_and_pulled_from_debians_registry(
         assert (await room(client).images.ensure(name, auth=auth)).manifest_digest == image.manifest_digest
 
 
-@needs_registry
+@pytest.mark.needs("docker-registry")
 async def test_what_plain_requests_pushed_is_pulled(parts: ImageRoom) -> None:
     built = index(busybox_image(docker=True), ImageBuilder().build(platform="linux/s390x"))
     with DockerRegistry() as registry:

@@ -11,16 +11,12 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.image.fetch import ingest_ref
-from tests.support.containerd_process import ContainerdProcess, lacking
+from tests.support.containerd_process import ContainerdProcess
 from tests.support.image_room import DRIVER, big, clear, make
 from tests.support.images import ImageBuilder, busybox_image
 from tests.support.registries import ScriptedRegistry, Stall
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containerd can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import tarfile
 from pathlib import Path
 
@@ -12,19 +11,14 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.worker.containerd.client import Containerd
-from tests.support.containerd_process import lacking
 from tests.support.image_room import DRIVER, big, make, mounted
 from tests.support.images import Entry, ImageBuilder, directory, hard_link, symlink
 from tests.support.registries import ScriptedRegistry
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containerd can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
 
 
-@pytest.mark.skipif(not shutil.which("zstd"), reason="the program zstd is not installed")
+@pytest.mark.needs("zstd")
 async def test_layers_of_every_compression(client: Containerd, registry: ScriptedRegistry, tmp_path: Path) -> None:
     builder = ImageBuilder()
     for compression in ("none", "gzip", "zstd"):
@@ -89,10 +83,8 @@ async def test_a_hard_link_out_of_the_layer_is_refused(client: Containerd, regis
     assert await client.snapshots(DRIVER).list() == ()
 
 
-@pytest.mark.parametrize("compression", ["gzip", "zstd"])
+@pytest.mark.parametrize("compression", ["gzip", pytest.param("zstd", marks=pytest.mark.needs("zstd"))])
 async def test_a_bomb_is_stopped(client: Containerd, registry: ScriptedRegistry, compression: str) -> None:
-    if compression == "zstd" and not shutil.which("zstd"):
-        pytest.skip("the program zstd is not installed")
     bomb = ImageBuilder().layer([Entry(f"zeros-{n}", bytes(32 << 20)) for n in range(4)], compression).build()
     registry.add("web", "1", bomb)
     settings = RegistrySettings(max_unpacked_layer_bytes=10 << 20, max_unpacked_image_bytes=1 << 40)

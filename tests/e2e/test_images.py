@@ -16,16 +16,11 @@ from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import Container
 from swarmpy.worker.image.fetch import ingest_ref
 from swarmpy.worker.image.types import Image, PullEvent, Root, Stage, image_labels
-from tests.support.containerd_process import lacking
 from tests.support.image_room import DRIVER, big, make, mounted
 from tests.support.images import Entry, ImageBuilder, busybox_image, index
 from tests.support.registries import Lie, ScriptedRegistry, Stall, Status, Truncate
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containerd can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
 
 
 async def test_pulled_unpacked_and_ready_for_a_container(

@@ -14,18 +14,14 @@ import pytest_asyncio
 from scripts.cluster import Node, until
 from scripts.cluster.command_line import Output
 from swarmpy.worker.volume.mounting import mount_points
-from tests.support import docker_registry
-from tests.support.container_node import lacking
 from tests.support.docker_registry import USER, DockerRegistry
 from tests.support.images import ImageBuilder, busybox_entries, busybox_image, push
 from tests.support.single_node import single_node
 
-REASON = lacking() or docker_registry.lacking()
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
     pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.needs("containers", "docker-registry"),
 ]
 
 
@@ -112,7 +108,7 @@ CMD ["cat", "/greeting"]
 """
 
 
-@pytest.mark.skipif(shutil.which("buildah") is None, reason="not installed: buildah (Debian: buildah)")
+@pytest.mark.needs("buildah")
 async def test_a_dockerfile_is_built(node: Node, registry: DockerRegistry, tmp_path: Path) -> None:
     context, storage = tmp_path / "context", tmp_path / "storage.conf"
     context.mkdir()

@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 from pathlib import Path
-from typing import Final
 
 import pytest
 
@@ -15,16 +14,10 @@ from scripts.keep_state import NODE, ROWS
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.model.config import ConfigSpec
-from tests.support.container_node import lacking
 from tests.support.kept_states import STATES, in_place
 from tests.support.managers import running
 
-REASON: Final = lacking()
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 
 
 @pytest.mark.parametrize("archive", STATES, ids=lambda path: path.name.partition(".")[0])

@@ -20,12 +20,11 @@ from swarmpy.worker.network.link.pool import Surroundings
 from swarmpy.worker.network.machine import Machine
 from swarmpy.worker.network.reach import Reach
 from swarmpy.worker.network.wiring import Link, Wiring
-from tests.support.docker_cli import REASON, Docker
-from tests.support.link_hosts import Host, Hosts, connect, listening, needs_root, reaches
+from tests.support.docker_cli import Docker
+from tests.support.link_hosts import Host, Hosts, connect, listening, reaches
 from tests.support.overlay_swarm import IMAGE, SERVE, OverlaySwarm, counts, service
 
-pytestmark = [pytest.mark.e2e, pytest.mark.root, needs_root]
-needs_docker = pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run")
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 STACK = """
 services: {one: {image: "web:1", command: sleep 1000, networks: [lan]}}
 networks:
@@ -156,7 +155,7 @@ def test_only_links_of_vlans_that_were_made_for_tasks_are_removed(hosts: Hosts) 
                 on_host(host, "ip", "link", "delete", "up0.7")
 
 
-@needs_docker
+@pytest.mark.needs("containers", "docker")
 async def test_a_swarm_s_services_are_on_the_lan(tmp_path: Path) -> None:
     async with OverlaySwarm(2) as swarm:
         before = [counts(node) for node in swarm.nodes]

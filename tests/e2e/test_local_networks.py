@@ -11,19 +11,15 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from docker import DockerClient
 
 from scripts.cluster.waiting import until
-from tests.support.docker_cli import COMPOSE, REASON, Docker
+from tests.support.docker_cli import COMPOSE, Docker
 from tests.support.images import busybox_image, write_layout_tar
 from tests.support.ports import free_port
 from tests.support.single_node import single_node
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
-    pytest.mark.asyncio(loop_scope="module"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers", "docker")]
 SHOP = """
 services:
   db:
@@ -139,7 +135,7 @@ async def test_subnets_and_addresses_can_be_chosen(docker: Docker, networks: Non
     assert (await docker(f"run --rm --network chosen --mac-address {mac} box ping -c1 fixed")).status == 0
     taken = await docker("run --rm --name late --network chosen --ip 10.77.0.7 box true")
     assert (taken.status, "Address already in use" in taken.err) == (125, True)
-    assert "No such" in (await docker("inspect late")).err
+    assert "no such" in (await docker("inspect late")).err.lower()
     assert "network nosuch not found" in (await docker("run --rm --network nosuch box true")).err
     await docker("rm -f first fixed")
     assert (await docker("network rm chosen")).status == 0
@@ -217,7 +213,7 @@ async def test_our_own_command_line_makes_them_where_there_is_no_swarm(docker: D
     await node.cli("network", "rm", "own")
 
 
-@pytest.mark.skipif(COMPOSE is None, reason="not installed: docker-compose (PyPI: compose-go)")
+@pytest.mark.needs("docker-compose")
 async def test_compose_brings_a_project_up_changes_it_and_takes_it_down(docker: Docker, tmp_path: Path) -> None:
     port = free_port()
     file = tmp_path / "compose.yaml"
@@ -248,7 +244,7 @@ async def test_compose_brings_a_project_up_changes_it_and_takes_it_down(docker: 
     assert (left.out, (await docker("volume ls -q")).out) == ("", "")
 
 
-@pytest.mark.skipif(COMPOSE is None, reason="not installed: docker-compose (PyPI: compose-go)")
+@pytest.mark.needs("docker-compose")
 async def test_compose_has_services_share_what_they_are_to(docker: Docker, tmp_path: Path) -> None:
     (tmp_path / "compose.yaml").write_text(LAB)
     (tmp_path / "word").write_text("secret\n")
@@ -270,10 +266,8 @@ async def test_compose_has_services_share_what_they_are_to(docker: Docker, tmp_p
 
 
 async def test_docker_py_uses_them(docker: Docker) -> None:
-    client_of = pytest.importorskip("docker").DockerClient
-
     def use() -> None:
-        client = client_of(base_url=docker.host)
+        client = DockerClient(base_url=docker.host)
         made = client.networks.create("py", driver="bridge", labels={"of": "test"}, check_duplicate=True)
         assert [one.name for one in client.networks.list(filters={"label": "of=test"})] == ["py"]
         settings = {"py": client.api.create_endpoint_config(aliases=["www"])}

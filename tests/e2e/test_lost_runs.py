@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from scripts.cluster import can_make_namespaces
 from scripts.cluster.processes import runs
 from scripts.cluster.run import VARIABLE, end_lost_runs
 
@@ -57,8 +56,7 @@ def test_only_runs_that_are_gone_are_ended(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [other], "a run that ends by itself leaves nothing either"
 
 
-@pytest.mark.root
-@pytest.mark.skipif(not can_make_namespaces(), reason="no network namespaces here: install iproute2 and util-linux")
+@pytest.mark.needs("netns")
 def test_mounts_and_namespaces_go_with_their_run(tmp_path: Path) -> None:
     with begun(tmp_path) as (lost, directory, _, name):
         (directory / "disk").mkdir()

@@ -11,15 +11,11 @@ import pytest
 
 from swarmpy.worker.network.nft.conntrack import Conntrack
 from swarmpy.worker.network.nft.host_rules import Publication
-from tests.support.netlab import cannot, datagram, greeting, tcp_server, udp_server
+from tests.support.netlab import datagram, greeting, tcp_server, udp_server
 from tests.support.nft_host import HOST, OUTSIDE, TASKS, HostLab
 from tests.support.nft_vips import CLIENT, VIP, VipLab, backend, vip
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(cannot()), reason=cannot()),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]
 
 
 @pytest.fixture

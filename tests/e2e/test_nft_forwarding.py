@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -12,18 +11,12 @@ import pytest
 from swarmpy.worker.network.nft.forwarding import Forwarding
 from swarmpy.worker.network.nft.host_rules import Publication
 from swarmpy.worker.network.nft.legacy_iptables import LegacyTables
-from tests.support.netlab import Space, cannot, tcp_server
+from tests.support.netlab import Space, tcp_server
 from tests.support.nft_host import HOST, KEY, LINKS, OUTSIDE, TASKS, HostLab
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(cannot()), reason=cannot()),
-]
-LEGACY = shutil.which("iptables-legacy", path="/usr/sbin:/sbin:/usr/bin")
-IPTABLES = shutil.which("iptables-nft", path="/usr/sbin:/sbin:/usr/bin")
-needs_iptables = pytest.mark.skipif(IPTABLES is None, reason="iptables-nft not found: apt-get install iptables")
-needs_legacy = pytest.mark.skipif(LEGACY is None, reason="iptables-legacy not found: apt-get install iptables")
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]
+LEGACY = "iptables-legacy"
+IPTABLES = "iptables-nft"
 DOCKERS = """
 table ip filter {
     chain DOCKER-USER { counter return; }
@@ -65,7 +58,7 @@ def legacy_of(space: Space) -> LegacyTables:
     """Return the older tables of a namespace: the kernel shows them to a process that is in it."""
     names = space.path.with_name("ip_tables_names")
     names.write_text(space.run("cat", "/proc/net/ip_tables_names"))
-    return LegacyTables([["nsenter", f"--net={space.path}", LEGACY or "iptables-legacy"]], in_use=names)
+    return LegacyTables([["nsenter", f"--net={space.path}", LEGACY]], in_use=names)
 
 
 def works(lab: HostLab) -> bool:
@@ -162,9 +155,8 @@ def test_other_chains_that_drop_are_named_and_left_alone(lab: HostLab) -> None:
     assert forwarding(lab).ensure() == ()
 
 
-@needs_iptables
+@pytest.mark.needs("iptables")
 def test_iptables_reads_the_rules_as_its_own(lab: HostLab) -> None:
-    assert IPTABLES is not None, "or it is skipped"
     for words in ("-P FORWARD DROP", "-N DOCKER-USER", "-A FORWARD -j DOCKER-USER"):
         lab.host.run(IPTABLES, *words.split())
     before = lab.host.run(IPTABLES, "-S")
@@ -183,9 +175,8 @@ def test_iptables_reads_the_rules_as_its_own(lab: HostLab) -> None:
     assert lab.host.run(IPTABLES, "-S") == before
 
 
-@needs_legacy
+@pytest.mark.needs("iptables")
 def test_the_older_tables_are_no_obstacle(lab: HostLab) -> None:
-    assert LEGACY is not None, "or it is skipped"
     for words in ("-P FORWARD DROP", "-N DOCKER-USER", "-A DOCKER-USER -j RETURN", "-A FORWARD -j DOCKER-USER"):
         lab.host.run(LEGACY, *words.split())
     before = lab.host.run(LEGACY, "-S")

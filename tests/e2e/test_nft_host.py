@@ -13,14 +13,10 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS, Links, Publication, Transport
 from swarmpy.worker.network.nft.host_table import HostTable
-from tests.support.netlab import PATIENCE_S, cannot, datagram, greeting, tcp_server, udp_server
+from tests.support.netlab import PATIENCE_S, datagram, greeting, tcp_server, udp_server
 from tests.support.nft_host import HOST, KEY, LINKS, OUTSIDE, TASKS, HostLab
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(cannot()), reason=cannot()),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]
 
 
 LED = """

@@ -26,14 +26,10 @@ from swarmpy.worker.network.publishing import Way
 from swarmpy.worker.network.task_liveness import Place as Port
 from swarmpy.worker.network.udp_flows import ANSWER_S
 from tests.support.clock import FakeClock
-from tests.support.netlab import cannot, datagram, greeting, tcp_server, udp_server
+from tests.support.netlab import datagram, greeting, tcp_server, udp_server
 from tests.support.nft_host import HOST, KEY, OUTSIDE, TASKS, HostLab
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(cannot()), reason=cannot()),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]
 
 WEB = Entry(IPv4Address(HOST), 8080)
 

@@ -16,14 +16,10 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.network.nft.vip import Vip
 from swarmpy.worker.network.nft.vips import VipTable
-from tests.support.netlab import cannot, datagram, greeting, ping, tcp_server, udp_server
+from tests.support.netlab import datagram, greeting, ping, tcp_server, udp_server
 from tests.support.nft_vips import CLIENT, VIP, VipLab, backend, vip
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(cannot()), reason=cannot()),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]
 BACKENDS = 3
 TEXTS = Path(__file__).parent.parent / "testdata" / "nft"
 

@@ -21,15 +21,10 @@ from swarmpy.docker_names import task_host
 from swarmpy.model.spec import EndpointSpec, NetworkAttachment, PortSpec
 from swarmpy.model.states import EndpointMode, NetworkDriver
 from swarmpy.model.task import Task
-from tests.support.container_node import lacking
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, counts, service
 from tests.support.swarm import whoami
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 
 OUTSIDE: Final = "10.99.0.1"
 PUBLISHED: Final = 8080

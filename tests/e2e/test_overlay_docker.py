@@ -11,19 +11,13 @@ from typing import Final
 import msgspec
 import pytest
 
-from scripts.bench.dockers import Daemon, why_not
+from scripts.bench.dockers import Daemon
 from scripts.cluster import Node
 from swarmpy.docker_names import task_host
 from swarmpy.model.spec import EndpointSpec, PortSpec
-from tests.support.container_node import lacking
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, service
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-    pytest.mark.skipif(why_not() is not None, reason=why_not() or "dockerd can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("dockerd")]
 
 PUBLISHED: Final = 8080
 WITH_RULES: Final = ("--iptables=true", "--ip6tables=false", "--storage-driver=vfs", "--bip=172.31.255.1/24")

@@ -22,18 +22,12 @@ from swarmpy.model.spec import NetworkAttachment, UpdateConfig
 from swarmpy.model.states import Availability, NodeState, UpdateOrder
 from swarmpy.model.task import Task
 from swarmpy.worker.machine.namespace import open_in
-from tests.support.container_node import lacking
 from tests.support.heartbeats import silence_is_noticed
 from tests.support.load import Load
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, counts, service
 from tests.support.swarm import TARGET, whoami, with_env
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-    pytest.mark.asyncio(loop_scope="module"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers")]
 
 REPLICAS: Final = 4
 SOON_S: Final = 2.0

@@ -9,18 +9,14 @@ from typing import Final
 import pytest
 import pytest_asyncio
 
-from tests.support.container_node import lacking
-from tests.support.docker_registry import lacking as lacking_registry
 from tests.support.pages import Command, blocks, commands
 from tests.support.reader import Reader
 from tests.support.typist import LAST_BYTES, Typist
 
-REASON: Final = lacking() or lacking_registry()
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
     pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.needs("containers", "docker-registry"),
 ]
 
 PAGES: Final = (

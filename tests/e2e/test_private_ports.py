@@ -11,18 +11,12 @@ import pytest
 from scripts.cluster import Node, Place
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.task import Task
-from tests.support.container_node import lacking
 from tests.support.link_hosts import connect
 from tests.support.load import Load
 from tests.support.overlay_swarm import OverlaySwarm
 from tests.support.swarm import whoami
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.slow,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("containers")]
 PUBLISHED, REPLICAS = 8080, 2
 STRANGER, ELSEWHERE = 90, 91  # places on the wire that no node begins with
 

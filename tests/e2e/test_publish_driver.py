@@ -19,7 +19,6 @@ from swarmpy.worker.engine import node_key
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.phrases import UDP
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
-from swarmpy.worker.network.link.ability import why_unsupported
 from swarmpy.worker.network.nft.ingress import PORTS, PREFIX
 from tests.support.datagrams import echoes, lose_none
 from tests.support.load import Load
@@ -27,10 +26,9 @@ from tests.support.swarm import Swarm, accepts, who_answers, whoami, with_env
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(why_unsupported()), reason=why_unsupported() or "the kernel can be told"),
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.xdist_group("publish_driver"),
+    pytest.mark.needs("root"),
 ]
 
 OPTIONS = (*STOP_TASKS, "--publish-driver", "nftables")

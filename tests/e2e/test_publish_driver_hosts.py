@@ -24,7 +24,6 @@ from swarmpy.worker.engine import node_key
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 from swarmpy.worker.network.nft.ingress import PORTS, PORTS_ANY, PREFIX
-from tests.support.container_node import lacking
 from tests.support.link_hosts import connect
 from tests.support.load import Load
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, service
@@ -32,11 +31,10 @@ from tests.support.swarm import TARGET, WHOAMI, process, whoami, with_env
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
     pytest.mark.slow,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.xdist_group("publish_driver_hosts"),
+    pytest.mark.needs("containers"),
 ]
 
 PORT, WEB_PORT, HOST_PORT, OWN_PORT = 8390, 8391, 8392, 8393

@@ -104,7 +104,7 @@ def small_fs(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", str(mount_point)], check=True)
 
 
-@pytest.mark.root
+@pytest.mark.needs("root")
 async def test_a_full_file_system_refuses_and_recovers_without_a_restart(small_fs: Path) -> None:
     ballast = small_fs / "ballast"
     async with child(small_fs / "raft", 1) as running:

@@ -9,15 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.netlab import Lab, cannot
+from tests.support.netlab import Lab
 from tests.support.pages import ROOT, blocks
 
-REASON = cannot()
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "there can be a network for it"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]
 
 
 def test_a_node_of_your_own(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
 import subprocess
 import tempfile
@@ -191,8 +190,7 @@ def small_disk(size_mb: int) -> Iterator[Path]:
         directory.rmdir()
 
 
-@pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount file systems")
+@pytest.mark.needs("root")
 async def test_a_disk_without_space_for_the_log_restores_nothing() -> None:
     with small_disk((DEFAULT_SEGMENT_BYTES >> 20) // 2) as disk:
         async with Swarm(1, state_dirs={"node2": disk / "state"}) as swarm:

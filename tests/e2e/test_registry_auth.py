@@ -12,18 +12,11 @@ import pytest
 from scripts.cluster import Node
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from tests.support import docker_registry
-from tests.support.container_node import lacking
 from tests.support.docker_registry import USER, DockerRegistry
 from tests.support.images import busybox_image, push
 from tests.support.swarm import Swarm
 
-REASON = lacking() or docker_registry.lacking()
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "docker-registry")]
 BASIC = {"Authorization": f"Basic {b64encode(f'{USER.username}:{USER.password}'.encode()).decode()}"}
 CREATE = (
     "service",

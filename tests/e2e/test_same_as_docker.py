@@ -11,20 +11,17 @@ from typing import Final
 
 import pytest
 
-from scripts.bench.dockers import SEARCHED, Dockers, why_not
-from tests.support.container_node import lacking
+from scripts.bench.dockers import SEARCHED, Dockers
 from tests.support.docker_requests import answers, differences, read_requests
 from tests.support.images import busybox_entries, tar_bytes
 from tests.support.single_node import single_node
 
-REASON = lacking() or why_not()
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
     pytest.mark.slow,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "Docker can be run"),
     pytest.mark.asyncio,
     pytest.mark.timeout(600),
+    pytest.mark.needs("dockerd"),
 ]
 DATA: Final = Path(__file__).parent.parent / "testdata" / "engine_api"
 IMAGE: Final = ("-c", "CMD sh", "-c", "ENV PATH=/bin", "-", "box:latest")

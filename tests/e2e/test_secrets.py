@@ -9,15 +9,10 @@ import pytest
 
 from scripts.cluster import Node
 from swarmpy.model.task import Task
-from tests.support.container_node import lacking
 from tests.support.images import busybox_image, write_layout_tar
 from tests.support.swarm import Swarm
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 WHOLE = "a-line-that-is-nowhere-else"
 CREATE = ("service", "create", "-d", "--name", "web", "--replicas", "2", "--restart-condition", "none")
 SHOW = ("sh", "-c", "trap 'exit 0' TERM; cat $FILES; sleep 1000 & wait")

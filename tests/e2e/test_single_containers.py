@@ -20,16 +20,13 @@ import pytest_asyncio
 from scripts.cluster import Node, until
 from scripts.cluster.node import PROGRAM
 from tests.support import docker_registry
-from tests.support.container_node import lacking
 from tests.support.images import Entry, busybox_image, directory, push
 from tests.support.single_node import remove_containers, single_node
 
-REASON = lacking() or docker_registry.lacking()
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
     pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.needs("containers", "docker-registry"),
 ]
 FOREVER = "trap 'exit 0' TERM; echo begun; while :; do sleep 0.05; done"
 

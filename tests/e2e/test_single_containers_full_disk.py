@@ -14,14 +14,9 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import Cluster, Node
-from tests.support.container_node import lacking
 from tests.support.images import busybox_image, write_layout_tar
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 FOREVER = "trap 'exit 0' TERM; while :; do sleep 0.05; done"
 
 

@@ -18,16 +18,10 @@ from scripts.cluster.node import PROGRAM
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.runtime import namespace_of, read_runtime
 from swarmpy.worker.containerd.types import ProcessStatus
-from tests.support.container_node import lacking
 from tests.support.images import busybox_image, write_layout_tar
 from tests.support.single_node import remove_containers, single_node
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-    pytest.mark.asyncio(loop_scope="module"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers")]
 # Told once, as the next worker may tell it again.
 SLOW = "trap 'trap : TERM; echo told; sleep 1; exit 0' TERM; echo begun; while :; do sleep 0.05; done"
 DEAF = "trap 'echo no' TERM; echo begun; while :; do sleep 0.05; done"

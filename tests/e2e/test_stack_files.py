@@ -10,17 +10,10 @@ import pytest
 import pytest_asyncio
 
 from scripts.cluster import Node
-from tests.support.container_node import lacking
 from tests.support.images import busybox_image, write_layout_tar
 from tests.support.single_node import single_node
 
-REASON = lacking()
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
-    pytest.mark.asyncio(loop_scope="module"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers")]
 STACK = """
 version: "3.8"
 x-common: &common

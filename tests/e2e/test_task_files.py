@@ -10,15 +10,10 @@ import pytest
 
 from swarmpy.model.spec import FileReference
 from swarmpy.model.states import TaskState
-from tests.support.container_node import lacking
 from tests.support.container_rig import Rig, until
 from tests.support.container_tasks import task
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 SITE = FileReference(source="site", payload="c1.1")
 SCRIPT = FileReference(source="run", target="/usr/local/bin/run.sh", payload="c2.1", uid="33", gid="34", mode=0o550)
 STAT = "stat -c '%u %g %a' /site /usr/local/bin/run.sh"

@@ -22,8 +22,6 @@ from tests.support.node_process import MARK, NodeProcess, until
 
 pytestmark = pytest.mark.e2e
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
-
 
 @pytest.fixture
 def node() -> Iterator[NodeProcess]:
@@ -99,8 +97,7 @@ def test_a_task_starts_with_default_signals_and_limits(node: NodeProcess) -> Non
     assert int(said[-1]) == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
-@pytest.mark.root
-@needs_root
+@pytest.mark.needs("root")
 def test_a_task_runs_as_another_user(node: NodeProcess) -> None:
     assert output_of(node, "id -u; id -g; id -G", uid=12345, gid=23456, groups=[7, 8]).split() == [
         "12345",

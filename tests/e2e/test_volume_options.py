@@ -14,16 +14,11 @@ import pytest
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.worker.volume.mounting import mounts_below
-from tests.support.container_node import lacking
 from tests.support.container_rig import Rig, RigWorker, until
 from tests.support.container_tasks import task
 from tests.support.images import Entry, busybox_image, directory
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(lacking()), reason=lacking() or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 RUNNING, REJECTED = TaskState.RUNNING, TaskState.REJECTED
 TMPFS = {"type": "tmpfs", "device": "tmpfs", "o": "size=1m,uid=1000"}
 

@@ -10,17 +10,11 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import Node
-from tests.support.container_node import lacking
 from tests.support.images import busybox_image, write_layout_tar
 from tests.support.single_node import single_node
 from tests.support.volume_plugin import VolumePluginServer
 
-REASON = lacking()
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.root,
-    pytest.mark.skipif(bool(REASON), reason=REASON or "containers can be run"),
-]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
 STACK = """
 services:
   db:

@@ -22,7 +22,6 @@ from tests.support.worker_parts import NODE_ID
 
 pytestmark = pytest.mark.e2e
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user or make cgroups")
 
 LISTEN = """
 import os, signal, socket, sys, time
@@ -128,8 +127,7 @@ async def test_what_cannot_be_met_is_rejected_with_its_reason(bench: Bench) -> N
         assert reason in status.error
 
 
-@needs_root
-@pytest.mark.root
+@pytest.mark.needs("root")
 async def test_a_task_runs_as_the_user_that_is_asked_for(bench: Bench) -> None:
     nobody = pwd.getpwnam("nobody")
     script = "id -u; id -g; id -G; touch here; echo again > /dev/stdout"
@@ -241,8 +239,7 @@ async def test_a_removed_task_leaves_nothing_behind(bench: Bench) -> None:
     assert not bench.worker.runner.statuses
 
 
-@needs_root
-@pytest.mark.root
+@pytest.mark.needs("root")
 async def test_out_of_memory_is_named_with_its_limit(bench: Bench) -> None:
     script = "data = []\nwhile True: data.append(bytearray(8 << 20))"
     status = await bench.finished(python(script, limits=Resources(memory_bytes=64 << 20)))
@@ -251,8 +248,7 @@ async def test_out_of_memory_is_named_with_its_limit(bench: Bench) -> None:
     assert status.exit_code == -signal.SIGKILL
 
 
-@needs_root
-@pytest.mark.root
+@pytest.mark.needs("root")
 async def test_limits_hold_and_their_groups_go_with_the_task(bench: Bench) -> None:
     script = "for i in 1 2 3 4 5 6 7 8; do sleep 1000 & done; wait"
     version = shell(script, limits=Resources(pids=4, nano_cpus=500_000_000), stop_grace_period_s=0.2)
@@ -264,8 +260,7 @@ async def test_limits_hold_and_their_groups_go_with_the_task(bench: Bench) -> No
     assert not groups(bench, "task1")
 
 
-@needs_root
-@pytest.mark.root
+@pytest.mark.needs("root")
 async def test_a_process_that_left_its_group_ends_with_a_limited_task(bench: Bench) -> None:
     script = "setsid sleep 1000 & echo $!; sleep 0.2; exit 0"
     status = await bench.finished(shell(script, limits=Resources(pids=50)))
@@ -307,7 +302,7 @@ async def test_secrets_and_configs_are_files_in_a_directory_of_the_tasks_own(ben
     assert sorted(bench.manager.payloads.asked) == ["c1.1", "c1.1", "s1.1", "s1.1"], "each task was the last one"
 
 
-@needs_root
+@pytest.mark.needs("root")
 async def test_files_are_for_the_user_that_a_task_runs_as(bench: Bench) -> None:
     bench.manager.payloads.data = {"s1.1": b"hunter2"}
     user = pwd.getpwnam("nobody")

@@ -24,16 +24,6 @@ BUSYBOX: Final = Path("/bin/busybox")
 _NAMES: Final = ("sh", "sleep", "cat", "true")
 
 
-def lacking() -> str:
-    """Return why containers cannot be run here, empty if they can."""
-    if os.geteuid() != 0:
-        return "needs root: containers"
-    programs = ("containerd", "containerd-shim-runc-v2", "runc", "busybox")
-    path = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
-    absent = [name for name in programs if not shutil.which(name, path=path)]
-    return f"not installed: {', '.join(absent)} (Debian: containerd, runc, busybox-static)" if absent else ""
-
-
 class ContainerNode(NodeProcess):
     """`start` waits for containerd too. Leaving the context ends all containers, whatever has been killed before."""
 

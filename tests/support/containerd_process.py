@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 import tempfile
@@ -24,13 +23,6 @@ DISABLED: Final = (
     "io.containerd.tracing.processor.v1.otlp",
     "io.containerd.internal.v1.tracing",
 )
-
-
-def lacking() -> str:
-    """Return why a containerd cannot be run here, empty if it can."""
-    if os.geteuid() != 0:
-        return "needs root: containerd"
-    return "" if shutil.which("containerd") else "not installed: containerd (Debian: containerd)"
 
 
 class ContainerdProcess:

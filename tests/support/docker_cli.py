@@ -1,44 +1,71 @@
-"""Docker's own programs against a node of ours: `docker`, and `docker-compose` where that is installed."""
+"""Runs Docker's CLI, Compose and buildx against a node, in the newest versions that are installed."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
 import shlex
 import shutil
+import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from scripts.cluster import Node
 from scripts.cluster.command_line import Output
-from tests.support.container_node import lacking
+from tests.support.needs import DOCKER_CLIENTS, SEARCH_PATH
 
-DOCKER: Final = shutil.which("docker")
-COMPOSE: Final = shutil.which("docker-compose")
-REASON: Final = lacking() or ("" if DOCKER else "not installed: docker (Debian: docker.io)")
+
+def _find(program: str) -> str | None:
+    return shutil.which(program, path=f"{DOCKER_CLIENTS}:{SEARCH_PATH}")
+
+
+DOCKER: Final = _find("docker")
+COMPOSE: Final = _find("docker-compose")
+BUILDX: Final = _find("docker-buildx")
 DEADLINE_S: Final = 60.0
+
+
+@functools.cache
+def config_directory() -> Path:
+    """Return a DOCKER_CONFIG with which `docker compose` and `docker buildx` work, and the user's settings do not."""
+    directory = Path(tempfile.mkdtemp(prefix="docker-config-"))
+    (directory / "cli-plugins").mkdir()
+    for plugin in filter(None, (COMPOSE, BUILDX)):
+        (directory / "cli-plugins" / Path(plugin).name).symlink_to(plugin)
+    return directory
 
 
 class Docker:
     """Runs `docker`, or another client of its API, against a node's socket."""
 
-    def __init__(self, node: Node, program: str | None = DOCKER, *, here: Path | None = None) -> None:
+    def __init__(
+        self,
+        node: Node,
+        program: str | None = DOCKER,
+        *,
+        here: Path | None = None,
+        environ: Mapping[str, str] | None = None,
+    ) -> None:
         """
         Args:
             here: the directory that the program runs in.
+            environ: additional environment variables, such as DOCKER_BUILDKIT=1 to build with buildx.
         """
         assert program is not None
         self.node = node
         self.host = f"unix://{node.state_dir}/run/docker.sock"
         self._program = program
         self._here = here
+        self._environ = {"DOCKER_BUILDKIT": "0", "DOCKER_CONFIG": str(config_directory()), **(environ or {})}
 
     async def __call__(self, line: str, stdin: bytes = b"") -> Output:
         pipe = asyncio.subprocess.PIPE
         process = await asyncio.create_subprocess_exec(
             self._program,
             *shlex.split(line),
-            env={**os.environ, "DOCKER_HOST": self.host, "DOCKER_BUILDKIT": "0"},
+            env={**os.environ, "DOCKER_HOST": self.host, **self._environ},
             cwd=self._here,
             stdin=pipe,
             stdout=pipe,

@@ -19,10 +19,6 @@ HTPASSWD: Final = "anna:$2b$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4H
 """USER, by bcrypt: the registry takes no other hash."""
 
 
-def lacking() -> str:
-    return "" if shutil.which("docker-registry") else "not installed: docker-registry (Debian: docker-registry)"
-
-
 class DockerRegistry:
     """Leaving the context stops it and deletes what it kept. Port 0 is a free one."""
 

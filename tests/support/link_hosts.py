@@ -17,11 +17,8 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Concatenate, Final, ParamSpec, TypeVar
 
-import pytest
-
 from scripts.cluster import run
 from swarmpy.worker.machine.namespace import open_in
-from swarmpy.worker.network.link.ability import why_unsupported
 from swarmpy.worker.network.link.links import Links
 from swarmpy.worker.network.link.paths import Place
 
@@ -29,7 +26,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 DEADLINE_S: Final = 60.0
-needs_root = pytest.mark.skipif(bool(why_unsupported()), reason=why_unsupported() or "this process can make links")
 
 
 @dataclass(frozen=True)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import shutil
 import socket
 import struct
 import subprocess
@@ -19,17 +17,6 @@ from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 
 T = TypeVar("T")
 PATIENCE_S = 5.0
-
-
-def cannot() -> str:
-    """Return why there can be no such namespaces here, "" if there can."""
-    if os.geteuid() != 0:
-        return "only root can make network namespaces"
-    missing = [program for program in ("ip", "nft", "nsenter") if shutil.which(program) is None]
-    if missing:
-        return f"{' and '.join(missing)} not found: apt-get install iproute2 nftables util-linux"
-    done = subprocess.run(["unshare", "--net", "nft", "list", "ruleset"], capture_output=True, check=False)
-    return "" if done.returncode == 0 else "no network namespaces with nf_tables here"
 
 
 @dataclass(frozen=True)

@@ -14,13 +14,11 @@ from typing import Final
 import pytest
 
 from swarmpy.model.network_keys import STEP_S, Ring, next_ring
-from swarmpy.worker.network.esp.ability import why_unencrypted
 from swarmpy.worker.network.esp.protection import Protection
 from swarmpy.worker.network.link.paths import Place
-from tests.support.netlab import Lab, Space, cannot, datagram, udp_server
+from tests.support.netlab import Lab, Space, datagram, udp_server
 
-REASON: Final = cannot() or why_unencrypted()
-pytestmark = [pytest.mark.e2e, pytest.mark.root, pytest.mark.skipif(bool(REASON), reason=REASON or "it can")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables", "ipsec")]
 
 NETWORK: Final = "hidden"
 PORT: Final = 4790

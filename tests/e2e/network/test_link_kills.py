@@ -21,9 +21,9 @@ from swarmpy.worker.network.link.leases import LeaseDirectory
 from swarmpy.worker.network.link.links import Links
 from swarmpy.worker.network.link.request import Request
 from swarmpy.worker.network.link.rtnl import Rtnl
-from tests.support.link_hosts import Host, Hosts, eventually, needs_root, reaches
+from tests.support.link_hosts import Host, Hosts, eventually, reaches
 
-pytestmark = [pytest.mark.e2e, pytest.mark.root, needs_root]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 
 WEB = Segment("web", 70001, IPv4Network("10.0.1.0/24"))
 REMOTE = Neighbour(IPv4Address("10.0.1.9"), IPv4Address("10.83.0.9"))

@@ -17,9 +17,9 @@ from swarmpy.worker.network.link import names, offload
 from swarmpy.worker.network.link.fabric import Segment
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.link.links import Links
-from tests.support.link_hosts import Host, Hosts, connect, datagram, heard, ip, listening, needs_root, reaches
+from tests.support.link_hosts import Host, Hosts, connect, datagram, heard, ip, listening, reaches
 
-pytestmark = [pytest.mark.e2e, pytest.mark.root, needs_root]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 
 WEB = Segment("web", 70001, IPv4Network("10.0.1.0/24"))
 DB = Segment("db", 70002, IPv4Network("10.0.2.0/24"))

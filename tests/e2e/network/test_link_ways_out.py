@@ -14,9 +14,9 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.network.link.links import Links
 from swarmpy.worker.network.link.rtnl import Rtnl
-from tests.support.link_hosts import Host, Hosts, connect, datagram, eventually, ip, needs_root, reaches
+from tests.support.link_hosts import Host, Hosts, connect, datagram, eventually, ip, reaches
 
-pytestmark = [pytest.mark.e2e, pytest.mark.root, needs_root]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 
 
 @pytest.fixture

@@ -20,9 +20,9 @@ from swarmpy.worker.network.link.pool import Surroundings
 from swarmpy.worker.network.machine import Machine
 from swarmpy.worker.network.reach import Reach
 from swarmpy.worker.network.wiring import Link, Wiring
-from tests.support.link_hosts import Host, Hosts, connect, listening, needs_root, reaches
+from tests.support.link_hosts import Host, Hosts, connect, listening, reaches
 
-pytestmark = [pytest.mark.e2e, pytest.mark.root, needs_root]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 NODES = frozenset({IPv4Address("10.83.0.1"), IPv4Address("10.83.0.2")})
 GATEWAYS = {name: f"10.20{number}.0.1" for number, name in enumerate(("front", "back", "inner"))}
 REFUSED_S = 0.2

@@ -32,7 +32,7 @@ from swarmpy.worker.network.records import WiringRecords
 from tests.support.container_rig import NoNames
 from tests.unit.worker.network.test_wiring import assigned, version
 
-pytestmark = [pytest.mark.e2e, pytest.mark.root]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]
 KEY: Final = "5eed00e1713c"
 FRONT = NetworkRow(id="front", subnet="10.201.1.0/24", local=True)
 BACK = NetworkRow(id="back", subnet="10.201.2.0/24", local=True, internal=True)

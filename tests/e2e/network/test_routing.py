@@ -9,9 +9,9 @@ import pytest
 
 from swarmpy.worker.network.link import routing
 from swarmpy.worker.network.link.links import Links
-from tests.support.link_hosts import Host, Hosts, ip, needs_root, reaches
+from tests.support.link_hosts import Host, Hosts, ip, reaches
 
-pytestmark = [pytest.mark.e2e, pytest.mark.root, needs_root]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 CONF = Path("/proc/sys/net/ipv4")
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -23,7 +22,7 @@ def test_a_directory_goes_with_all_in_it(tmp_path: Path) -> None:
     assert forget(str(tmp_path / "payloads")) == ""
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: mounts")
+@pytest.mark.needs("root")
 def test_its_memory_is_unmounted(tmp_path: Path) -> None:
     place = tmp_path / "payloads"
     place.mkdir()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -73,7 +72,7 @@ async def test_only_permissions_count_in_a_mode(node: Node) -> None:
     assert [found[path].stat().st_mode & 0o7777 for path in ("/a", "/b")] == [0o640, 0o777]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: files of others")
+@pytest.mark.needs("root")
 async def test_owners_and_modes_are_each_tasks_own(node: Node) -> None:
     other = FileReference(source="a", payload="a.1", uid="1000", gid="1001", mode=0o640)
     first, second = await node.provide("one", A), await node.provide("two", other)

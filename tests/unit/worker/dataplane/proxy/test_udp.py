@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Sequence
-from pathlib import Path
 
 import pytest
 
@@ -292,7 +291,7 @@ async def test_on_the_wildcard_answers_come_from_the_address_that_was_asked() ->
         assert await r.ask(client, b"3", to="127.0.0.1") == b"a 3"
 
 
-@pytest.mark.skipif(not Path("/proc/net/if_inet6").exists(), reason="the machine has no IPv6")
+@pytest.mark.needs("ipv6")
 async def test_clients_by_ipv6_are_answered_too() -> None:
     async with rig(address="::") as r:
         r.ready([r.echo("a"), r.echo("b")])

@@ -1,0 +1,147 @@
+"""Requirements that tests declare with `@pytest.mark.needs(...)`, and how to meet each.
+
+`python -m tests.support.needs apt` (or `conda`) prints the packages of the table, which `.ci/run` installs.
+"""
+
+from __future__ import annotations
+
+import enum
+import functools
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from scripts.cluster.network import can_make_namespaces
+from swarmpy.worker.network.esp.ability import why_unencrypted
+from swarmpy.worker.network.link.ability import why_unsupported
+
+ROOT: Final = Path(__file__).parents[2]
+DOCKER_CLIENTS: Final = os.environ.get("SWARMPY_DOCKER_CLIENTS", "/opt/docker-clients/bin")
+"""The directory with the newest Docker CLI, Compose and buildx. Tests of the Engine API prefer it to PATH."""
+SEARCH_PATH: Final = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin:{DOCKER_CLIENTS}"
+
+
+class Source(enum.Enum):
+    """Where a requirement comes from. The value introduces its remedies in the summary."""
+
+    ROOT = "run as"
+    APT = "apt-get install"
+    CONDA = "micromamba install -c conda-forge"
+    KERNEL = "use a kernel with"
+    GIT = "use a clone with"
+
+
+@dataclass(frozen=True)
+class Need:
+    """One requirement.
+
+    Attributes:
+        remedy: the package to install, or a few words that complete the text of `source`.
+        programs: the executables that it provides.
+        probe: returns whether it is met; called only if `programs` and `includes` are.
+        includes: names of other requirements that it implies.
+    """
+
+    source: Source | None = None
+    remedy: str = ""
+    programs: tuple[str, ...] = ()
+    probe: Callable[[], bool] | None = None
+    includes: tuple[str, ...] = ()
+
+
+def _apt(package: str, *programs: str) -> Need:
+    return Need(Source.APT, package, programs)
+
+
+def _group(*names: str) -> Need:
+    return Need(includes=names)
+
+
+def _kernel(feature: str, probe: Callable[[], bool], *includes: str) -> Need:
+    return Need(Source.KERNEL, feature, probe=probe, includes=includes)
+
+
+def _succeeds(*command: str) -> bool:
+    environment = {**os.environ, "PATH": SEARCH_PATH}
+    return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, check=False).returncode == 0
+
+
+def _is_root() -> bool:
+    """Root in an unprivileged container does not count: it can neither mount nor create namespaces."""
+    return os.geteuid() == 0 and not why_unsupported()
+
+
+def _has_history() -> bool:
+    first_release = "a12943c"
+    return _succeeds("git", "-c", f"safe.directory={ROOT}", "cat-file", "-e", f"{first_release}^{{commit}}")
+
+
+NEEDS: Final = {
+    "root": Need(Source.ROOT, "root with all capabilities", probe=_is_root),
+    "git-history": Need(Source.GIT, "its full history", probe=_has_history),
+    # Programs
+    "buildah": _apt("buildah", "buildah"),
+    "busybox": _apt("busybox-static", "busybox"),
+    "containerd": _apt("containerd", "containerd", "containerd-shim-runc-v2", "ctr"),
+    "crun": _apt("crun", "crun"),
+    "docker": _apt("docker.io", "docker"),
+    "docker-buildx": Need(Source.CONDA, "docker-buildx", ("docker-buildx",), includes=("docker",)),
+    "docker-compose": Need(Source.CONDA, "docker-compose", ("docker-compose",), includes=("docker",)),
+    "docker-registry": _apt("docker-registry", "docker-registry"),
+    "dockerd": Need(Source.APT, "docker.io", ("dockerd",), includes=("containers", "netns")),
+    "ip": _apt("iproute2", "ip", "bridge", "ss", "tc"),
+    "iptables": _apt("iptables", "iptables", "iptables-nft", "iptables-legacy"),
+    "nft": _apt("nftables", "nft"),
+    "ps": _apt("procps", "ps", "pgrep", "sysctl"),
+    "redis-server": _apt("redis-server", "redis-server", "redis-cli"),
+    "runc": _apt("runc", "runc"),
+    "tini": _apt("tini", "tini", "tini-static"),
+    "zstd": _apt("zstd", "zstd"),
+    # Kernel features
+    "fuse": _kernel("FUSE", Path("/dev/fuse").exists),
+    "ipsec": _kernel("IPsec (xfrm_user, esp4)", lambda: not why_unencrypted(), "root"),
+    "ipv6": _kernel("IPv6", Path("/proc/net/if_inet6").exists),
+    "netns": _kernel("network namespaces", can_make_namespaces, "root", "ip"),
+    "nftables": _kernel("nf_tables", lambda: _succeeds("unshare", "--net", "nft", "list", "ruleset"), "netns", "nft"),
+    # Groups
+    "containers": _group("root", "containerd", "runc", "busybox"),
+}
+
+
+def expand(names: Iterable[str]) -> set[str]:
+    """Return the names with all that they include. Raises KeyError for one that is not in the table."""
+    return {found for name in names for found in (name, *expand(NEEDS[name].includes))}
+
+
+def unmet(*names: str) -> list[str]:
+    """Return the requirements among these, and among those they include, that this machine does not meet."""
+    return sorted(name for name in expand(names) if _is_missing(name))
+
+
+@functools.cache
+def _is_missing(name: str) -> bool:
+    need = NEEDS[name]
+    if not all(shutil.which(program, path=SEARCH_PATH) for program in need.programs):
+        return True
+    return need.probe is not None and not unmet(*need.includes) and not need.probe()
+
+
+def remedies(names: Iterable[str]) -> str:
+    """Return one line that says how to meet these requirements."""
+    needs = [NEEDS[name] for name in names]
+    parts = []
+    for source in Source:
+        if found := sorted({need.remedy for need in needs if need.source is source}):
+            separator = " " if source in (Source.APT, Source.CONDA) else ", "
+            parts.append(f"{source.value} {separator.join(found)}")
+    return "; ".join(parts)
+
+
+if __name__ == "__main__":
+    packages = {need.remedy for need in NEEDS.values() if need.source is Source[sys.argv[1].upper()]}
+    sys.stdout.write("".join(f"{package}\n" for package in sorted(packages)))
