@@ -19,11 +19,14 @@ from typing import Final
 
 from scripts.cluster import processes
 from swarmpy.daemon import proc
+from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE
 from swarmpy.worker.machine.resources import total_memory_bytes
 from swarmpy.worker.volume.mounting import mount, unmount, unmount_below
 
 VARIABLE: Final = "SWARMPY_RUN"
 """Environment variable that names the directory of the run that a process belongs to."""
+NO_DOCKER_HUB: Final = {DEFAULT_REGISTRY_VARIABLE: "127.0.0.1:1"}
+"""Environment that sends requests for short image names such as `bb:1` to a closed local port."""
 _PREFIX: Final = "swarmpy-"
 _LOCK: Final = "lock"
 _NAMESPACES: Final = Path("/run/netns")
@@ -47,8 +50,9 @@ def a_run(*, in_memory: bool = False) -> Iterator[Path]:
     top = Path(tempfile.gettempdir())
     end_lost_runs(top)
     directory, lock = _begin(top, in_memory=in_memory)
-    before = {name: os.environ.get(name) for name in (VARIABLE, "TMPDIR")}
-    os.environ |= {VARIABLE: str(directory), "TMPDIR": str(directory)}
+    variables = {VARIABLE: str(directory), "TMPDIR": str(directory), **NO_DOCKER_HUB}
+    before = {name: os.environ.get(name) for name in variables}
+    os.environ |= variables
     tempfile.tempdir = None  # looked up anew
     try:
         yield directory

@@ -10,7 +10,7 @@ import structlog
 from swarmpy.errors import SwarmError
 from swarmpy.registry.access import Endpoint
 from swarmpy.registry.failures import RegistryError, UntrustedError
-from swarmpy.registry.reference import endpoint_of
+from swarmpy.registry.reference import DEFAULT_DOMAIN, endpoint_of
 from swarmpy.registry.reply import host_of
 from swarmpy.registry.settings import RegistrySettings, may_be_plain
 from swarmpy.registry.transport import Request, Transport
@@ -62,6 +62,8 @@ class Endpoints:
             RegistryError: it may speak plain HTTP, and answers neither that nor HTTPS.
         """
         host = endpoint_of(domain)
+        if domain == DEFAULT_DOMAIN and self._settings.default_registry:
+            host = self._settings.default_registry
         if not may_be_plain(self._settings, host):
             return Endpoint(f"https://{host}", domain)
         async with self._lock:

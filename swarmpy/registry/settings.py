@@ -15,6 +15,8 @@ from swarmpy.registry.proxies import NO_PROXIES, Proxies, read_proxies
 from swarmpy.units import parse_memory_bytes
 
 GIB: Final = 1 << 30
+DEFAULT_REGISTRY_VARIABLE: Final = "SWARMPY_DEFAULT_REGISTRY"
+"""Environment variable with the `host:port` that serves short image names in place of Docker Hub."""
 KEYS: Final = frozenset(
     {
         "mirrors",
@@ -44,6 +46,7 @@ class RegistrySettings:
         max_unpacked_image_bytes: what all layers of an image may hold.
         keep_versions: images of a repository that services pulled by digest and nobody uses any more, which are kept.
         proxies: by which they are asked.
+        default_registry: the `host:port` that replaces Docker Hub; empty for none. Unlike a mirror it has no fallback.
     """
 
     mirrors: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
@@ -54,6 +57,7 @@ class RegistrySettings:
     max_unpacked_image_bytes: int = 64 * GIB
     keep_versions: int = 5
     proxies: Proxies = NO_PROXIES
+    default_registry: str = ""
 
 
 _NO_ENVIRONMENT: Final[Mapping[str, str]] = MappingProxyType({})
@@ -65,7 +69,7 @@ def read_settings(
     """Return what the table `[registry]` of a node's configuration file says; `where` names it in errors.
 
     Args:
-        environment: names the proxies that the file leaves open.
+        environment: names the default registry, and the proxies that the file leaves open.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -79,6 +83,11 @@ def read_settings(
     insecure = _texts(table.get("insecure", []), f"{where}: insecure")
     for host in insecure:
         _check_host(host, f"{where}: insecure")
+    default_registry = environment.get(DEFAULT_REGISTRY_VARIABLE, "")
+    if "/" in default_registry:
+        raise invalid(f"{DEFAULT_REGISTRY_VARIABLE}={default_registry}: write HOST or HOST:PORT, without a scheme")
+    if default_registry:
+        _check_host(default_registry, DEFAULT_REGISTRY_VARIABLE)
     settings = RegistrySettings(
         mirrors=_mirrors(table.get("mirrors", {}), where),
         insecure=insecure,
@@ -88,6 +97,7 @@ def read_settings(
         max_unpacked_layer_bytes=_size(table, "max_unpacked_layer", defaults.max_unpacked_layer_bytes, where),
         max_unpacked_image_bytes=_size(table, "max_unpacked_image", defaults.max_unpacked_image_bytes, where),
         proxies=read_proxies(table, environment, where),
+        default_registry=default_registry,
     )
     for url in (url for urls in settings.mirrors.values() for url in urls):
         parts = urlsplit(url)

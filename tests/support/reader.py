@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from scripts.cluster import ROOT, STOP_TASKS, Cluster, Namespaces, Node
+from scripts.cluster.run import NO_DOCKER_HUB
 from swarmpy.client.waiting import tasks_gone
 from swarmpy.node_file import NAME
 from swarmpy.worker.machine.namespace import open_in
@@ -101,7 +102,7 @@ class Reader(Cluster):
     def at(self, node: Node) -> Typist:
         """Return somebody who types on a machine, in the reader's folder."""
         path = f"{self.folder}/programs:{Path(sys.executable).parent}:{os.environ['PATH']}"
-        environ = {"PATH": path, "HOME": str(self.folder), "TERM": "xterm", "LANG": "C.UTF-8"}
+        environ = {"PATH": path, "HOME": str(self.folder), "TERM": "xterm", "LANG": "C.UTF-8", **NO_DOCKER_HUB}
         enter = ("nsenter", f"--target={node.pid('swarmpyd')}", "--mount", "--net")
         return Typist(self.folder, environ, enter, _ANSWERS)
 

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError
 from swarmpy.registry.client import Registry
 from swarmpy.registry.manifests import Descriptor
-from swarmpy.registry.settings import RegistrySettings
+from swarmpy.registry.reference import parse_reference
+from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE, RegistrySettings, read_settings
 from tests.support.registries import Lie, ScriptedRegistry, Status
 from tests.unit.swarmpy.registry.test_client import DATA, LAYER, client, image, name_of, read
 
@@ -62,3 +63,17 @@ async def test_the_registry_itself_has_the_last_word() -> None:
         async with client(settings=settings) as asker:
             with pytest.raises(SwarmError, match=f"^{registry.host} does not have"):
                 await asker.manifest(name_of(registry))
+
+
+async def test_the_default_registry_serves_short_names() -> None:
+    async with ScriptedRegistry() as registry:
+        registry.add("library/web", "1", image())
+        settings = read_settings({}, "node.toml", {DEFAULT_REGISTRY_VARIABLE: registry.host})
+        async with client(settings=settings) as asker:
+            assert (await asker.resolve(parse_reference("web:1"))).digest == image().digest
+
+
+@pytest.mark.parametrize("text", ["http://127.0.0.1:5000", "10.0.0.0/8", "127.0.0.1:port"])
+def test_the_default_registry_must_be_a_host(text: str) -> None:
+    with pytest.raises(SwarmError, match=DEFAULT_REGISTRY_VARIABLE):
+        read_settings({}, "node.toml", {DEFAULT_REGISTRY_VARIABLE: text})

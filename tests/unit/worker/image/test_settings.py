@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.node_file import NAME
-from swarmpy.registry.settings import RegistrySettings, may_be_plain
+from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE, RegistrySettings, may_be_plain
 from swarmpy.worker.image.settings import node_settings
 
 DAEMON = {
@@ -20,7 +20,8 @@ DAEMON = {
 
 
 @pytest.fixture(autouse=True)
-def _no_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
+def _clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(DEFAULT_REGISTRY_VARIABLE, raising=False)
     for name in ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"):
         monkeypatch.delenv(name, raising=False)
 
