@@ -21,6 +21,7 @@ from typing import Any, Final
 from scripts.cluster import command_line, processes
 from scripts.cluster.command_line import Output
 from scripts.cluster.forks import Fork
+from scripts.cluster.release import python_for
 from scripts.cluster.waiting import until
 from swarmpy.client import Client
 from swarmpy.client.reach import knock
@@ -160,7 +161,8 @@ class Node:
 
     def start(self) -> None:
         """Start swarmpyd; `ready` waits until the node answers. What a killed one left running is adopted."""
-        command = [sys.executable, "-m", "swarmpy.daemon", "--state-dir", str(self.state_dir), "--addr", self.address]
+        python = sys.executable if self.sources == ROOT else str(python_for(self.sources))
+        command = [python, "-m", "swarmpy.daemon", "--state-dir", str(self.state_dir), "--addr", self.address]
         environ = {**self.environ, processes.MARK: self._mark, "SWARMPY_HOSTNAME": self.name}
         # With a safe path the packages of the working directory do not come first.
         environ |= {"PYTHONPATH": str(self.sources), "PYTHONSAFEPATH": "1"}

@@ -25,8 +25,9 @@ from tests.support.managers import running
 
 pytestmark = pytest.mark.e2e
 OLDER = {features.VARIABLE: "1"}
-RELEASED: Final = "a12943c"
-"""The commit of the last release, whose nodes are upgraded to this one."""
+RELEASES: Final = {5: "a12943c", 6: "89fe6634"}
+"""The commit of each release, by its feature level."""
+LAST_LEVEL: Final = max(RELEASES)
 
 
 SPEC = ConfigSpec(name="site", data=b"x")
@@ -68,23 +69,28 @@ async def _is_at(cluster: Cluster, level: int) -> bool:
     return (await cluster.client.cluster.get()).cluster.feature_level == level
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The sources of the last release, from the project's history."""
-    command = ["git", "archive", RELEASED, "swarmpy", "manager", "worker"]
+@pytest.fixture
+def release(level: int, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The sources of the release with this feature level, from the project's history."""
+    command = ["git", "archive", RELEASES[level], "swarmpy", "manager", "worker"]
     packed = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if packed.returncode:
-        pytest.skip(f"this clone does not reach back to {RELEASED}")
+        pytest.skip(f"this clone does not reach back to {RELEASES[level]}")
     directory = tmp_path_factory.mktemp("release")
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:
         extract(tar, directory, only="data")
     return directory
 
 
-@pytest.mark.parametrize("order", [(0, 1), (1, 0)], ids=["manager-first", "worker-first"])
-async def test_tasks_go_on_while_their_nodes_are_upgraded(release: Path, order: tuple[int, int]) -> None:
+@pytest.mark.parametrize(
+    ("level", "order"),
+    [(LAST_LEVEL, (0, 1)), (LAST_LEVEL, (1, 0)), (5, (0, 1))],
+    ids=["manager-first", "worker-first", "from-level-5"],
+)
+async def test_tasks_go_on_while_their_nodes_are_upgraded(release: Path, level: int, order: tuple[int, int]) -> None:
     """The first node is stopped without its tasks, the other's swarmpyd is killed: the new one adopts the rest."""
     async with Cluster(workers=1, spec=PATIENT, sources=release) as cluster:
+        assert await _is_at(cluster, level), "the manager does not run the release's code"
         words = ["service", "create", "--name", "web", "--replicas", "4", "--detach", "--process", "sleep", "9999"]
         await cluster.manager.cli(*words)
         tasks = await running(cluster, "web", 4)
@@ -104,8 +110,9 @@ async def test_tasks_go_on_while_their_nodes_are_upgraded(release: Path, order: 
             tasks = after
             if replicas == 5 and node is cluster.manager:
                 await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
-                await cluster.manager.cli("swarm", "ca", "--rotate", "--detach")  # it waits for the other node
-                assert (await cluster.client.cluster.get()).cluster.root_ca.next is not None
+                await cluster.manager.cli("swarm", "ca", "--rotate", "--detach")
+                if level < features.ROOT_ROTATION:  # the rotation waits until the other node is upgraded
+                    assert (await cluster.client.cluster.get()).cluster.root_ca.next is not None
         for node in cluster.nodes:
             node.replace("taskhost")  # the old one was adopted
             await node.ready()
