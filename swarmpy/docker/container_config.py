@@ -55,7 +55,7 @@ def config_document(one: Container) -> Document:
     volumes = (*image.volumes, *(mount.target for mount in _bound(one) if not mount.source))
     return Sparse(
         {
-            "Hostname": spec.hostname or task_host(one.id),
+            "Hostname": one.hostname or spec.hostname or task_host(one.id),
             "Domainname": spec.sysctls.get(DOMAIN_NAME, ""),
             "User": spec.user or image.user,
             "AttachStdin": config.stdin_once,

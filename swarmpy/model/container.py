@@ -183,7 +183,7 @@ class Container(Model, frozen=True):
     `image_id` is the digest of the image's configuration. `command` is what runs, the image's defaults filled in;
     `ports` are the bindings in force; `address` is where the node reaches it, and `gateway` where it reaches the node;
     `networks` are those of the cluster. `mounts` are those of the image, too; volumes without a name have the node's.
-    `written_bytes` is None unless it was asked for.
+    `written_bytes` is None unless it was asked for. `hostname` is the name inside it, empty before its first start.
     """
 
     id: str
@@ -204,6 +204,7 @@ class Container(Model, frozen=True):
     networks: tuple[ContainerNetwork, ...] = ()
     inherited: Inherited = Inherited()
     gateway: str = ""
+    hostname: str = ""
 
     @property
     def is_left_over(self) -> bool:

@@ -67,6 +67,7 @@ def _read(driver: LogDriver, logs: Path) -> Seen:
         gateway=attachment.node if attachment is not None else "",
         image=image,
         image_id=image_id,
+        hostname=files.hostname(),
     )
 
 

@@ -50,6 +50,7 @@ class Seen:
     image_id: str = ""
     checks: tuple[CheckResult, ...] = ()
     failed_checks: int = 0
+    hostname: str = ""
 
 
 def of_user(record: Record, status: TaskStatus | None, seen: Seen) -> Container:
@@ -89,6 +90,7 @@ def of_user(record: Record, status: TaskStatus | None, seen: Seen) -> Container:
         networks=_networks(record.networks, config.task.networks),
         inherited=inherited(seen.image),
         gateway=seen.gateway if record.is_running else "",
+        hostname=seen.hostname,
     )
 
 
@@ -202,6 +204,7 @@ def of_service(task: Assignment, status: TaskStatus, seen: Seen) -> Container:
         networks=_networks(task.networks, spec.networks),
         inherited=inherited(seen.image),
         gateway=seen.gateway if running else "",
+        hostname=seen.hostname,
     )
 
 

@@ -476,6 +476,7 @@ class Container(_message.Message):
     NETWORKS_FIELD_NUMBER: _builtins.int
     INHERITED_FIELD_NUMBER: _builtins.int
     GATEWAY_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     created_at: _builtins.float
@@ -487,6 +488,7 @@ class Container(_message.Message):
     service: _builtins.str
     written_bytes: _builtins.int
     gateway: _builtins.str
+    hostname: _builtins.str
     @_builtins.property
     def config(self) -> Global___ContainerConfig: ...
     @_builtins.property
@@ -522,10 +524,11 @@ class Container(_message.Message):
         networks: _abc.Iterable[Global___ContainerNetwork] | None = ...,
         inherited: Global___Inherited | None = ...,
         gateway: _builtins.str = ...,
+        hostname: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_written_bytes", b"_written_bytes", "config", b"config", "inherited", b"inherited", "state", b"state", "written_bytes", b"written_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_written_bytes", b"_written_bytes", "address", b"address", "command", b"command", "config", b"config", "created_at", b"created_at", "gateway", b"gateway", "id", b"id", "image_id", b"image_id", "inherited", b"inherited", "log_path", b"log_path", "mounts", b"mounts", "name", b"name", "networks", b"networks", "ports", b"ports", "restart_count", b"restart_count", "service", b"service", "service_id", b"service_id", "state", b"state", "written_bytes", b"written_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_written_bytes", b"_written_bytes", "address", b"address", "command", b"command", "config", b"config", "created_at", b"created_at", "gateway", b"gateway", "hostname", b"hostname", "id", b"id", "image_id", b"image_id", "inherited", b"inherited", "log_path", b"log_path", "mounts", b"mounts", "name", b"name", "networks", b"networks", "ports", b"ports", "restart_count", b"restart_count", "service", b"service", "service_id", b"service_id", "state", b"state", "written_bytes", b"written_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__written_bytes: _TypeAlias = _typing.Literal["written_bytes"]  # noqa: Y015
     _WhichOneofArgType__written_bytes: _TypeAlias = _typing.Literal["_written_bytes", b"_written_bytes"]  # noqa: Y015

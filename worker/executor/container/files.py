@@ -136,6 +136,12 @@ class ContainerFiles:
             return msgspec.json.decode(read_record(self.root / "spec.json"), type=dict[str, Any])
         return None
 
+    def hostname(self) -> str:
+        """Return the host name that `write_names` last wrote; empty if it never did."""
+        with contextlib.suppress(OSError):
+            return read_record(self.names / "hostname").decode(errors="replace").strip()
+        return ""
+
     def write_names(
         self, hostname: str, attachment: Attachment, hosts: Iterable[str], *, domain: str = ""
     ) -> tuple[Bind, ...]:

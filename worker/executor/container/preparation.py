@@ -266,7 +266,8 @@ class Preparation:
         hostname = host_name(container.hostname, assignment, self._node())
         if container.isolation.uts is NamespaceMode.HOST or not (hostname or attachment.netns):
             hostname = socket.gethostname()  # on the node's network, too, agents tell by it where they are
-        hostname = hostname or task_host(assignment.id)
+        # Release 0.1.0 had another default, and programs such as RabbitMQ find their data by the host name.
+        hostname = hostname or files.hostname() or task_host(assignment.id)
         files.keep_attachment(attachment)
         hosts = (*container.hosts, *linked(assignment, files))
         domain = container.sysctls.get(DOMAIN_NAME, "")

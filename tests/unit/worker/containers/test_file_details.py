@@ -27,3 +27,12 @@ def test_the_image_is_the_one_that_the_container_was_prepared_from(tmp_path: Pat
     files.make()
     files.keep_image(image())
     assert see(LogDriver(), tmp_path / "logs").image_id == "sha256:3"
+
+
+def test_the_hostname_is_the_one_that_release_0_1_0_gave_the_container(tmp_path: Path) -> None:
+    files = ContainerFiles(tmp_path)
+    files.make()
+    assert see(LogDriver(), tmp_path / "logs").hostname == ""
+    (files.root / "hosts").write_text("")
+    (files.root / "hostname").write_text("5jk6fzhrrokd\n")
+    assert see(LogDriver(), tmp_path / "logs").hostname == "5jk6fzhrrokd"
