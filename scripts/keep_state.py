@@ -1,9 +1,11 @@
 """Keeps the state directory of a small cluster of this release, for tests that later releases open it whole.
 
-    python -m scripts.keep_state tests/testdata/states/level-5.tar.xz
+    python -m scripts.keep_state tests/testdata/states/level-6.tar.xz
 
 The archive holds `node/`, the manager's state directory after a clean stop; `rows.json`, every row as this release read
-it, with the fields that have their defaults; and `saved.snap`, a user's snapshot. Needs root, containerd and runc.
+it, with the fields that have their defaults; and `saved.snap`, a user's snapshot. From level 6 on it also holds
+`local.json`, the node's own volumes, images, networks and containers, and `unlock-key`, as the manager is locked.
+Needs root, containerd and runc.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import asyncio
 import io
 import json
 import os
+import shlex
 import shutil
 import struct
 import sys
@@ -31,11 +34,11 @@ from swarmpy.manager.store.state import State
 from swarmpy.manager.store.tables import TABLES
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.service import RegistryAuth
-from swarmpy.model.spec import ContainerSpec, Placement, ServiceSpec, TaskSpec
-from swarmpy.security import identity
+from swarmpy.model.spec import ContainerSpec, NetworkAttachment, Placement, ServiceSpec, TaskSpec
+from swarmpy.security import identity, node_key
 from tests.support.images import Entry, ImageBuilder, directory, write_layout_tar
 
-NODE, ROWS, SAVED = "node", "rows.json", "saved.snap"
+NODE, ROWS, SAVED, LOCAL, UNLOCK_KEY = "node", "rows.json", "saved.snap", "local.json", "unlock-key"
 PLACE: Final = Path("/tmp/swarmpy-kept")
 """Where the nodes' directories are: containerd knows a node's containers by that path, so tests put them there, too."""
 
@@ -76,17 +79,45 @@ STORY: Final = (
     " --publish published=9002,target=80,mode=host pause:1",
     "run -d --name single --network back --stop-signal SIGKILL --restart unless-stopped pause:1",
     "run --name ended --network none --label made=before pause:1 /pause now",
+    "swarm update --rebalance 24h",
+    "secret create --label tier=back password {root}/settings",
+    "config create --template-driver golang page {root}/settings",
+    "network create --scope local --driver bridge --subnet 10.202.0.0/24 --label made=before own",
+    "volume create --label made=before unused",
+    "tag pause:1 registry.example:5000/pause:by-hand",
+    "service create -d --name files --constraint node.hostname==node1 --resolve-image never --stop-signal SIGKILL"
+    " --secret password --config source=page,target=/page,mode=0400"
+    " --mount type=volume,source=slot-{{.Task.Slot}},target=/slot --mount type=volume,target=/anonymous pause:1",
+    "service create -d --name options --resolve-image never --constraint node.labels.zone==nowhere --runtime crun"
+    " --placement-pref spread=node.labels.zone --placement-strategy binpack --generic-resource gpu=1"
+    " --log-driver syslog --log-opt syslog-address=udp://127.0.0.1:5514 --network hidden"
+    " --mount type=volume,source=remote,target=/remote,volume-driver=plugin,volume-opt=size=1g"
+    " --mount type=volume,source=kept,target=/part,volume-subpath=part pause:1",
+    "service create -d --process --name everywhere --mode global -- /bin/sleep 1000",
+    "service create -d --process --name job --mode replicated-job --replicas 2 --max-concurrent 1 -- /bin/true",
+    "service create -d --process --name job-everywhere --mode global-job -- /bin/true",
+    "service create -d --process --name yearly --mode replicated-job --schedule '0 3 29 2 *'"
+    " --schedule-timezone Europe/Berlin -- /bin/true",
+    "run -d --name database --network own --stop-signal SIGKILL --restart unless-stopped"
+    " --volume named:/named --volume /anonymous pause:1",
+    "run --name stopped --network none --volume /anonymous pause:1 /pause now",
+    "commit stopped committed:1",
 )
 LATER: Final = (
     "service update -d --env-add COLOUR=blue web",
     "config rm settings-2",
     "service scale -d done=2",
+    "secret rotate password {root}/changed",
+    "config update page {root}/changed",
+    "swarm update --autolock",
 )
+RUNNING: Final = {"web": 3, "box": 2, "files": 1, "everywhere": 2}
 PASSWORD: Final = RegistryAuth(registry="registry.example:5000", username="somebody", password="none")
 WITH_PASSWORD: Final = ServiceSpec(
     name="private",
     task=TaskSpec(
-        container=ContainerSpec(image="registry.example:5000/app:1"),
+        container=ContainerSpec(image="registry.example:5000/app:1", open_stdin=True),
+        networks=(NetworkAttachment(target="back", driver_options={"option": "value"}),),
         placement=Placement(constraints=("node.labels.zone==nowhere",)),
     ),
 )
@@ -109,7 +140,7 @@ async def main(archive: Path) -> None:
         finally:
             await cluster.close()
             await asyncio.to_thread(cluster.stop)
-        _pack(nodes[0], cluster.root / SAVED, archive)
+        _pack(nodes[0], cluster.root, archive)
     finally:
         await asyncio.to_thread(cluster.discard)
         shutil.rmtree(PLACE)
@@ -128,13 +159,14 @@ async def _fill(cluster: Cluster) -> None:
     """Have something of everything stored, a part of it in a snapshot and the rest behind it."""
     node, image = cluster.manager, cluster.root / "pause.tar"
     (cluster.root / "settings").write_bytes(b"colour = red\n\x00\xff")
+    (cluster.root / "changed").write_bytes(b"service = {{.Service.Name}}\n")
     entries = [directory("kept"), Entry("pause", _program(), 0o755)]
     write_layout_tar(image, {"pause:1": ImageBuilder().layer(entries).build({"Entrypoint": ["/pause"]})})
     await node.cli("image", "import", str(image), "pause:1")
     for line in STORY:
         await _told(node, line, cluster.root)
     await node.client.services.create(WITH_PASSWORD, auth=PASSWORD)
-    await until(lambda: _runs(node, {"web": 3, "box": 2}), what="services run")
+    await until(lambda: _runs(node, RUNNING), what="services run")
     await node.cli("swarm", "update", "--snapshot-interval", "10")
 
     async def has_snapshot() -> bool:
@@ -146,12 +178,47 @@ async def _fill(cluster: Cluster) -> None:
     await node.cli("swarm", "update", "--snapshot-interval", "10000")
     for line in LATER:
         await _told(node, line, cluster.root)
-    await until(lambda: _runs(node, {"web": 3, "box": 2}), what="services run again")
+    await until(lambda: _runs(node, RUNNING), what="services run again")
+    await node.cli("service", "scale", "files=1")  # waits for the task with the new secret
     await node.cli("swarm", "snapshot", "save", str(cluster.root / SAVED))
+    (cluster.root / UNLOCK_KEY).write_text((await node.cli("swarm", "unlock-key", "--quiet")).out.strip())
+    for volume in await node.client.volumes.list():
+        await asyncio.to_thread(Path(volume.mountpoint, "data").write_text, f"stored in {volume.name}")
+    (cluster.root / LOCAL).write_text(json.dumps(await local_objects(node), indent=1))
+
+
+async def local_objects(node: Node) -> dict[str, dict[str, Any]]:
+    """Return what a node stores outside Raft and keeps across a restart, by kind and name."""
+
+    async def listed(*words: str, name: str, value: str) -> dict[str, str]:
+        lines = (await node.cli(*words, "--no-trunc", "--format", f"{name} {value}")).out.splitlines()
+        return {key: rest for key, _, rest in (line.partition(" ") for line in lines)}
+
+    containers: dict[str, dict[str, Any]] = {}
+    for name in ("database", "stopped"):
+        (inspected,) = json.loads((await node.cli("container", "inspect", name)).out)
+        mounts = {mount["Destination"]: mount["Name"] for mount in inspected["Mounts"]}
+        containers[name] = {"id": inspected["Id"], "hostname": inspected["Config"]["Hostname"], "volumes": mounts}
+    mounted = {name for container in containers.values() for name in container["volumes"].values()}
+    volumes = {
+        volume.name: {"labels": volume.labels, "files": _files(Path(volume.mountpoint))}
+        for volume in await node.client.volumes.list()
+        if not volume.task_id or volume.name in mounted  # a service's anonymous volume is removed with its task
+    }
+    return {
+        "volumes": volumes,
+        "containers": containers,
+        "images": await listed("image", "ls", name="{{.Repository}}:{{.Tag}}", value="{{.ID}}"),
+        "networks": await listed("network", "ls", name="{{.Name}}", value="{{.ID}}"),
+    }
+
+
+def _files(directory: Path) -> dict[str, str]:
+    return {path.name: path.read_text() for path in directory.iterdir() if path.is_file()}
 
 
 async def _told(node: Node, line: str, root: Path) -> None:
-    words = [word.format(root=root) for word in line.split()]
+    words = shlex.split(line.replace("{root}", str(root)))
     done = await node.cli(*words, check=False)
     assert done.status in (0, 7), f"{line}: {done.err}"
 
@@ -162,8 +229,8 @@ async def _runs(node: Node, replicas: dict[str, int]) -> bool:
     return all(shown[name].startswith(f"{count}/{count}") for name, count in replicas.items())
 
 
-def _pack(node: Node, saved: Path, archive: Path) -> None:
-    rows = json.dumps(every_row(read_state(node.state_dir)), indent=1).encode()
+def _pack(node: Node, root: Path, archive: Path) -> None:
+    rows = json.dumps(every_row(read_state(node.state_dir, unlock_key_in(root))), indent=1).encode()
 
     def kept(info: tarfile.TarInfo) -> tarfile.TarInfo | None:
         below = info.name.partition("/")[2]
@@ -174,16 +241,26 @@ def _pack(node: Node, saved: Path, archive: Path) -> None:
         about = tarfile.TarInfo(ROWS)
         about.size = len(rows)
         tar.addfile(about, io.BytesIO(rows))
-        tar.add(saved, SAVED)
+        for name in (SAVED, LOCAL, UNLOCK_KEY):
+            tar.add(root / name, name)
         tar.add(node.state_dir, NODE, filter=kept)
 
 
-def read_state(state_dir: Path) -> State:
+def unlock_key_in(directory: Path) -> str:
+    """Return the unlock key of an unpacked archive; empty if its manager is not locked."""
+    path = directory / UNLOCK_KEY
+    return path.read_text() if path.exists() else ""
+
+
+def read_state(state_dir: Path, unlock_key: str = "") -> State:
     """Return what the manager of a node that does not run has stored."""
     held, raft = identity.load(state_dir), state_dir / "manager" / LOG
     assert held is not None, f"{state_dir} is in no swarm"
+    stored = node_key.read(state_dir)
+    key = stored.opened(unlock_key) if stored is not None else b""
+    assert key is not None, f"the unlock key does not open {state_dir}"
     path = key_file(raft)
-    sealer = AesGcm((load_or_make_key(path, os.urandom, must_exist=True),), os.urandom, path)
+    sealer = AesGcm((load_or_make_key(path, os.urandom, must_exist=True, node_key=key),), os.urandom, path)
     return read_log(OsDisk(), raft, sealer, held.cluster_id).state
 
 

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import Cluster, Namespaces, Node, until
-from scripts.keep_state import NODE, ROWS
+from scripts.keep_state import LOCAL, NODE, ROWS, local_objects, unlock_key_in
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.model.config import ConfigSpec
-from tests.support.kept_states import STATES, in_place
+from tests.support.kept_states import STATES, in_place, missing
 from tests.support.managers import running
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
@@ -30,8 +30,14 @@ async def test_a_node_goes_on(archive: Path) -> None:
         try:
             node.start()
             await node.ready()
+            if unlock_key := unlock_key_in(root):
+                await node.cli("swarm", "unlock", stdin=unlock_key.encode())
             cluster.managers.append(node)
             await _goes_on(cluster, node, {row["spec"]["name"] for row in stored["services"].values()})
+            if (root / LOCAL).exists():
+                await _has_its_data(cluster, node, json.loads((root / LOCAL).read_text()))
+            else:
+                await _keeps_hostnames_of_level_5(node)
         finally:
             await cluster.close()
             try:
@@ -60,3 +66,16 @@ async def _goes_on(cluster: Cluster, node: Node, services: set[str]) -> None:
         return shown["single"].startswith("Up") and shown["ended"].startswith("Exited (7)")
 
     await until(are_there, what="the single containers are as they were")
+
+
+async def _has_its_data(cluster: Cluster, node: Node, stored) -> None:
+    await running(cluster, "files", 1)
+    assert missing(stored, await local_objects(node)) == []
+
+
+async def _keeps_hostnames_of_level_5(node: Node) -> None:
+    """That release named a container after its own id. One of these was restarted since, the other was not."""
+    for name in ("single", "ended"):
+        container = await node.client.containers.get(name)
+        shown = await node.cli("inspect", "--format", "{{.Config.Hostname}}", name)
+        assert shown.out == f"{container.id[:12]}\n"

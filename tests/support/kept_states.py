@@ -9,7 +9,7 @@ import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from scripts.keep_state import PLACE
 from tests.support.archives import extract
@@ -36,3 +36,17 @@ def in_place(archive: Path) -> Iterator[Path]:
         shutil.rmtree(PLACE)
     finally:
         os.close(lock)
+
+
+def missing(old: Any, new: Any, path: str = "") -> list[str]:
+    """Return where `new` lacks something of `old`, or has it otherwise; it may have more of them."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        lost = [f"{path}/{key}" for key in old if key not in new]
+        return lost + [line for key in old if key in new for line in missing(old[key], new[key], f"{path}/{key}")]
+    if isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
+        return [
+            line
+            for n, (one, other) in enumerate(zip(old, new, strict=True))
+            for line in missing(one, other, f"{path}/{n}")
+        ]
+    return [] if old == new else [f"{path}: {old!r} is {new!r} now"]
