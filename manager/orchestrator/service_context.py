@@ -8,15 +8,16 @@ from functools import cached_property
 
 from swarmpy.clock import SET_BY_S
 from swarmpy.manager.task_template import template_key
-from swarmpy.manager.update_policy import PAUSED, policy
+from swarmpy.manager.update_policy import PAUSED, UNDER_WAY, policy
 from swarmpy.model.endpoints import Transport
+from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.needs import lack, needed_capabilities
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import Placement
-from swarmpy.model.states import Availability, NodeState, TaskState
+from swarmpy.model.states import Availability, NodeState, TaskState, UpdateOrder
 from swarmpy.model.task import Task
-from swarmpy.model.wishes import misfit
+from swarmpy.model.wishes import is_going, misfit
 
 
 class Fate(enum.Enum):
@@ -124,7 +125,7 @@ class ServiceContext:
     def is_outdated(self, task: Task) -> bool:
         """Tell whether the task's template differs from the present one so that it must be replaced, or its node does.
 
-        Where only the placement differs, a task stays while its node fits the present one.
+        Where only the eligible nodes differ, a task stays while its node is one of them.
         """
         if self.is_moving(task):
             return True
@@ -164,6 +165,20 @@ class ServiceContext:
     def hands_over(self) -> bool:
         """Whether a task may run beside the one that it takes over from; what is to be done once must not."""
         return not self.service.spec.mode.kind.is_job
+
+    def is_exclusive(self, task: Task) -> bool:
+        """Return whether the task must never run beside its successor: it writes data, and the order is stop-first."""
+        service = self.service
+        config = policy(service) if service.update_status.state in UNDER_WAY else service.spec.update
+        if config.order is not UpdateOrder.STOP_FIRST:
+            return False
+        version = self._version(task.spec_version)
+        return bool(writable_mounts(service.spec.task if version is None else version.task))
+
+    def is_on_available_node(self, task: Task) -> bool:
+        """Return whether the task has or had a node that accepts new tasks."""
+        node = self.node(task.node_id) if task.node_id else None
+        return node is not None and _takes_tasks(node) and not is_going(node)
 
     def proven_at(self, task: Task) -> float:
         """Return from when on (wall seconds) a task that is ready may be relied on, so that others may go for it.

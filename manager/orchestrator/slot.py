@@ -2,7 +2,7 @@
 
 A slot's tasks in order of creation tell everything. The youngest wanted one is its *head*. An older wanted one
 serves on until the head has proved itself (start-first updates, drained nodes), or is prepared and may run in its place
-(stop-first updates). What the head replaces may still be stopping.
+(stop-first updates, and any hand-over of an exclusive task). What the head replaces may still be stopping.
 """
 
 from __future__ import annotations
@@ -136,8 +136,8 @@ def _hand_over(context: ServiceContext, holders: list[Task], plan: SlotPlan) -> 
             plan.wake(context.proven_at(head))
         elif leaving and _is_stuck(context, head):
             plan.stop(task, context.why(task))
-        elif _must_stop_first(context, [task]) and _can_take_over(context, task, head):
-            plan.stop(task, context.why_replaced(task, head.spec_version))
+        elif _is_blocked_by(head, task) or (_must_stop_first(context, [task]) and _can_take_over(context, task, head)):
+            plan.stop(task, context.why(task) if leaving else context.why_replaced(task, head.spec_version))
         else:
             kept.append(task)
             if leaving:
@@ -146,17 +146,25 @@ def _hand_over(context: ServiceContext, holders: list[Task], plan: SlotPlan) -> 
 
 
 def _must_stop_first(context: ServiceContext, older: Sequence[Task]) -> bool:
-    """Tell whether tasks may not run beside their successor: in stop-first updates, unless they must leave anyway."""
+    """Return whether tasks may not run beside their successor.
+
+    That holds for exclusive tasks, and for the others in stop-first updates unless their node is being drained.
+    """
+    if any(map(context.is_exclusive, older)):
+        return True
     stop_first = policy(context.service).order is UpdateOrder.STOP_FIRST
     return stop_first and any(context.is_outdated(task) and context.fate(task) is Fate.STAYS for task in older)
 
 
+def _is_blocked_by(head: Task, task: Task) -> bool:
+    """Return whether the successor waits for a port or GPU on the task's node; then no update order can help it."""
+    return head.node_id == task.node_id and head.not_ready_reason.endswith(HELD_PORT)
+
+
 def _can_take_over(context: ServiceContext, task: Task, head: Task) -> bool:
     """Tell whether a task is to stop for its successor: that is prepared, or may get what it lacks from this one."""
-    if head.state >= TaskState.READY:
-        return True
     if head.node_id:
-        return head.node_id == task.node_id and head.not_ready_reason.endswith(HELD_PORT)
+        return head.state >= TaskState.READY
     was_offered = head.desired_state is TaskState.READY
     return ends_with_older(head.pending_reason, was_offered=was_offered) and context.fits_placement(task.node_id)
 
@@ -194,7 +202,7 @@ def _successor(
     head = holders[-1] if holders else None
     if head is youngest:
         leaving = context.fate(head) is Fate.LEAVING
-        return replacement(context, tasks, waits=False) if leaving else None
+        return replacement(context, tasks, waits=context.is_exclusive(head)) if leaving else None
     outdated = head is not None and context.is_outdated(head)
     leaving = head is not None and context.fate(head) is Fate.LEAVING
     if ended_by_itself(youngest):
@@ -202,7 +210,7 @@ def _successor(
     needed = (head is None or leaving) and youngest.desired_state is not TaskState.REMOVE
     if not needed or _ran_for_good(context, youngest):
         return None
-    return replacement(context, tasks, waits=head is None)
+    return replacement(context, tasks, waits=head is None or context.is_exclusive(head))
 
 
 def _ran_for_good(context: ServiceContext, task: Task) -> bool:
@@ -272,11 +280,16 @@ def replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: bool) 
 
 
 def _release(context: ServiceContext, tasks: Sequence[Task], head: Task, plan: SlotPlan) -> None:
-    """Let the head run once its delay is over and what it replaces has stopped, or is long overdue."""
+    """Let the head run once its delay is over and what it replaces has stopped, or is long overdue.
+
+    An exclusive task is never overdue: it is waited for until it stops or its node is lost.
+    """
     at = held_until(head, context.service.spec.restart, context.now)
     stopping = [task for task in tasks if context.blocks(task)]
     if stopping:
         plan.waits = True
+        if any(map(context.is_exclusive, stopping)):
+            return
         # Those before it were asked to stop when it was created, or had been prepared: by its node's clock.
         asked_at = min(head.status_at, context.now) if head.state is TaskState.READY else 0.0
         at = max(at, context.lasts_until(max(head.created_at, asked_at), context.stop_s(stopping) + HANDOVER_S))

@@ -3,7 +3,7 @@
 node NAME [down|drain|pause]          add or change a node; `remove-node NAME`
 service key=value ...                 create web, or update it: mode replicas total at-once image constraint, order
                                       parallelism delay monitor ratio action, condition restart-delay attempts
-                                      window, grace, check=no
+                                      window, grace, check=no, volume bind max-per-node spread
 look                                  what the orchestrator would do now, not done
 plan                                  do it
 step [N]                              plan, and everyone else's work, N times; prints what was done
@@ -33,11 +33,12 @@ from swarmpy.manager.rebalance import begin
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.place import Place
 from swarmpy.model.service import Move
-from swarmpy.model.spec import Placement, RestartPolicy, ServiceSpec
+from swarmpy.model.spec import Mount, Placement, RestartPolicy, ServiceSpec
 from swarmpy.model.states import (
     Availability,
     FailureAction,
     ModeKind,
+    MountType,
     NodeState,
     RestartCondition,
     TaskState,
@@ -237,6 +238,13 @@ def changed(spec: ServiceSpec, key: str, value: str) -> ServiceSpec:
         return replace(spec, task=replace(task, container=replace(task.container, stop_grace_period_s=float(value))))
     if key == "constraint":
         return replace(spec, task=replace(task, placement=Placement(constraints=(value,))))
+    if key in ("max-per-node", "spread"):
+        rule = {"max_replicas": int(value)} if key == "max-per-node" else {"preferences": (f"spread={value}",)}
+        return replace(spec, task=replace(task, placement=replace(task.placement, **rule)))
+    if key in ("volume", "bind"):
+        source, _, mode = value.partition(":")
+        mount = Mount(type=MountType[key.upper()], source=source, target="/data", read_only=mode == "ro")
+        return replace(spec, task=replace(task, container=replace(task.container, mounts=(mount,))))
     if names.get(key, key) in updates:
         name = names.get(key, key)
         return replace(spec, update=replace(update, **{name: updates[name]()}))

@@ -1,0 +1,48 @@
+"""Classification of a task template's mounts: which hold persistent data, and whether that data is local to a node."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarmpy.model.spec import Mount, TaskSpec
+from swarmpy.model.states import MountType
+from swarmpy.model.volume import LOCAL
+
+NETWORK_FILE_SYSTEMS: Final = frozenset(
+    {"9p", "afs", "beegfs", "ceph", "cifs", "gfs2", "glusterfs", "gpfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3"}
+)
+"""Types of file systems that several nodes can mount at once."""
+
+
+def writable_mounts(task: TaskSpec) -> list[Mount]:
+    """Return the named volumes and bind mounts that a task can write to, wherever their data is.
+
+    Anonymous volumes are private to one task, and sockets hold no data, so neither counts.
+    """
+    return [
+        mount
+        for mount in task.container.mounts
+        if mount.source
+        and not mount.read_only
+        and (mount.type is MountType.VOLUME or (mount.type is MountType.BIND and not mount.source.endswith(".sock")))
+    ]
+
+
+def local_mounts(task: TaskSpec) -> list[Mount]:
+    """Return the writable mounts whose data, judging by the spec alone, stays behind when the task changes nodes."""
+    return [mount for mount in writable_mounts(task) if mount.type is MountType.BIND or _is_local_volume(mount)]
+
+
+def is_per_slot(mount: Mount) -> bool:
+    """Return whether the mount is a volume of which each slot has its own."""
+    return mount.type is MountType.VOLUME and ".Task.Slot" in mount.source
+
+
+def is_local_device(file_system: str, device: str) -> bool:
+    """Return whether a device belongs to the node; file servers are written `host:/path` or `//host/share`."""
+    return file_system not in NETWORK_FILE_SYSTEMS and device.startswith("/") and not device.startswith("//")
+
+
+def _is_local_volume(mount: Mount) -> bool:
+    options = mount.driver_options
+    return mount.driver in ("", LOCAL) and is_local_device(options.get("type", ""), options.get("device", "/"))
