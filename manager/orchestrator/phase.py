@@ -17,8 +17,8 @@ from swarmpy.model.task import Task
 
 class Phase(enum.Enum):
     """STEADY: no part of the update. IDLE: outdated, but nothing runs there that the update could take away.
-    OUTDATED: serves with an old template. WAITING: its new task has no node yet, as those before it had none: so the
-    update is not over, though neither does it get on by that slot, nor fail.
+    OUTDATED: serves with an old template. WAITING: its new task has no node, and the update took none from it: the
+    slot keeps the update open, but neither uses up its parallelism nor fails it.
     SWITCHING: its new task is not ready yet, or has to prove itself while the old one serves. DONE: switched and ready.
     FAILED: a new task ended before it had served for the monitored time.
     """
@@ -66,7 +66,7 @@ def standing(context: ServiceContext, tasks: Sequence[Task]) -> Standing | None:
     if not before:
         return STEADY
     had_node = any(task.node_id for task in before)
-    if holders and not head.node_id and not had_node:
+    if len(holders) == 1 and not head.node_id and not _gave_up_node(context, tasks):
         return Standing(Phase.WAITING, head.id, context.created_at(head), head.pending_reason)
     if head.is_endpoint:
         if len(holders) == 1:
@@ -83,6 +83,12 @@ def standing(context: ServiceContext, tasks: Sequence[Task]) -> Standing | None:
         # Nobody serves in its place, so those before it had to stop first: that may take as long as they were given.
         since += context.stop_s(task for task in tasks if task.desired_reason)
     return Standing(Phase.SWITCHING, head.id, since, head.not_ready_reason or head.pending_reason)
+
+
+def _gave_up_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:
+    """Return whether the slot's last task with a node stopped during this update, although that node takes tasks."""
+    last = next((task for task in reversed(tasks) if task.node_id), None)
+    return last is not None and last.version >= context.service.spec_revision and context.is_on_available_node(last)
 
 
 def _failure(context: ServiceContext, tasks: Sequence[Task]) -> Task | None:
