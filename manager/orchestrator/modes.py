@@ -9,10 +9,12 @@ from typing import Final
 
 from swarmpy.manager.orchestrator.service_context import Fate, ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free
+from swarmpy.model.constraints import spread_key, value_of
 from swarmpy.model.job import Run
+from swarmpy.model.mounts import is_per_slot, local_mounts
 from swarmpy.model.place import Place
 from swarmpy.model.service import Service
-from swarmpy.model.states import ModeKind, RunState, TaskState
+from swarmpy.model.states import ModeKind, MountType, RunState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import HELD, LEFT, Want, Wish, wish_for_node
 
@@ -47,24 +49,46 @@ def _replicated(context: ServiceContext, slots: Slots) -> dict[Place, Wish]:
 def _surplus(context: ServiceContext, slots: Slots, used: Sequence[Place]) -> list[Place]:
     """Return which of the used places are too many, first to go first.
 
-    What does not run goes first, then what must leave its node anyway, then from the nodes that hold most of this
-    service's tasks; among equals the highest slot.
+    Slots that do not run go first, then those that must leave their node anyway. The others go so that the rest stays
+    spread over the preferences' labels and over the nodes; among equals the highest slot goes.
+
+    Slots with local volumes keep the lowest numbers, since a new deploy of the service finds its data by them.
     """
-    excess = len(used) - context.service.spec.mode.replicas
+    spec = context.service.spec
+    excess = len(used) - spec.mode.replicas
     if excess <= 0:
         return []
-    ranks: dict[Place, tuple[bool, bool, int]] = {}
-    held: defaultdict[str, int] = defaultdict(int)
+    volumes = [mount for mount in local_mounts(spec.task) if mount.type is MountType.VOLUME]
+    if any(map(is_per_slot, volumes)):
+        return list(reversed(used[-excess:]))
+    labels = [key for key in map(spread_key, spec.task.placement.preferences) if key]
+    groups: dict[Place, tuple[str, ...]] = {}
+    idle, leaving = [], []
     for place in used:
         running = [task for task in slots[place] if task.is_wanted and task.state is TaskState.RUNNING]
         runs = [task for task in running if context.fate(task) is not Fate.LOST]
-        if not runs:
-            ranks[place] = (True, True, 0)
-            continue
-        node_id = runs[-1].node_id
-        held[node_id] += 1
-        ranks[place] = (False, context.fate(runs[-1]) is not Fate.STAYS, held[node_id])
-    return sorted(used, key=lambda place: (ranks[place], place), reverse=True)[:excess]
+        node = context.node(runs[-1].node_id) if runs else None
+        if node is None:
+            idle.append(place)
+        elif context.fate(runs[-1]) is not Fate.STAYS:
+            leaving.append(place)
+        else:
+            groups[place] = (*(value_of(key, node) or "" for key in labels), "" if volumes else node.id)
+    return list(reversed([*_interleaved(groups), *leaving, *idle]))[:excess]
+
+
+def _interleaved(groups: Mapping[Place, tuple[str, ...]]) -> list[Place]:
+    """Return the places in an order of which every prefix is spread evenly over nested groups.
+
+    Args:
+        groups: the names of each place's groups, widest first; all have as many.
+    """
+    if not next(iter(groups.values()), ()):
+        return sorted(groups)
+    members: defaultdict[str, dict[Place, tuple[str, ...]]] = defaultdict(dict)
+    for place, names in groups.items():
+        members[names[0]][place] = names[1:]
+    return [place for _, place in sorted(pair for group in members.values() for pair in enumerate(_interleaved(group)))]
 
 
 def _missing(replicas: int, used: Sequence[Place]) -> list[Place]:
