@@ -23,7 +23,7 @@ def version_of(spec: ServiceSpec, versions: Iterable[ServiceVersion]) -> Service
 
 
 def template_key(version: ServiceVersion) -> bytes:
-    """Return a digest that versions of a service share if they differ in their placement only.
+    """Return a digest that versions of a service share if they differ only in which nodes are eligible.
 
     An update from one of them to another leaves tasks where they are, if their nodes fit.
     """

@@ -20,7 +20,7 @@ from swarmpy.manager.store.watch import CompactedError, Watch
 from swarmpy.manager.update_policy import UNDER_WAY
 from swarmpy.model.node import Node
 from swarmpy.model.spec import Placement, TaskSpec
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import NodeState, TaskState, UpdateState
 from swarmpy.model.task import Task
 
 _log = structlog.get_logger()
@@ -95,18 +95,16 @@ def _template(view: View, task: Task) -> TaskSpec | None:
 
 
 def _placements(view: View, task: Task) -> list[Placement]:
-    """Return the task's own placement, and the service's present one where no update is to bring it about yet.
+    """Return the placements of which the task's node must fit at least one.
 
-    A run of a job keeps the template that it began with.
+    That is the service's present placement. Until the update to it is over, the task's own will do too, so that tasks
+    move by the update policy. A run of a job keeps the template that it began with.
     """
-    placements = []
     template = _template(view, task)
-    if template is not None:
-        placements.append(template.placement)
+    own = [] if template is None else [template.placement]
     service = view.get(SERVICES, task.service_id)
-    if service is not None and not task.iteration and task.spec_version != service.spec_version:
-        status = service.update_status
-        under_way = status.state in UNDER_WAY
-        if not (under_way and status.started_at == service.updated_at):
-            placements.append(service.spec.task.placement)
-    return placements
+    if service is None or task.iteration or task.spec_version == service.spec_version:
+        return own
+    state = service.update_status.state
+    is_over = state is not UpdateState.NONE and state not in UNDER_WAY
+    return [service.spec.task.placement] if is_over else [service.spec.task.placement, *own]

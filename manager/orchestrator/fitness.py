@@ -25,7 +25,7 @@ def misfits(
         node: the node as it is now.
         tasks: the tasks on it.
         template: gives a task's template, None if it is not known.
-        placements: gives the placements that must fit a task's node.
+        placements: gives the placements of which at least one must fit a task's node.
     """
     if is_going(node):
         return [(task, f"node {node.name} goes down") for task in tasks if task.is_wanted]
@@ -33,10 +33,9 @@ def misfits(
     fitting: list[tuple[Task, TaskSpec]] = []
     held: set[tuple[str, Place]] = set()
     for task in sorted((task for task in tasks if task.is_wanted), key=lambda task: (task.created_at, task.id)):
-        problems = (misfit(placement, node) for placement in placements(task))
-        problem = next((each for each in problems if each is not None), None)
-        if problem is not None:
-            found.append((task, problem))
+        problems = [misfit(placement, node) or "" for placement in placements(task)]
+        if problems and all(problems):
+            found.append((task, problems[0]))
         elif task.desired_state is TaskState.READY and (task.service_id, task.place) in held:
             continue  # it is prepared in the room of the task before it, which is to stop first
         elif (spec := template(task)) is not None:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from swarmpy.model.constraints import SERVICE, parse
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
 from swarmpy.model.spec import Placement, ServiceSpec, TaskSpec
 
@@ -13,7 +14,10 @@ Template = tuple[TaskSpec, set[tuple[object, ...]]]
 
 
 def template_of(task: TaskSpec, ports: Iterable[ServicePort]) -> Template:
-    """Return what tasks have of their service, but for where they are placed.
+    """Return the parts of a service whose change replaces all its tasks.
+
+    Rules about a task's own node are left out, because a task can stay if its node meets them. Rules about how tasks
+    are distributed are included, as in Docker: they take effect only when tasks are placed.
 
     Args:
         ports: as `target_ports` returns them.
@@ -22,7 +26,13 @@ def template_of(task: TaskSpec, ports: Iterable[ServicePort]) -> Template:
         (port.target, port.transport, *((port.published, port.address) if port.mode is PublishMode.HOST else ()))
         for port in ports
     }
-    return msgspec.structs.replace(task, placement=Placement()), held
+    distribution = Placement(
+        constraints=tuple(sorted(text for text in task.placement.constraints if parse(text).key == SERVICE)),
+        preferences=task.placement.preferences,
+        max_replicas=task.placement.max_replicas,
+        strategy=task.placement.strategy,
+    )
+    return msgspec.structs.replace(task, placement=distribution), held
 
 
 def target_ports(spec: ServiceSpec) -> tuple[ServicePort, ...]:

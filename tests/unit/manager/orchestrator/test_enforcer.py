@@ -199,3 +199,35 @@ async def test_a_look_at_all_nodes_is_not_begun_anew_for_what_is_written_meanwhi
         async with leading(Enforcer(store, write_between_looks)):
             await settle(1000)
         assert looks == 20
+
+
+async def test_a_constraint_that_was_removed_stops_no_task() -> None:
+    async with running_store() as store:
+        cluster = await new_cluster(store, "a")
+        await cluster.change_node("a", labels={"zone": "a", "new": "1"})
+        await cluster.create_service(service_spec(replicas=1, task=IN_ZONE_A))
+        async with leading(orchestrator(cluster), Enforcer(store)):
+            await cluster.settle()
+            before = cluster.tasks("web")
+            renamed = TaskSpec(placement=Placement(constraints=("node.labels.new==1",)))
+            await cluster.update_service("web", service_spec(replicas=1, task=renamed))
+            await cluster.settle()
+            await cluster.change_node("a", labels={"new": "1"})
+            await cluster.settle()
+            assert cluster.tasks("web") == before
+            await cluster.change_node("a", labels={"zone": "a"})
+            await cluster.settle()
+            assert cluster.tasks("web")[0].desired_reason == "node a no longer meets the constraint node.labels.new==1"
+
+
+async def test_a_new_constraint_is_left_to_the_update_even_before_that_has_started() -> None:
+    async with running_store() as store:
+        cluster = await new_cluster(store, "a")
+        await cluster.create_service(service_spec(replicas=2))
+        async with leading(orchestrator(cluster)):
+            await cluster.settle()
+        elsewhere = TaskSpec(placement=Placement(constraints=("node.labels.zone==b",)))
+        await cluster.update_service("web", service_spec(replicas=2, task=elsewhere))
+        async with leading(Enforcer(store)):
+            await cluster.settle()
+        assert len(cluster.running("web")) == 2
