@@ -43,7 +43,7 @@ def parse_address(text: str, what: str, default_port: int = CONTROL_PORT) -> Add
     if not colon or port.endswith("]") or (":" in host and not host.startswith("[")):
         host, port = text, str(default_port)
     host = host.removeprefix("[").removesuffix("]")
-    if not host or not (port.isascii() and port.isdigit()) or not 0 < int(port) < 65536:
+    if not host or not (port.isascii() and port.isdigit() and len(port) < 10) or not 0 < int(port) < 65536:
         raise invalid(f"{what} {text!r} is not an address: write HOST or HOST:PORT, such as 10.0.0.1:{default_port}")
     return Address(host, int(port))
 

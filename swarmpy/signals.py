@@ -20,7 +20,7 @@ _NAMES: Final[dict[int, str]] = {number: name for name, number in reversed(list(
 
 def number_of(text: str) -> int:
     """Return the number of a signal written as `SIGTERM`, `term`, `RTMIN+3` or `15`; 0 if there is none."""
-    if text.isdecimal():
+    if text.isdecimal() and len(text) < 10:
         return int(text) if int(text) < signal.NSIG else 0
     return NUMBERS.get(f"SIG{text.upper().removeprefix('SIG')}", 0)
 

@@ -10,7 +10,7 @@ from swarmpy.errors import invalid
 
 _MEMORY: Final = re.compile(r"(\d+(?:\.\d+)?|\.\d+)\s*(?:([kmgtp])(?:i?b)?|b)?", re.IGNORECASE | re.ASCII)
 _POWERS: Final = {"k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
-_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?|\.\d+)(h|ms|m|us|µs|ns|s)", re.ASCII)
+_DURATION: Final = re.compile(r"(?<![\d.])(\d+(?:\.\d+)?|\.\d+)(h|ms|m|us|µs|ns|s)", re.ASCII)
 _SECONDS: Final = {
     "h": Decimal(3600),
     "m": Decimal(60),
@@ -22,6 +22,14 @@ _SECONDS: Final = {
 }
 _LARGEST: Final = 2**63 - 1
 _NANO: Final = 10**9
+_MAX_CHARACTERS: Final = 100
+"""The longest text that is taken for an amount."""
+_MAX_DIGITS: Final = 20
+
+
+def is_whole_number(text: str) -> bool:
+    """Return whether `text` is at most 20 ASCII digits. `str.isdigit` also accepts texts that `int` rejects."""
+    return len(text) <= _MAX_DIGITS and text.isascii() and text.isdigit()
 
 
 def parse_memory_bytes(text: str) -> int:
@@ -31,7 +39,7 @@ def parse_memory_bytes(text: str) -> int:
         SwarmError: INVALID_ARGUMENT.
     """
     match = _MEMORY.fullmatch(text.strip())
-    if match is None:
+    if match is None or len(text) > _MAX_CHARACTERS:
         raise invalid(f"invalid amount of memory {text!r}: write a number and a unit, such as 512m or 1.5g")
     size = Decimal(match[1]) * 1024 ** _POWERS.get((match[2] or "").lower(), 0)
     if size > _LARGEST:
@@ -49,7 +57,7 @@ def parse_nano_cpus(text: str) -> int:
         cpus = Decimal(text.strip())
     except InvalidOperation:
         cpus = Decimal("nan")
-    if not cpus.is_finite() or cpus < 0 or cpus * _NANO > _LARGEST:
+    if not cpus.is_finite() or not 0 <= cpus <= Decimal(_LARGEST) / _NANO:
         raise invalid(f"invalid number of CPUs {text!r}: write a number of cores, such as 0.5 or 2")
     nano = cpus * _NANO
     if nano != nano.to_integral_value():
@@ -66,11 +74,13 @@ def parse_duration_s(text: str) -> float:
     stripped = text.strip()
     if stripped == "0":
         return 0.0
-    parts = _DURATION.findall(stripped)
+    parts = _DURATION.findall(stripped[:_MAX_CHARACTERS])
     if not parts or "".join(number + unit for number, unit in parts) != stripped:
         hint = f"did you mean {stripped}s?" if stripped.replace(".", "", 1).isdigit() else "such as 10s or 1h30m"
         raise invalid(f"invalid duration {text!r}: write numbers with units (h, m, s, ms), {hint}")
     seconds = sum(Decimal(number) * _SECONDS[unit] for number, unit in parts)
+    if seconds * _NANO > _LARGEST:
+        raise invalid(f"the duration {text!r} is too long: the limit is 292 years")
     return float(seconds)
 
 

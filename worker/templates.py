@@ -2,30 +2,15 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Mapping
-from types import MappingProxyType
 from typing import Final
 
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.placeholders import placeholder_values, render
+from swarmpy.model import placeholders
+from swarmpy.model.placeholders import NO_FUNCTIONS, Functions, placeholder_values
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.node import NodeFacts
-
-_PLACEHOLDER: Final = re.compile(r"\{\{\s*(.*?)\s*\}\}")
-_INDEX: Final = re.compile(r'index\s+\.(Service|Node|Task)\.Labels\s+"([^"]*)"')
-_LABEL: Final = ".Service.Labels."
-_CALL: Final = re.compile(r'(\w+)\s+"([^"]*)"')
-
-Functions = Mapping[str, Callable[[str], str]]
-NO_FUNCTIONS: Final[Functions] = MappingProxyType({})
-
-
-class _UnknownError(Exception):
-    """A placeholder is none of those that stand for a value by themselves."""
-
 
 HOSTNAME_CHARACTERS: Final = 64
 """The kernel's limit."""
@@ -66,29 +51,7 @@ def expand(text: str, assignment: Assignment, node: NodeFacts, functions: Functi
         task_name=assignment.name,
         place=assignment.place,
     )
-
-    def value(match: re.Match[str]) -> str:
-        key = match[1]
-        if key in known:
-            return known[key]
-        indexed = _INDEX.fullmatch(key)
-        if indexed is not None and indexed[1] == "Service":
-            return assignment.version.labels.get(indexed[2], "")
-        if key.startswith(_LABEL):
-            return assignment.version.labels.get(key.removeprefix(_LABEL), "")
-        called = _CALL.fullmatch(key)
-        if called is not None and called[1] in functions:
-            return functions[called[1]](called[2])
-        raise _UnknownError(match[0])
-
-    try:
-        return _PLACEHOLDER.sub(value, text)
-    except _UnknownError as error:
-        rendered = render(text, known, assignment.version.labels, functions)
-        if rendered is not None:
-            return rendered
-        there_are = (*known, ".Service.Labels.NAME", *(f'{name} "NAME"' for name in functions))
-        raise invalid(f"the placeholder {error} is not known; there are {', '.join(there_are)}") from None
+    return placeholders.expand(text, known, assignment.version.labels, functions)
 
 
 def filled(assignment: Assignment, node: NodeFacts) -> Assignment:

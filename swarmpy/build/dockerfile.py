@@ -8,10 +8,12 @@ import shlex
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-_BACKTICK: Final = re.compile(r"(?:#[^\n]*=[^\n]*\n)*#\s*escape\s*=\s*`", re.IGNORECASE)
+_BACKTICK: Final = re.compile(r"(?:#[^\n=]*=[^\n]*\n)*#\s*escape\s*=\s*`", re.IGNORECASE)
 _HEREDOC: Final = re.compile(r"(?:^|\s)\d*<<-?([\"']?)(\w+)\1(?=\s|$)")
 _MAY_HAVE_HEREDOCS: Final = ("RUN", "COPY", "ADD")
-_VARIABLE: Final = re.compile(r"\$(?:(\w+)|\{(\w+)(?::-([^}]*))?\})")
+_VARIABLE: Final = re.compile(r"\$(?:(\w+)|\{(\w+)(?::-((?:[^}$]|\$(?!\{))*))?\})")
+_MAX_VALUE_CHARACTERS: Final = 4096
+"""No image name is longer, and a chain of ARGs could otherwise double a value on every line."""
 _MOUNT: Final = "--mount="
 _FROM: Final = "--from="
 _SCRATCH: Final = "scratch"
@@ -106,4 +108,4 @@ def _filled_in(text: str, values: Mapping[str, str]) -> str:
         found = values.get(match[1] or match[2])
         return found or (match[3] if match[3] is not None else match[0] if found is None else "")
 
-    return _VARIABLE.sub(value, text)
+    return _VARIABLE.sub(value, text[:_MAX_VALUE_CHARACTERS])[:_MAX_VALUE_CHARACTERS]

@@ -19,6 +19,7 @@ from swarmpy.model.network import BRIDGE, CONTAINER, PREDEFINED, mac_of
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.states import word
 from swarmpy.notation.port_numbers import parse_port_range
+from swarmpy.units import is_whole_number
 
 _EVERY: Final = "0.0.0.0"
 _DEFAULT: Final = "default"
@@ -176,7 +177,9 @@ def port_rows(one: Container) -> list[Document]:
     ]
     taken = {(row["PrivatePort"], row["Type"]) for row in published}
     exposed = [port.partition("/") for port in (_exposed(one) if one.state.status in _UP else ())]
-    rest = [{"PrivatePort": int(number), "Type": kind or "tcp"} for number, _, kind in exposed if number.isdigit()]
+    rest = [
+        {"PrivatePort": int(number), "Type": kind or "tcp"} for number, _, kind in exposed if is_whole_number(number)
+    ]
     return [*published, *(row for row in rest if (row["PrivatePort"], row["Type"]) not in taken)]
 
 

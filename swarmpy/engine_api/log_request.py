@@ -9,6 +9,7 @@ from swarmpy.docker.text import moment
 from swarmpy.engine_api.call import Call
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.frames import STDERR, STDOUT, frame
+from swarmpy.units import is_whole_number
 
 
 @dataclass(frozen=True)
@@ -37,7 +38,7 @@ class AskedLogs:
             follow=call.switch("follow"),
             timestamps=call.switch("timestamps"),
             details=call.switch("details"),
-            tail=int(tail) if tail.isdecimal() else None,
+            tail=int(tail) if is_whole_number(tail) else None,
             since=call.moment("since"),
             until=call.moment("until"),
         )

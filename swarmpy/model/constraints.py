@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 import operator
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
@@ -19,7 +19,7 @@ LABEL_PREFIXES: Final = ("node.labels.", "engine.labels.")
 SERVICE: Final = "service"
 """The key for tasks of other services on the same node."""
 
-_FORM: Final = re.compile(r"\s*([^\s=!<>]+)\s*(==|!=|<=|>=|<|>)\s*(.*?)\s*")
+_FORM: Final = re.compile(r"\s*([^\s=!<>]+)\s*(==|!=|<=|>=|<|>)\s*+((?:.*\S)?)(?:(?<=\S)\s+)?")
 _VALUE: Final = re.compile(r"[A-Za-z0-9:\-_\s.*()?+\[\]\\^$|/@]+")
 _COMPARED: Final[Mapping[str, Callable[[float, float], bool]]] = {
     "<": operator.lt,
@@ -39,6 +39,10 @@ _TOLD: Final[Mapping[str, Callable[[Node], str]]] = {
 """What a node says for the keys that are no labels. Thousands of nodes are asked for each service that is placed."""
 
 
+Wildcards = tuple[tuple[str, ...], ...]
+"""The alternatives of a value, each as the case-folded pieces between its asterisks."""
+
+
 @dataclass(frozen=True, slots=True)
 class Constraint:
     """One condition. Values compare without regard to case, or as numbers; `a|b*` is `a`, or what begins with `b`."""
@@ -46,7 +50,8 @@ class Constraint:
     key: str
     sign: str
     value: str
-    pattern: re.Pattern[str] | None = None
+    pattern: Wildcards | None = None
+    networks: tuple[ipaddress.IPv4Network | ipaddress.IPv6Network, ...] = ()
 
     @property
     def is_of_swarm(self) -> bool:
@@ -58,9 +63,10 @@ class Constraint:
 
         One that is written the same is meant, whatever else the value stands for: a label may have a `*` in it.
         """
-        if text == self.value or text.casefold() == self.value.casefold():
+        folded = text.casefold()
+        if folded == self.value.casefold():
             return True
-        return self.pattern is not None and self.pattern.fullmatch(text) is not None
+        return self.pattern is not None and any(_matches_wildcard(pieces, folded) for pieces in self.pattern)
 
     def __str__(self) -> str:
         return f"{self.key}{self.sign}{self.value}"
@@ -88,22 +94,40 @@ def parse(text: str) -> Constraint:
         if not key.startswith(LABEL_PREFIXES) or _number(value) is None:
             raise invalid(f"invalid constraint {text!r}: {sign} compares a label with a number, as node.labels.cpu>=8")
         return Constraint(key, sign, value)
-    if key == "node.ip":
-        for one in value.split("|"):
-            _check_network(text, one)
-    return Constraint(key, sign, value, _pattern(value))
+    networks = tuple(_network(text, one) for one in value.split("|")) if key == "node.ip" else ()
+    return Constraint(key, sign, value, _pattern(value), networks)
 
 
-def _pattern(value: str) -> re.Pattern[str] | None:
+def _pattern(value: str) -> Wildcards | None:
     """Return what a value with `*` or `|` stands for; a backslash before one of them takes its meaning away."""
-    parts = [(one[0], one[1]) for one in re.findall(r"(\\[*|\\])|(.)", value, re.DOTALL)]
-    if not any(plain in ("*", "|") for _, plain in parts) and not any(escaped for escaped, _ in parts):
+    tokens = re.split(r"(\\[*|\\]|[*|])", value.casefold())
+    if len(tokens) == 1:
         return None
-    special = {"*": ".*", "|": "|"}
-    text = "".join(
-        re.escape(escaped[1]) if escaped else special.get(plain, re.escape(plain)) for escaped, plain in parts
-    )
-    return re.compile(text, re.IGNORECASE | re.DOTALL)
+    alternatives: list[list[list[str]]] = [[[]]]
+    for number, token in enumerate(tokens):
+        if token == "|":
+            alternatives.append([[]])
+        elif token == "*":
+            alternatives[-1].append([])
+        else:
+            alternatives[-1][-1].append(token[1:] if number % 2 else token)
+    return tuple(tuple(map("".join, pieces)) for pieces in alternatives)
+
+
+def _matches_wildcard(pieces: tuple[str, ...], text: str) -> bool:
+    """Match without backtracking: the leftmost occurrence of each piece leaves the most room for the others."""
+    if len(pieces) == 1:
+        return text == pieces[0]
+    first, *middle, last = pieces
+    position, end = len(first), len(text) - len(last)
+    if position > end or not text.startswith(first) or not text.endswith(last):
+        return False
+    for piece in middle:
+        position = text.find(piece, position, end)
+        if position < 0:
+            return False
+        position += len(piece)
+    return True
 
 
 def _number(text: str) -> float | None:
@@ -135,7 +159,7 @@ def matches(constraint: Constraint, node: Node) -> bool:
     if constraint.key == SERVICE:
         return True
     if constraint.key == "node.ip":
-        found = any(_in_network(node.addr, one) for one in constraint.value.split("|"))
+        found = _in_networks(node.addr, constraint.networks)
         return found == (constraint.sign == "==")
     held = value_of(constraint.key, node)
     if constraint.sign in _COMPARED:
@@ -198,19 +222,20 @@ def _suggestion(key: str) -> str:
     import difflib  # for who mistypes only
 
     known = [*KEYS, SERVICE, *(f"{prefix}NAME" for prefix in LABEL_PREFIXES)]
-    close = difflib.get_close_matches(key, known, n=1, cutoff=0.6)
+    close = difflib.get_close_matches(key[:100], known, n=1, cutoff=0.6)
     return f"did you mean {close[0]!r}?" if close else f"the keys are {', '.join(known)}"
 
 
-def _check_network(text: str, value: str) -> None:
+def _network(text: str, value: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     try:
-        ipaddress.ip_network(value, strict=False)
+        return ipaddress.ip_network(value, strict=False)
     except ValueError as error:
         raise invalid(f"invalid constraint {text!r}: {value!r} is neither an IP address nor a network") from error
 
 
-def _in_network(address: str, network: str) -> bool:
+def _in_networks(address: str, networks: Iterable[ipaddress.IPv4Network | ipaddress.IPv6Network]) -> bool:
     try:
-        return ipaddress.ip_address(address) in ipaddress.ip_network(network, strict=False)
+        parsed = ipaddress.ip_address(address)
     except ValueError:
         return False
+    return any(parsed in network for network in networks)

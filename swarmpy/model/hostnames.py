@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from swarmpy.errors import SwarmError
 from swarmpy.model.node import Node
-from swarmpy.model.placeholders import placeholder_values, render
+from swarmpy.model.placeholders import HOSTNAME_STEPS, expand, placeholder_values
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
+from swarmpy.template import Steps
 
 
 def hostname_of(service: Service, task: Task, node: Node) -> str:
@@ -23,4 +25,7 @@ def hostname_of(service: Service, task: Task, node: Node) -> str:
         task_name=f"{service.name}.{task.place}.{task.id}",
         place=task.place,
     )
-    return (render(template, fields, service.spec.labels) or "").lower()
+    try:
+        return expand(template, fields, service.spec.labels, steps=Steps(HOSTNAME_STEPS)).lower()
+    except SwarmError:  # the worker rejects the task, and reports why
+        return ""

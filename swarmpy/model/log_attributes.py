@@ -7,12 +7,13 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarmpy.model.pattern import parse_pattern
+from swarmpy.template.scan import substitute
 
 TAG_FIELDS: Final = ("ID", "FullID", "Name", "ImageID", "ImageFullID", "ImageName", "DaemonName")
 """Docker's fields of a tag's template."""
 CHOOSING: Final = frozenset({"labels", "labels-regex", "env", "env-regex"})
 """The options that choose what is told."""
-_PLACEHOLDER: Final = re.compile(r"\{\{-?\s*(.*?)\s*-?\}\}")
+MAX_TAG_CHARACTERS: Final = 4096
 _LABEL: Final = re.compile(r"""index\s+\.ContainerLabels\s+["`]([^"`]*)["`]""")
 
 
@@ -23,20 +24,23 @@ def fill_tag(template: str, fields: Mapping[str, str], labels: Mapping[str, str]
         fields: by the names of TAG_FIELDS.
 
     Raises:
-        ValueError: there is a placeholder that is not known.
+        ValueError: there is a placeholder that is not known, or the template is too long.
     """
+    if len(template) > MAX_TAG_CHARACTERS:
+        raise ValueError(f"has {len(template)} characters: give at most {MAX_TAG_CHARACTERS}")
 
-    def value(found: re.Match[str]) -> str:
-        name = found[1].removeprefix(".")
-        if name != found[1] and name in TAG_FIELDS:
+    def value(placeholder: str) -> str:
+        key = placeholder[2:-2].removeprefix("-").removesuffix("-").strip()
+        name = key.removeprefix(".")
+        if name != key and name in TAG_FIELDS:
             return fields.get(name, "")
-        if indexed := _LABEL.fullmatch(found[1]):
+        if indexed := _LABEL.fullmatch(key):
             return labels.get(indexed[1], "")
         known = ", ".join(f"{{{{.{name}}}}}" for name in TAG_FIELDS)
         label = '{{index .ContainerLabels "NAME"}}'
-        raise ValueError(f"has {found[0]}, which is not known: there are {known} and {label}")
+        raise ValueError(f"has {placeholder}, which is not known: there are {known} and {label}")
 
-    return _PLACEHOLDER.sub(value, template)
+    return substitute(template, value)[:MAX_TAG_CHARACTERS]
 
 
 def chosen_attributes(

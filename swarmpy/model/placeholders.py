@@ -6,17 +6,18 @@ Managers check texts with it, workers fill them in.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
 from typing import Any, Final
 
 from swarmpy.docker.optional_fields import Named
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import Platform
 from swarmpy.model.place import Place
-from swarmpy.template import parse
-from swarmpy.template.values import FUNCTIONS, text_of
+from swarmpy.template import Steps, TooManyStepsError, parse
+from swarmpy.template.scan import substitute
+from swarmpy.template.values import FUNCTIONS, join, text_of
 
-PLACEHOLDER: Final = re.compile(r"\{\{\s*(.*?)\s*\}\}")
 NAMES: Final = (
     ".Service.ID",
     ".Service.Name",
@@ -28,20 +29,36 @@ NAMES: Final = (
     ".Task.Name",
     ".Task.Slot",
 )
-LABEL: Final = re.compile(r'\.Service\.Labels\.(?P<name>\S+)|index\s+\.Service\.Labels\s+"(?P<quoted>[^"]*)"')
+_LABEL: Final = re.compile(r'\.Service\.Labels\.(\S+)|index\s+\.Service\.Labels\s+"([^"]*)"')
+_CALL: Final = re.compile(r'(\w+)\s+"([^"]*)"')
 
 _GO: Final = ("and", "ge", "gt", "index", "le", "len", "lt", "not", "or", "print", "printf", "println", "slice")
 _FUNCTIONS: Final[Mapping[str, Callable[..., Any]]] = {
     **{name: FUNCTIONS[name] for name in _GO},
     "eq": lambda value, *others: text_of(value) in map(text_of, others),
     "ne": lambda value, other: text_of(value) != text_of(other),
-    "join": lambda by, *texts: by.join(map(text_of, texts)),
+    "join": lambda by, *texts: join(texts, by),
 }
 """Those of Go, and Docker's `join`. A slot is text, and people compare it with a number."""
 
+Functions = Mapping[str, Callable[[str], str]]
+NO_FUNCTIONS: Final[Functions] = MappingProxyType({})
 
-_MOST_STEPS: Final = 10_000
-"""Of a template, beside those that its length allows: managers and workers have others to serve."""
+MAX_STEPS: Final = 200_000
+"""The default budget of one template, which suffices for a config of the maximum size."""
+
+HOSTNAME_STEPS: Final = 1000
+"""The budget of a host name, which managers expand for every task."""
+
+_PARSED_CHARACTERS_PER_STEP: Final = 10
+
+
+class UnknownPlaceholderError(SwarmError):
+    """A text has a placeholder, `name`, that is not among the `known` ones, and is not a valid Go template either."""
+
+    def __init__(self, name: str, known: tuple[str, ...]) -> None:
+        super().__init__(Code.INVALID_ARGUMENT, f"the placeholder {name} is not known; there are {', '.join(known)}")
+        self.name, self.known = name, known
 
 
 class _Labels(Named):
@@ -70,26 +87,53 @@ def placeholder_values(
     return dict(zip(NAMES, (service_id, service_name, *node, task_id, task_name, str(place)), strict=True))
 
 
-def unknown_placeholders(text: str) -> Iterator[tuple[str, str]]:
-    """Give each placeholder of `text` that there is not, with the list of those that there are."""
-    unknown = [match[0] for match in PLACEHOLDER.finditer(text) if not _is_known(match[1])]
-    if unknown and render(text, dict.fromkeys(NAMES, "1"), {}) is None:
-        yield from ((one, ", ".join((*NAMES, ".Service.Labels.NAME"))) for one in unknown)
-
-
-def render(
+def expand(
     text: str,
     fields: Mapping[str, str],
     labels: Mapping[str, str],
-    functions: Mapping[str, Callable[[str], str]] | None = None,
-) -> str | None:
-    """Return what a template of Go's stands for; None if it is none, or asks for what there is not.
+    functions: Functions = NO_FUNCTIONS,
+    steps: Steps | None = None,
+) -> str:
+    """Return `text` with its placeholders replaced, or rendered as a Go template if it has more than plain ones.
 
     Args:
-        fields: the values by `NAMES`.
-        labels: those of the service.
-        functions: what may be called beside Go's own.
+        fields: the values of `NAMES`.
+        labels: the service's labels; one that is not set expands to nothing.
+        functions: the functions that `{{ name "argument" }}` may call, in addition to Go's.
+        steps: the budget to charge; `MAX_STEPS` by default.
+
+    Raises:
+        UnknownPlaceholderError, TooManyStepsError.
     """
+    if "{{" not in text:
+        return text
+    budget = steps or Steps(MAX_STEPS)
+
+    def value(placeholder: str) -> str:
+        budget.spend()
+        key = placeholder[2:-2].strip()
+        if key in fields:
+            return budget.spend_on(fields[key])
+        if label := _LABEL.fullmatch(key):
+            return budget.spend_on(labels.get(label[1] or label[2], ""))
+        if (call := _CALL.fullmatch(key)) and call[1] in functions:
+            return budget.spend_on(functions[call[1]](call[2]))
+        known = (*fields, ".Service.Labels.NAME", *(f'{name} "NAME"' for name in functions))
+        raise UnknownPlaceholderError(placeholder, known)
+
+    try:
+        return substitute(text, value)
+    except UnknownPlaceholderError as unknown:
+        try:
+            return _render(text, fields, labels, functions, budget)
+        except TooManyStepsError:
+            raise
+        except SwarmError as error:
+            raise unknown from error
+
+
+def _render(text: str, fields: Mapping[str, str], labels: Mapping[str, str], functions: Functions, steps: Steps) -> str:
+    steps.spend((len(text) + len(labels)) // _PARSED_CHARACTERS_PER_STEP)
     data: dict[str, Any] = {}
     for name, value in fields.items():
         *above, last = name.removeprefix(".").split(".")
@@ -98,12 +142,4 @@ def render(
             place = place.setdefault(step, {})
         place[last] = value
     data.setdefault("Service", {})["Labels"] = _Labels(labels)
-    try:
-        template = parse(text, {**_FUNCTIONS, **(functions or {})}, with_escapes=False)
-        return template.render(data, most_steps=_MOST_STEPS + len(text))
-    except SwarmError:
-        return None
-
-
-def _is_known(placeholder: str) -> bool:
-    return placeholder in NAMES or LABEL.fullmatch(placeholder) is not None
+    return parse(text, {**_FUNCTIONS, **functions}, with_escapes=False).render(data, steps=steps)

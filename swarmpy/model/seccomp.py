@@ -7,6 +7,7 @@ from typing import Final, Literal
 import msgspec
 
 from swarmpy.errors import invalid
+from swarmpy.units import is_whole_number
 
 UNCONFINED: Final = "unconfined"
 MOST_BYTES: Final = 256 * 1024
@@ -112,6 +113,6 @@ def kernel_version(text: str) -> tuple[int, int]:
     """
     major, _, rest = text.partition(".")
     minor = rest.split(".")[0].split("-")[0].split("+")[0]
-    if not (major.isdecimal() and minor.isdecimal()):
+    if not (is_whole_number(major) and is_whole_number(minor)):
         raise invalid(f"{text!r} is not the release of a kernel: write one such as 4.8")
     return int(major), int(minor)

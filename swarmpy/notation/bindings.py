@@ -9,6 +9,7 @@ from swarmpy.errors import invalid, not_supported
 from swarmpy.model.container import PortBinding, RestartKind, RestartRule
 from swarmpy.model.endpoints import Transport
 from swarmpy.notation.port_numbers import parse_port_range
+from swarmpy.units import is_whole_number
 
 _TRANSPORTS: Final = {"tcp": Transport.TCP, "udp": Transport.UDP}
 _EVERY: Final = "0.0.0.0"
@@ -55,7 +56,7 @@ def parse_restart(text: str) -> RestartRule:
     name, colon, number = text.partition(":")
     if name not in RESTARTS or (colon and name != "on-failure"):
         raise invalid("use one of no, on-failure[:NUMBER], always, unless-stopped")
-    if colon and not (number.isascii() and number.isdigit()):
+    if colon and not is_whole_number(number):
         raise invalid(f'"{number}" is not a number of restarts')
     return RestartRule(kind=RESTARTS[name], most=int(number) if colon else 0)
 

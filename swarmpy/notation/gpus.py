@@ -13,6 +13,7 @@ import msgspec
 
 from swarmpy.errors import invalid, not_supported
 from swarmpy.model.spec import ContainerSpec
+from swarmpy.units import is_whole_number
 
 NVIDIA: Final = "nvidia"
 ALL: Final = -1
@@ -75,6 +76,6 @@ def parse_number(text: str) -> int:
     """
     if text in ("all", str(ALL)):
         return ALL
-    if not text.isascii() or not text.isdigit():
+    if not is_whole_number(text):
         raise invalid(f'invalid number of GPUs "{text}": use all or a whole number')
     return int(text)

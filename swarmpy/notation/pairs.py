@@ -10,7 +10,7 @@ from typing import Final
 from swarmpy.errors import invalid
 from swarmpy.notation.encodings import decoded, not_text
 
-_BRACKETS: Final = re.compile(r"(?<=:)\[(.*)\]$")
+_BRACKETS: Final = re.compile(r"(?<=:)\[([^\[]*)\]$")
 
 
 def parse_labels(items: Iterable[str]) -> dict[str, str]:

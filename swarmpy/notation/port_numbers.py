@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.errors import invalid
+from swarmpy.units import is_whole_number
 
 _HIGHEST: Final = 65535
 
@@ -20,6 +21,6 @@ def parse_port_range(text: str) -> range:
 
 
 def parse_port_number(text: str) -> int:
-    if not text.isascii() or not text.isdigit() or not 1 <= int(text) <= _HIGHEST:
+    if not is_whole_number(text) or not 1 <= int(text) <= _HIGHEST:
         raise invalid(f'invalid port "{text}": a port is a number from 1 to {_HIGHEST}')
     return int(text)

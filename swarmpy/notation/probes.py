@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from swarmpy.errors import invalid
 from swarmpy.model.spec import PortSpec
+from swarmpy.units import is_whole_number
 
 
 def http_test(text: str, ports: Sequence[PortSpec]) -> tuple[str, ...]:
@@ -13,7 +14,7 @@ def http_test(text: str, ports: Sequence[PortSpec]) -> tuple[str, ...]:
     if text.startswith("/"):
         return ("HTTP", f":{_first(ports, text)}{text}")
     port, slash, path = text.removeprefix(":").partition("/")
-    if not port.isdigit():
+    if not is_whole_number(port):
         raise invalid(f'invalid HTTP probe "{text}": use /path or :PORT/path')
     return ("HTTP", f":{port}{slash or '/'}{path}")
 
@@ -21,7 +22,7 @@ def http_test(text: str, ports: Sequence[PortSpec]) -> tuple[str, ...]:
 def tcp_test(text: str, ports: Sequence[PortSpec]) -> tuple[str, ...]:
     """Return the test for a target port, `8000` or `:8000`; empty is the service's first port."""
     port = text.removeprefix(":") or str(_first(ports, text))
-    if not port.isdigit():
+    if not is_whole_number(port):
         raise invalid(f'invalid TCP probe "{text}": use a target port')
     return ("TCP", f":{port}")
 

@@ -9,7 +9,7 @@ from typing import Final
 
 _TOKEN: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _PART: Final = re.compile(
-    rf"""\s*,?\s*(?:
+    rf"""\s*(?:,\s*)?(?:
         (?P<key>{_TOKEN})\s*=\s*(?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<bare>[^\s,"]+))
         |(?P<scheme>{_TOKEN})(?=\s|,|$)
     )""",

@@ -25,6 +25,7 @@ from swarmpy.registry.reference import Reference, is_digest
 from swarmpy.registry.reply import Answer, Reply, host_of, origin
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import MAX_ERROR_BYTES, Body, Patience, Request, Transport
+from swarmpy.units import is_whole_number
 
 Result = TypeVar("Result")
 MAX_TAG_PAGES: Final = 1000
@@ -103,7 +104,7 @@ class Registry:
             kind = answer.headers.get("content-type", "").partition(";")[0].strip()
             size = answer.headers.get("content-length", "0")
             if answer.status in GOOD and is_digest(digest) and kind and name.digest in ("", digest):
-                return Descriptor(kind, digest, int(size) if size.isdigit() else 0)
+                return Descriptor(kind, digest, int(size) if is_whole_number(size) else 0)
             found, _ = await self._read_manifest(endpoint, name, what)
             return found
 

@@ -9,6 +9,7 @@ import msgspec
 
 from swarmpy import foreign_json
 from swarmpy.errors import Code, SwarmError
+from swarmpy.units import is_whole_number
 
 TOO_MANY: Final = 429
 LONGEST_WAIT_S: Final = 60.0
@@ -61,7 +62,7 @@ def said(body: bytes) -> str:
 
 def retry_after_s(header: str, now_s: float) -> float | None:
     """Return the seconds that a Retry-After header asks for; `now_s` is wall time. None if it cannot be read."""
-    if header.strip().isdigit():
+    if is_whole_number(header.strip()):
         return float(header)
     parsed = email.utils.parsedate_tz(header)
     return max(0.0, email.utils.mktime_tz(parsed) - now_s) if parsed else None

@@ -9,6 +9,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from swarmpy.errors import invalid, precondition
+from swarmpy.units import is_whole_number
 
 KEYS: Final = ("http_proxy", "https_proxy", "no_proxy")
 _SCHEMES: Final = ("http", "https")
@@ -91,7 +92,7 @@ def _names(entry: str, host: str, port: int, address: ipaddress.IPv4Address | ip
             return False
     if _address(entry) is None:
         name, _, only = entry.rpartition(":")
-        if name and only.isdigit():
+        if name and is_whole_number(only):
             if int(only) != port:
                 return False
             entry = name.strip("[]")

@@ -14,6 +14,7 @@ from swarmpy.registry.failures import RegistryError, lying
 from swarmpy.registry.manifests import Descriptor, digest_of
 from swarmpy.registry.reference import Reference
 from swarmpy.registry.reply import Answer, host_of
+from swarmpy.units import is_whole_number
 
 Source = Callable[[int, int], AsyncIterator[bytes]]
 """Yields `size` bytes of a blob from an offset on; called again for each attempt."""
@@ -201,4 +202,4 @@ def _place(answer: Answer, before: str = "") -> str:
 def _reached(answer: Answer, size_bytes: int) -> int:
     """Return how many bytes an upload session holds: `Range: 0-99` is 100."""
     _, dash, end = answer.headers.get("range", "").rpartition("-")
-    return min(int(end) + 1, size_bytes) if dash and end.isdigit() and end != "0" else 0
+    return min(int(end) + 1, size_bytes) if dash and is_whole_number(end) and end != "0" else 0

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from swarmpy.docker.optional_fields import Named, Sparse
-from swarmpy.errors import SwarmError, invalid
+from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.template import times
 from swarmpy.template.syntax import (
     Assign,
@@ -27,6 +27,17 @@ from swarmpy.template.values import FUNCTIONS, Absent, Blank, Function, Value, i
 
 _A_STEP: Final = 100
 """So many characters of a function's arguments, or of what is printed, count as one more step."""
+_ENTRIES_PER_STEP: Final = 4
+
+
+class TooManyStepsError(SwarmError):
+    """A template exceeded its budget of steps."""
+
+    def __init__(self, limit: float) -> None:
+        super().__init__(
+            Code.INVALID_ARGUMENT,
+            f"the templates take more than {limit} steps or {limit * _A_STEP} characters to expand: make them smaller",
+        )
 
 
 class Steps:
@@ -38,12 +49,24 @@ class Steps:
     def spend(self, steps: int = 1) -> None:
         self._left -= steps
         if self._left < 0:
-            raise invalid(f"the template takes more than {self._most} steps: make it smaller")
+            raise TooManyStepsError(self._most)
 
     def spend_on(self, text: str) -> str:
         """Return a text, whose length counts, too."""
         self.spend(len(text) // _A_STEP)
         return text
+
+    def spend_on_value(self, value: Value) -> None:
+        """Charge for passing a value to a function, which may print or compare all of it."""
+        if self._most == math.inf:
+            return
+        if isinstance(value, str):
+            self.spend_on(value)
+        elif isinstance(value, Mapping):
+            self.spend(len(value) // _ENTRIES_PER_STEP)
+            for key, item in value.items():
+                self.spend_on(key)
+                self.spend_on_value(item)
 
 
 class Variables(dict[str, Value]):
@@ -51,6 +74,7 @@ class Variables(dict[str, Value]):
 
     def __init__(self, found: Mapping[str, Value], steps: Steps) -> None:
         super().__init__(found)
+        steps.spend(len(found) // _A_STEP)
         self.steps = steps
 
 
@@ -60,17 +84,17 @@ class Template:
 
     parts: tuple[Part, ...]
 
-    def render(self, data: Mapping[str, Value], *, most_steps: float = math.inf) -> str:
+    def render(self, data: Mapping[str, Value], *, steps: Steps | None = None) -> str:
         """Return the text for `data`.
 
         Args:
-            most_steps: how many parts may be rendered, each as often as a range comes to it.
+            steps: the budget to charge; None sets no limit.
 
         Raises:
             SwarmError: INVALID_ARGUMENT, `data` has no such field, a function cannot take its arguments, or there are
                 too many steps.
         """
-        steps = Steps(most_steps)
+        steps = steps or Steps(math.inf)
         try:
             return "".join(map(steps.spend_on, _text(self.parts, data, Variables({"$": data}, steps))))
         except RecursionError as error:
@@ -145,6 +169,7 @@ def _block(block: Block, dot: Value, variables: Variables) -> Iterator[str]:
         yield from _text(block.otherwise, dot, variables)
     elif block.kind == "range":
         for key, item in _pairs(value):
+            variables.steps.spend()
             variables.update(zip(reversed(block.names), (item, key), strict=False))
             yield from _text(block.body, item, variables)
     else:
@@ -164,6 +189,7 @@ def _pairs(value: Value) -> Iterable[tuple[Any, Any]]:
 def _piped(pipeline: Pipeline, dot: Value, variables: Variables) -> Value:
     given: tuple[Value, ...] = ()
     for head, *arguments in pipeline.commands:
+        variables.steps.spend(1 + len(arguments))
         values = (*(_operand(argument, dot, variables) for argument in arguments), *given)
         given = (_called(head, values, dot, variables),)
     return given[0]
@@ -171,16 +197,19 @@ def _piped(pipeline: Pipeline, dot: Value, variables: Variables) -> Value:
 
 def _called(head: Operand, values: tuple[Value, ...], dot: Value, variables: Variables) -> Value:
     if isinstance(head, Call):
-        variables.steps.spend(sum(len(value) for value in values if isinstance(value, str)) // _A_STEP)
+        for value in values:
+            variables.steps.spend_on_value(value)
         try:
-            return head.apply(*values)
-        except (LookupError, TypeError, ValueError, AttributeError) as error:
+            result = head.apply(*values)
+        except (LookupError, TypeError, ValueError, AttributeError, OverflowError) as error:
             raise invalid(f"{head.function} cannot take {' '.join(map(repr, values)) or 'nothing'}: {error}") from error
+        return variables.steps.spend_on(result) if isinstance(result, str) else result
     if isinstance(head, Field) and head.names[-1:] == ("Label",) and len(values) == 1:
         return _label(dot, values[0])
     if isinstance(head, Field) and head.names[-1:] == ("Format",) and len(values) == 1:
         time = _operand(Field(head.names[:-1], head.base), dot, variables)
-        if isinstance(time, str) and (text := times.formatted(time, text_of(values[0]))) is not None:
+        variables.steps.spend(len(layout := text_of(values[0])))
+        if isinstance(time, str) and (text := times.formatted(time, layout)) is not None:
             return text
     if values:
         raise invalid(f"{' '.join(map(repr, values))} follows what is no function: use one of {', '.join(FUNCTIONS)}")
@@ -204,6 +233,7 @@ def _operand(operand: Operand, dot: Value, variables: Variables) -> Value:
                 raise invalid(f"there is no variable {operand.name}: set it with {{{{{operand.name} := ...}}}}")
             return variables[operand.name]
         case Field():
+            variables.steps.spend(len(operand.names))
             base = dot if operand.base is None else _operand(operand.base, dot, variables)
             return _field(base, operand.names)
         case Pipeline():

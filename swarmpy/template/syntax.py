@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
@@ -10,7 +11,9 @@ from typing import Final, TypeAlias
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.template.values import Function
 
-_ACTION: Final = re.compile(r"\{\{(-(?=\s))?((?:\"(?:[^\"\\]|\\.)*\"|`[^`]*`|[^\"`])*?)((?<=\s)-)?\}\}", re.DOTALL)
+_ACTION: Final = re.compile(
+    r"\{\{(-(?=\s))?((?:\"(?:[^\"\\]|\\.)*\"|`[^`]*`|[^\"`}]|\}(?!\}))*?)((?<=\s)-)?\}\}", re.DOTALL
+)
 _TOKEN: Final = re.compile(
     r"""\s*(?:(?P<text>"(?:[^"\\]|\\.)*"|`[^`]*`)|(?P<number>-?\d+)|(?P<variable>\$\w*)|(?P<field>(?:\.\w+)+|\.)"""
     r"|(?P<word>\w+)|(?P<sign>:=|[|(),]))"
@@ -90,7 +93,8 @@ def parts_of(source: str, functions: Mapping[str, Function], *, with_escapes: bo
     pieces: list[str | _Action] = []
     escapes = _ESCAPES if with_escapes else {}
     position, trims = 0, False
-    for match in _ACTION.finditer(source):
+    # Searching would scan the rest of the text again from every unclosed `{{`; the first one is an error anyway.
+    while (start := source.find("{{", position)) >= 0 and (match := _ACTION.match(source, start)):
         pieces.append(_literal(source[position : match.start()], source, escapes, left=trims, right=bool(match[1])))
         if not match[2].strip().startswith("/*"):
             pieces.append(_Action(match[2].strip(), source, functions))
@@ -117,7 +121,7 @@ class _Action:
 
     def __init__(self, text: str, source: str, functions: Mapping[str, Function]) -> None:
         self._text, self._source, self._functions = text, source, functions
-        self._tokens: list[tuple[str, str, bool]] = []
+        self._tokens: deque[tuple[str, str, bool]] = deque()
         position = 0
         while position < len(text):
             match = _TOKEN.match(text, position)
@@ -144,9 +148,8 @@ class _Action:
         if ":=" not in signs:
             return ()
         end = next(i for i, token in enumerate(self._tokens) if token[1] == ":=")
-        found = tuple(value for kind, value, _ in self._tokens[:end] if kind == "variable")
-        del self._tokens[: end + 1]
-        return found
+        taken = [self._tokens.popleft() for _ in range(end + 1)]
+        return tuple(value for kind, value, _ in taken if kind == "variable")
 
     def pipeline(self) -> Pipeline:
         """Take all that is left."""
@@ -156,18 +159,18 @@ class _Action:
         return found
 
     def _pipeline(self) -> Pipeline:
-        commands: list[tuple[Operand, ...]] = [()]
+        commands: list[list[Operand]] = [[]]
         while self._tokens and self._tokens[0][1] != ")":
-            kind, value, glued = self._tokens.pop(0)
+            kind, value, glued = self._tokens.popleft()
             if (kind, value) == ("sign", "|"):
-                commands.append(())
+                commands.append([])
             elif kind == "field" and glued and commands[-1] and isinstance(commands[-1][-1], Pipeline | Variable):
-                commands[-1] = (*commands[-1][:-1], Field(_names(value), commands[-1][-1]))
+                commands[-1][-1] = Field(_names(value), commands[-1][-1])
             else:
-                commands[-1] = (*commands[-1], self._operand(kind, value))
+                commands[-1].append(self._operand(kind, value))
         if not all(commands):
             raise self.fault("is not supported")
-        return Pipeline(tuple(commands))
+        return Pipeline(tuple(map(tuple, commands)))
 
     def _operand(self, kind: str, value: str) -> Operand:
         match kind, value:
@@ -215,13 +218,13 @@ class _Blocks:
     """Puts what is between `range`, `else` and `end` below its block."""
 
     def __init__(self, pieces: Sequence[str | _Action]) -> None:
-        self._rest = list(pieces)
+        self._rest = deque(pieces)
 
     def until(self) -> tuple[tuple[Part, ...], _Action | None]:
         """Return the parts up to the next `else` or `end` of this level, and that; None at the template's end."""
         parts: list[Part] = []
         while self._rest:
-            piece = self._rest.pop(0)
+            piece = self._rest.popleft()
             if isinstance(piece, str):
                 parts.append(piece)
             elif piece.word in ("else", "end"):

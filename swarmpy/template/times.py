@@ -47,4 +47,7 @@ def formatted(text: str, layout: str) -> str | None:
 
 
 def _moment(text: str) -> datetime | None:
-    return datetime.fromisoformat(text) if _MOMENT.fullmatch(text) else None
+    try:
+        return datetime.fromisoformat(text) if _MOMENT.fullmatch(text) else None
+    except ValueError:  # such as month 13
+        return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from swarmpy.docker.optional_fields import Named, Present
@@ -13,10 +13,14 @@ from swarmpy.docker.optional_fields import Named, Present
 Value = Any
 Function = Callable[..., Value]
 
-_VERB: Final = re.compile(r"%(%|[-+ 0#]*\d*(?:\.\d+)?)([a-zA-Z])?")
+_VERB: Final = re.compile(r"%(%|[-+ 0#]*+\d*(?:\.\d+)?)([a-zA-Z])?")
+_NUMBER: Final = re.compile(r"\d+")
 
 _WIDEST: Final = 10_000
 """How many characters `printf` fills up to: a manager that makes host names has others to serve."""
+
+MAX_RESULT_CHARACTERS: Final = 16 * 1024 * 1024
+"""The limit for functions whose result can be much longer than their arguments."""
 
 
 class Blank(dict[str, Any]):
@@ -75,7 +79,9 @@ def as_json(value: Value) -> str:
 
 def _printf(pattern: str, *values: Value) -> str:
     """Format as Go does: `%v` is anything, `%q` a quoted text."""
-    rest = list(values)
+    if sum(int(number) for verb in _VERB.finditer(pattern) for number in _NUMBER.findall(verb[1])) > _WIDEST:
+        raise ValueError(f"its widths add up to more than {_WIDEST}")
+    rest = list(reversed(values))
 
     def one(match: re.Match[str]) -> str:
         flags, verb = match.groups()
@@ -83,9 +89,7 @@ def _printf(pattern: str, *values: Value) -> str:
             return match[0].replace("%%", "%")
         if not rest:
             raise TypeError(f"printf has no value for %{flags}{verb}")
-        if any(int(number) > _WIDEST for number in re.findall(r"\d+", flags)):
-            raise ValueError(f"%{flags}{verb} is wider than {_WIDEST}")
-        value = rest.pop(0)
+        value = rest.pop()
         if verb == "c" and isinstance(value, int) and not _is_character(value):
             value = 0xFFFD
         if verb == "q":
@@ -128,18 +132,31 @@ def _truncate(text: str, length: int) -> str:
     return text[:length]
 
 
+def join(values: Iterable[Value], separator: str) -> str:
+    texts = list(map(text_of, values))
+    if len(texts) * len(separator) > MAX_RESULT_CHARACTERS:
+        raise ValueError(f"the result has more than {MAX_RESULT_CHARACTERS} characters")
+    return separator.join(texts)
+
+
+def _pad(text: str, before: int, after: int) -> str:
+    if max(before, after) > _WIDEST:
+        raise ValueError(f"the padding is wider than {_WIDEST}")
+    return " " * before + text + " " * after
+
+
 FUNCTIONS: Final[Mapping[str, Function]] = {
     "json": as_json,
     "len": len,
     "index": _index,
     "slice": _slice,
-    "join": lambda values, by: by.join(map(text_of, values)),
+    "join": join,
     "split": lambda text, by: text.split(by),
     "upper": lambda value: text_of(value).upper(),
     "lower": lambda value: text_of(value).lower(),
     "title": lambda value: text_of(value).title(),
     "truncate": _truncate,
-    "pad": lambda text, before, after: " " * before + text + " " * after,
+    "pad": _pad,
     "print": lambda *values: "".join(map(text_of, values)),
     "println": lambda *values: " ".join(map(text_of, values)) + "\n",
     "printf": _printf,

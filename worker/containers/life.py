@@ -13,6 +13,7 @@ from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.model.service import ServiceVersion, version_id
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
+from swarmpy.units import is_whole_number
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containers.record import Record
 from swarmpy.worker.containers.restart import LASTED_S, delay_s, runs_again
@@ -126,7 +127,7 @@ def exposed(texts: Iterable[str]) -> tuple[tuple[int, Transport], ...]:
     return tuple(
         (int(number), _TRANSPORTS[protocol or "tcp"])
         for number, _, protocol in pairs
-        if number.isdigit() and (protocol or "tcp") in _TRANSPORTS
+        if is_whole_number(number) and (protocol or "tcp") in _TRANSPORTS
     )
 
 

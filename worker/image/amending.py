@@ -16,14 +16,14 @@ import msgspec
 from swarmpy.docker.parts import CHECK_OPTIONS, healthcheck_document, nanos
 from swarmpy.errors import invalid
 from swarmpy.model.spec import ContainerSpec
-from swarmpy.units import parse_duration_s
+from swarmpy.units import is_whole_number, parse_duration_s
 
 Document = dict[str, Any]
 _COMMANDS: Final = ("CMD", "ENTRYPOINT", "HEALTHCHECK")
 """In these a variable is for the shell, if there is one."""
 _VARIABLE: Final = re.compile(r"\\.|\$(?:(\w+)|\{(\w+)\})")
 """Or what is none: a character that has a backslash before it."""
-_PART: Final = re.compile(r"""'[^']*'|(?:"(?:\\.|[^"\\])*"|\\.|[^'"\\])+""")
+_PART: Final = re.compile(r"""'[^']*'|(?:"(?:\\.|[^"\\])*(?:"|\\?\Z)|\\.|[^'"\\])+""", re.DOTALL)
 """A text in single quotes, in which no variable is filled in, or what is between two of these."""
 _MARK: Final = re.compile("\0(\\w+)\0")
 _OF_CHECKS: Final = {option: name for name, option in CHECK_OPTIONS.items()}
@@ -196,7 +196,7 @@ def _add_ports(config: Document, text: str) -> None:
     ports: dict[str, Document] = {}
     for word in _filled(config, text).split():
         number, _, protocol = word.partition("/")
-        if not (number.isdigit() and 0 < int(number) < 1 << 16 and protocol in ("", "tcp", "udp")):
+        if not (is_whole_number(number) and 0 < int(number) < 1 << 16 and protocol in ("", "tcp", "udp")):
             raise ValueError(f"{word} is not a port such as 80 or 53/udp")
         ports[f"{number}/{protocol or 'tcp'}"] = {}
     config["ExposedPorts"] = {**(config.get("ExposedPorts") or {}), **ports}

@@ -15,7 +15,7 @@ _LONGEST_OUTPUT: Final = 200
 _SIGNALLED: Final = 128
 _MISSES: Final = re.compile(r"no such file|not found|(can't|cannot|unable to) (open|find|access)", re.IGNORECASE)
 _TAKEN: Final = re.compile(r"address already in use|EADDRINUSE", re.IGNORECASE)
-_FILE: Final = re.compile(r"[^-/\s][^\s]*[./][^\s]*")
+_FILE: Final = re.compile(r"[^-/\s][^\s./]*[./][^\s]*")
 _UNITS: Final = (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10))
 
 

@@ -12,6 +12,7 @@ from swarmpy.cli.output.log_lines import LogOutput
 from swarmpy.cli.session import Session
 from swarmpy.docker.text import timestamp
 from swarmpy.model.log_attributes import CHOOSING, chosen_attributes
+from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -32,7 +33,7 @@ def logs(
 ) -> None:
     """Show the output of a container."""
     tail = "all" if tail.startswith("-") and tail[1:].isdecimal() else tail  # -1 is what programs say
-    if tail != "all" and not (tail.isascii() and tail.isdigit()):
+    if tail != "all" and not is_whole_number(tail):
         raise usage_error(f'invalid argument "{tail}" for "--tail": use a number or "all"')
     last = None if tail == "all" else int(tail)
     since_at = moment("since", since, session.now()) if since else 0.0

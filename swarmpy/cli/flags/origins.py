@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection
 from typing import Final
 
-_FIELD: Final = re.compile(r"(?:^|(?<=; ))(?P<field>[a-z_]+(?:\.[a-z_]+|\[(?:\d+|'[^']*')\])*): ")
+_FIELD: Final = re.compile(r"(?<![^ ])(?:^|(?<=; ))(?P<field>[a-z_]+(?:\.[a-z_]+|\[(?:\d+|'[^';]*')\])*): ")
 _STEP: Final = re.compile(r"(?P<name>[a-z_]+)|\[(?:\d+|'(?P<item>[^']*)')\]")
 _WHOLES: Final = ("task", "task.container")
 """What so many flags are about that the sentence has to do without."""

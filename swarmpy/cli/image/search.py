@@ -12,6 +12,7 @@ from swarmpy.cli.output.lists import is_table, show_list
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid
 from swarmpy.notation.choices import parse_switch
+from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client.images import FoundImage
@@ -31,7 +32,7 @@ _MOST: Final = 100
 def search(session: Session, term: str, filters: Sequence[str], format_: str, limit: int, no_trunc: bool) -> None:
     """Look for images at Docker Hub, or by HOST/WORDS at another registry."""
     wanted = parse_filters(filters, ("is-official", "stars"))
-    if unreadable := [text for text in wanted["stars"] if not text.isdecimal()]:
+    if unreadable := [text for text in wanted["stars"] if not is_whole_number(text)]:
         raise invalid(f'invalid filter "stars={unreadable[0]}": give a number')
     stars = max(map(int, wanted["stars"]), default=0)
     official = {parse_switch(text) for text in wanted["is-official"]} or {True, False}

@@ -11,6 +11,7 @@ from swarmpy.cli.batch import each_of, to_each
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.service.wait import send, wait
 from swarmpy.cli.session import Session
+from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, Written
@@ -72,6 +73,6 @@ def _target(text: str) -> tuple[str, int]:
     ref, equals, number = text.partition("=")
     if not equals or not ref:
         raise usage_error(f'invalid argument "{text}": use SERVICE=REPLICAS')
-    if not number.isascii() or not number.isdigit():
+    if not is_whole_number(number):
         raise usage_error(f'invalid replicas "{number}" of service {ref}: must be a whole number of 0 or more')
     return ref, int(number)

@@ -24,6 +24,7 @@ from swarmpy.notation.mounts import parse_mount
 from swarmpy.notation.networks import merge_networks, name_of, named, parse_network
 from swarmpy.notation.pairs import host_entry, merge_env, parse_env, parse_labels
 from swarmpy.notation.ports import parse_expose, parse_publish, parse_target, without_doubles
+from swarmpy.units import is_whole_number
 
 _RESET: Final = "RESET"
 NO_NAMES: Final[Mapping[str, str]] = MappingProxyType({})
@@ -131,7 +132,7 @@ def _amounts(present: Mapping[str, int], given: Given, added: str, removed: Iter
 
 def _amount(text: str) -> tuple[str, int]:
     kind, _, number = text.partition("=")
-    if not kind or not number.isdecimal():
+    if not kind or not is_whole_number(number):
         raise invalid(f'invalid generic resource "{text}": write KIND=NUMBER, such as gpu=2')
     return kind, int(number)
 

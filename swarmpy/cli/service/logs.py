@@ -13,6 +13,7 @@ from swarmpy.cli.session import Session
 from swarmpy.docker.text import timestamp
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.ids import short_id
+from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, LogLine
@@ -46,7 +47,7 @@ def logs(
     no_trunc: bool,
 ) -> None:
     """Show the output of a service's tasks, or of one task."""
-    if tail != "all" and not (tail.isascii() and tail.isdigit()):
+    if tail != "all" and not is_whole_number(tail):
         raise usage_error(f'invalid argument "{tail}" for "--tail": use a number or "all"')
     since_at = moment("since", since, session.now()) if since else 0.0
     until_at = moment("until", until, session.now()) if until else 0.0

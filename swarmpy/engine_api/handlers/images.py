@@ -34,6 +34,7 @@ from swarmpy.ids import short_id
 from swarmpy.model.image import NAMELESS, LocalImage
 from swarmpy.model.labels import PRUNING
 from swarmpy.notation.images import is_repository, named, with_tag, without_tag
+from swarmpy.units import is_whole_number
 
 AUTH_HEADER: Final = "X-Registry-Auth"
 _FILTERS_ALONE: Final = (1, 41)
@@ -189,7 +190,7 @@ async def search(call: Call) -> web.Response:
         raise ApiError(400, "no search term: say what to look for")
     if not 1 <= limit <= _MOST_FOUND:
         raise ApiError(400, f"limit {limit} is outside the range of [1, {_MOST_FOUND}]")
-    stars = max((int(text) for text in filters["stars"] if text.isdecimal()), default=0)
+    stars = max((int(text) for text in filters["stars"] if is_whole_number(text)), default=0)
     return answer(
         [
             {

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem
-from swarmpy.model.placeholders import unknown_placeholders
 from swarmpy.model.spec import ContainerSpec, PortSpec, Ulimit
 from swarmpy.model.states import Runtime
 from swarmpy.model.validate.checks import duration, labels, text, unsupported
@@ -92,12 +91,10 @@ def _program(path: str, container: ContainerSpec, runtime: Runtime) -> Iterator[
 def _environment(path: str, container: ContainerSpec) -> Iterator[Problem]:
     for number, pair in enumerate(container.env):
         at = f"{path}.env[{number}]"
-        key, _, value = pair.partition("=")
+        key = pair.partition("=")[0]
         if not key or any(c.isspace() for c in key):
             yield Problem(at, f"{pair!r} has no name, or spaces in it: write KEY=value")
         yield from _entry(at, pair)
-        for unknown, known in unknown_placeholders(value):
-            yield Problem(at, f"the placeholder {unknown} is not known: use one of {known}")
 
 
 def _entry(path: str, entry: str) -> Iterator[Problem]:

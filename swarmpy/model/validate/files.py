@@ -10,6 +10,7 @@ from swarmpy.errors import Problem
 from swarmpy.model.payloads import files_of
 from swarmpy.model.spec import ContainerSpec, FileReference
 from swarmpy.model.validate.checks import text
+from swarmpy.units import is_whole_number
 
 MOST_ID: Final = 2**32 - 2
 """The largest number of a user or group; the next one stands for none."""
@@ -30,15 +31,13 @@ def check_files(path: str, container: ContainerSpec) -> Iterator[Problem]:
             other = taken.get(target, "a mount")
             yield Problem(path, f"{reference.source} and {other} cannot both be at {target}: choose another target")
         taken[target] = reference.source
-    for target, source in taken.items():
-        if above := next((place for place in _above(target) if place in taken), ""):
-            yield Problem(path, f"{source} cannot be at {target}: {above} is a file, {taken[above]}")
-
-
-def _above(path: str) -> Iterator[str]:
-    while path != "/":
-        path = posixpath.dirname(path)
-        yield path
+    # In this order a directory is followed directly by everything below it.
+    above = None
+    for target in sorted(taken, key=lambda one: one.split("/")):
+        if above is not None and target.startswith(above.rstrip("/") + "/"):
+            yield Problem(path, f"{taken[target]} cannot be at {target}: {above} is a file, {taken[above]}")
+        else:
+            above = target
 
 
 def _reference(path: str, reference: FileReference) -> Iterator[Problem]:
@@ -48,7 +47,7 @@ def _reference(path: str, reference: FileReference) -> Iterator[Problem]:
     if reference.target.endswith("/") or ".." in reference.target.split("/"):
         yield Problem(path, f"{reference.target!r} is not the path of a file: give one such as /etc/app.conf")
     for name, number in (("uid", reference.uid), ("gid", reference.gid)):
-        if not (number.isascii() and number.isdigit() and int(number) <= MOST_ID):
+        if not (is_whole_number(number) and int(number) <= MOST_ID):
             yield Problem(path, f"the {name} {number!r} is not a number from 0 to {MOST_ID}")
     if not 0 <= reference.mode <= MOST_MODE:
         yield Problem(path, f"the mode {reference.mode:o} is not one of 0 to {MOST_MODE:o}")

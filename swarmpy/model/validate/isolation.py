@@ -12,7 +12,6 @@ from swarmpy import units
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.kernel import capability_name, is_namespaced
 from swarmpy.model.network import HOST_GATEWAY
-from swarmpy.model.placeholders import unknown_placeholders
 from swarmpy.model.spec import TMPFS_NUMBERS, TMPFS_SWITCHES, ContainerSpec, Mount
 from swarmpy.model.states import MountType
 from swarmpy.model.validate.checks import labels, text
@@ -60,17 +59,10 @@ def is_hostname(text: str) -> bool:
 
 
 def _hostname(path: str, hostname: str) -> Iterator[Problem]:
-    if "{{" in hostname:
-        yield from _placeholders(path, hostname)
-    elif hostname and not is_hostname(hostname):
+    if hostname and not is_hostname(hostname):
         yield Problem(
             path, f"{hostname!r} is not a host name: use letters, digits, '-', '_' and '.', 64 of them at most"
         )
-
-
-def _placeholders(path: str, value: str) -> Iterator[Problem]:
-    for unknown, known in unknown_placeholders(value):
-        yield Problem(path, f"the placeholder {unknown} is not known: use one of {known}")
 
 
 def _names(path: str, container: ContainerSpec) -> Iterator[Problem]:
@@ -117,7 +109,6 @@ def _mounts(path: str, mounts: tuple[Mount, ...]) -> Iterator[Problem]:
         at = f"{path}[{number}]"
         for field in ("source", "target"):
             yield from text(f"{at}.{field}", getattr(mount, field))
-            yield from _placeholders(f"{at}.{field}", getattr(mount, field))
         if not mount.target.startswith("/") or posixpath.normpath(mount.target).strip("/") == "":
             yield Problem(f"{at}.target", f"{mount.target!r} is not an absolute path below /: give one such as /data")
         first = targets.setdefault(posixpath.normpath(mount.target), number)
@@ -129,8 +120,6 @@ def _mounts(path: str, mounts: tuple[Mount, ...]) -> Iterator[Problem]:
         if mount.driver and (mount.type is not MountType.VOLUME or _DRIVER.fullmatch(mount.driver) is None):
             yield Problem(f"{at}.driver", f"{mount.driver!r} is not the driver of a volume: give a plugin's name")
         yield from labels(f"{at}.labels", mount.labels)
-        for name, value in sorted(mount.labels.items()):
-            yield from _placeholders(f"{at}.labels[{name!r}]", value)
         if mount.labels and mount.type is not MountType.VOLUME:
             yield Problem(f"{at}.labels", f"are for volumes, not for a {mount.type.name.lower()} mount: leave them out")
 
@@ -170,7 +159,7 @@ def _options(path: str, mount: Mount) -> Iterator[Problem]:
             yield from _subpath(at, value, mount)
         elif name == "mode" and _MODE.fullmatch(value) is None:
             yield Problem(at, f"{value!r} is not an octal number such as 1777")
-        elif name in TMPFS_NUMBERS and not value.isdecimal():
+        elif name in TMPFS_NUMBERS and not units.is_whole_number(value):
             yield Problem(at, f"{value!r} is not a number")
         elif name == "size" and _SHARE.fullmatch(value) is None:
             yield from _size(at, value)
@@ -190,7 +179,6 @@ def _subpath(path: str, value: str, mount: Mount) -> Iterator[Problem]:
     if not value or value.startswith("/") or ".." in value.split("/"):
         yield Problem(path, f"{value!r} does not lead into the volume: give a path in it, such as logs/app")
     yield from text(path, value)
-    yield from _placeholders(path, value)
 
 
 def _driver_options(path: str, mount: Mount) -> Iterator[Problem]:
@@ -200,7 +188,6 @@ def _driver_options(path: str, mount: Mount) -> Iterator[Problem]:
         yield Problem(path, fault)
     for name, value in sorted(mount.driver_options.items()):
         yield from text(f"{path}[{name!r}]", value)
-        yield from _placeholders(f"{path}[{name!r}]", value)
 
 
 def _size(path: str, value: str) -> Iterator[Problem]:

@@ -32,6 +32,8 @@ from swarmpy.model.spec import NetworkAttachment, PortSpec
 from swarmpy.model.states import NetworkDriver
 from swarmpy.model.validate.checks import labels
 from swarmpy.model.validate.names import alias, network_name
+from swarmpy.model.validate.sizes import check_sizes
+from swarmpy.units import is_whole_number
 
 WIDEST: Final = 8
 NARROWEST: Final = 29
@@ -48,7 +50,7 @@ def validate_network_spec(spec: NetworkSpec) -> list[Problem]:
     """Return every problem of the spec of a cluster's network."""
     if spec.config_only:
         return [Problem("config_only", "is for networks of one node: create it there, and name it by --config-from")]
-    return [*network_name("name", spec.name), *_problems(spec)]
+    return check_sizes(spec) or [*network_name("name", spec.name), *_problems(spec)]
 
 
 def validate_local_network(spec: NetworkSpec) -> list[Problem]:
@@ -56,6 +58,8 @@ def validate_local_network(spec: NetworkSpec) -> list[Problem]:
 
     Options that other engines' drivers know are kept and do nothing, as with Docker: files for these name them.
     """
+    if problems := check_sizes(spec):
+        return problems
     has_effect = () if spec.config_only else (MTU, DOCKER_MTU, *(OF_MACVLAN if spec.is_lan else ()))
     known = {key: value for key, value in spec.options.items() if key in has_effect}
     return [*network_name("name", spec.name, local=True), *_problems(msgspec.structs.replace(spec, options=known))]
@@ -174,7 +178,7 @@ def _options(spec: NetworkSpec) -> Iterator[Problem]:
             yield from _of_macvlan(spec, key, value)
         elif key not in OPTIONS:
             yield Problem(f"options[{key!r}]", f"is not an option of a network: use {MTU} or {ENCRYPTED}")
-        elif not (value.isdecimal() and MIN_MTU <= int(value) <= MAX_MTU):
+        elif not (is_whole_number(value) and MIN_MTU <= int(value) <= MAX_MTU):
             yield Problem(f"options[{key!r}]", f"{value!r} is not an MTU: give {MIN_MTU} to {MAX_MTU} bytes")
     if MTU in spec.options and DOCKER_MTU in spec.options:
         yield Problem("options", f"{MTU} and {DOCKER_MTU} are the same: drop one")
@@ -207,7 +211,7 @@ def _network(text: str) -> IPv4Network | str:
     except ValueError:
         return f"{text!r} is not a subnet: write ADDRESS/BITS, such as 10.1.0.0/24"
     address, _, bits = text.partition("/")
-    if not bits.isdecimal():
+    if not is_whole_number(bits):
         return f"{text!r} is not a subnet: write ADDRESS/BITS, such as 10.1.0.0/24"
     if str(network.network_address) != address:
         return f"{text} has bits set behind its mask: did you mean {network}?"

@@ -6,8 +6,9 @@ from swarmpy.errors import Problem
 from swarmpy.model.node import NodeSpec
 from swarmpy.model.validate.checks import labels
 from swarmpy.model.validate.names import node_name
+from swarmpy.model.validate.sizes import check_sizes
 
 
 def validate_node_spec(spec: NodeSpec) -> list[Problem]:
     """Return every problem of a node's spec."""
-    return [*node_name("name", spec.name), *labels("labels", spec.labels)]
+    return check_sizes(spec) or [*node_name("name", spec.name), *labels("labels", spec.labels)]

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-import msgspec
-
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.constraints import SERVICE, parse
 from swarmpy.model.endpoints import PublishMode
@@ -16,35 +14,29 @@ from swarmpy.model.states import FailureAction, ModeKind, UpdateOrder, word
 from swarmpy.model.validate.checks import at_least, duration, labels
 from swarmpy.model.validate.names import service_name
 from swarmpy.model.validate.ports import check_endpoint, check_listening
+from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_task
+from swarmpy.model.validate.templates import check_templates
 
 MAX_REPLICAS: Final = 1_000_000
-MAX_SPEC_BYTES: Final = 400_000
-"""An update writes three copies of a spec in one transaction, which holds 1.5 MB at most."""
 
 
 def validate_service(spec: ServiceSpec) -> list[Problem]:
     """Return every problem of a service's spec; [] means that it can be stored and run as it stands."""
-    return list(_problems(spec))
+    return check_sizes(spec) or list(_problems(spec))
 
 
 def _problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from service_name("name", spec.name)
     yield from labels("labels", spec.labels)
     yield from check_task(spec.task, spec.endpoint.ports)
+    yield from check_templates(spec)
     yield from _mode(spec)
     yield from _neighbours(spec)
     yield from _rollout("update", spec.update)
     yield from _rollout("rollback", spec.rollback)
     yield from check_endpoint(spec.endpoint)
     yield from check_listening(spec.task, spec.endpoint.ports)
-    try:
-        size_bytes = len(msgspec.msgpack.encode(spec))
-    except OverflowError:
-        yield Problem("", "one of its numbers takes more than 64 bits: make it smaller")
-        return
-    if size_bytes > MAX_SPEC_BYTES:
-        yield Problem("", f"the spec takes {size_bytes} bytes, {MAX_SPEC_BYTES} is the most: make it smaller")
 
 
 def _neighbours(spec: ServiceSpec) -> Iterator[Problem]:

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from typing import Final
 
 import msgspec
 
 from swarmpy.errors import Problem
 from swarmpy.model.container import ContainerConfig, RestartKind
 from swarmpy.model.validate.network import check_local_choices, check_networks
+from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_task
+
+MAX_CONTAINER_BYTES: Final = 2 * 1024 * 1024
+"""What Linux allows for the arguments and the environment of a process by default."""
 
 
 def validate_container(config: ContainerConfig) -> list[Problem]:
     """Return every problem of what a container is to be; [] means that it can be made as it stands."""
-    return list(_problems(config))
+    return check_sizes(config, MAX_CONTAINER_BYTES) or list(_problems(config))
 
 
 def _problems(config: ContainerConfig) -> Iterator[Problem]:

@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
-import pytest
+import re
 
-from swarmpy.model.placeholders import NAMES, render
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from swarmpy.model.placeholders import NAMES, expand
+from swarmpy.template import TooManyStepsError
+from swarmpy.template.scan import placeholder_spans
+from tests.support.thorough import at_least
 
 FIELDS = dict.fromkeys(NAMES, "1")
 
@@ -17,11 +24,18 @@ FIELDS = dict.fromkeys(NAMES, "1")
         '{{$a := "xxxxxxxx"}}' + "{{$a := print $a $a}}" * 14 + "{{$a}}" * 200,
     ],
 )
-def test_a_template_that_would_take_for_ever_is_none(text: str) -> None:
-    assert render(text, FIELDS, {}) is None
+def test_expensive_templates_are_refused(text: str) -> None:
+    with pytest.raises(TooManyStepsError):
+        expand(text, FIELDS, {})
 
 
 def test_long_ones_and_ranges_are_taken() -> None:
     labels = {f"l{number}": "x" for number in range(500)}
-    assert render("{{range .Service.Labels}}{{.}}{{end}}", FIELDS, labels) == "x" * 500
-    assert render("{{print .Task.Slot}}-" * 20_000, FIELDS, {}) == "1-" * 20_000
+    assert expand("{{range .Service.Labels}}{{.}}{{end}}", FIELDS, labels) == "x" * 500
+    assert expand("{{print .Task.Slot}}-" * 20_000, FIELDS, {}) == "1-" * 20_000
+
+
+@at_least(300)
+@given(st.lists(st.sampled_from(["{{", "}}", "{", "}", " ", "\n", "a"]), max_size=12).map("".join))
+def test_the_scanner_agrees_with_its_regular_expression(text):
+    assert list(placeholder_spans(text)) == [found.span() for found in re.finditer(r"\{\{\s*(.*?)\s*\}\}", text)]

@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 
-from swarmpy.model.spec import ContainerSpec, Healthcheck, Mount
+from swarmpy.model.spec import ContainerSpec, Healthcheck, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType, Runtime
 from swarmpy.model.validate.container import check_container
+from swarmpy.model.validate.templates import check_templates
 
 BIND, VOLUME, TMPFS = MountType.BIND, MountType.VOLUME, MountType.TMPFS
 
@@ -16,7 +17,9 @@ BIND, VOLUME, TMPFS = MountType.BIND, MountType.VOLUME, MountType.TMPFS
 def problems(runtime: Runtime = Runtime.CONTAINER, **fields: Any) -> dict[str, str]:
     program = {"image": "web"} if runtime is Runtime.CONTAINER else {"command": ("web",)}
     container = ContainerSpec(**{**program, **fields})
-    return {p.path.removeprefix("c."): p.message for p in check_container("c", container, runtime, ())}
+    spec = ServiceSpec(task=TaskSpec(container=container))
+    found = (*check_container("task.container", container, runtime, ()), *check_templates(spec))
+    return {p.path.removeprefix("task.container."): p.message for p in found}
 
 
 @pytest.mark.parametrize(

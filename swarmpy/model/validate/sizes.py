@@ -1,0 +1,56 @@
+"""Size limits of specs. They are checked first, because they bound the cost of all other checks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import msgspec
+
+from swarmpy.errors import Problem
+
+MAX_SPEC_BYTES: Final = 400_000
+"""An update writes three copies of a spec in one transaction, which holds 1.5 MB at most."""
+
+MAX_ENTRIES: Final = 10_000
+"""The limit of every list or map in a spec that has no lower one."""
+
+_MAX_ENTRIES_BY_FIELD: Final = {
+    "aliases": 1000,
+    "configs": 1000,
+    "constraints": 250,
+    "mounts": 1000,
+    "networks": 250,
+    "platforms": 250,
+    "ports": 65_535,  # of single containers; services have a lower limit of their own
+    "preferences": 32,
+    "secrets": 1000,
+}
+
+
+def check_sizes(spec: msgspec.Struct, max_bytes: int = MAX_SPEC_BYTES) -> list[Problem]:
+    """Return the problems of a spec that is too large as a whole, or has too long a list."""
+    try:
+        size_bytes = len(msgspec.msgpack.encode(spec))
+    except OverflowError:
+        return [Problem("", "one of its numbers takes more than 64 bits: make it smaller")]
+    except UnicodeEncodeError:
+        return [Problem("", "one of its texts is not valid UTF-8: correct its encoding")]
+    if size_bytes > max_bytes:
+        return [Problem("", f"the spec takes {size_bytes} bytes, {max_bytes} is the most: make it smaller")]
+    return list(_long_lists("", spec))
+
+
+def _long_lists(prefix: str, struct: msgspec.Struct) -> Iterator[Problem]:
+    for field in struct.__struct_fields__:
+        value = getattr(struct, field)
+        if isinstance(value, msgspec.Struct):
+            yield from _long_lists(f"{prefix}{field}.", value)
+        elif value and isinstance(value, tuple | Mapping):
+            limit = _MAX_ENTRIES_BY_FIELD.get(field, MAX_ENTRIES)
+            if len(value) > limit:
+                yield Problem(prefix + field, f"has {len(value)} entries: give at most {limit}")
+                continue
+            for number, item in enumerate(value):
+                if isinstance(item, msgspec.Struct):
+                    yield from _long_lists(f"{prefix}{field}[{number}].", item)
