@@ -311,7 +311,7 @@ def rlimit_number(name: str) -> int:
     Raises:
         KeyError: there is no such limit.
     """
-    number: int = vars(resource)[f"RLIMIT_{name.upper()}"]
+    number: int = {"RLIMIT_LOCKS": 10, **vars(resource)}[f"RLIMIT_{name.upper()}"]  # Python lacks that constant
     return number
 
 

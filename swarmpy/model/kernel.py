@@ -17,6 +17,11 @@ _NAMES: Final = (
 CAPABILITIES: Final = tuple(f"{CAPABILITY_PREFIX}{name}" for name in _NAMES)
 """All capabilities, each at the index that is its bit in `CapBnd` of `/proc/<pid>/status`."""
 
+ULIMITS: Final = (
+    *("as", "core", "cpu", "data", "fsize", "locks", "memlock", "msgqueue", "nice", "nofile", "nproc", "ofile", "rss"),
+    *("rtprio", "rttime", "sigpending", "stack"),
+)
+
 SYSCTLS: Final = frozenset(
     {
         *("kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem"),

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import resource
 from collections.abc import Iterable
 from typing import Final
 
 from swarmpy.errors import invalid
+from swarmpy.model.kernel import ULIMITS
 from swarmpy.model.spec import Ulimit
 
-NAMES: Final = tuple(sorted(n.removeprefix("RLIMIT_").lower() for n in dir(resource) if n.startswith("RLIMIT_")))
+NAMES: Final = ULIMITS
 
 
 def parse_ulimit(text: str) -> Ulimit:
@@ -27,6 +27,7 @@ def ulimit(name: str, soft: str, hard: str) -> Ulimit:
     Raises:
         SwarmError: INVALID_ARGUMENT, an unknown name, not a number, or a soft limit above the hard one.
     """
+    name = name.lower()
     if name not in NAMES:
         raise invalid(f'unknown ulimit "{name}": use one of {", ".join(NAMES)}')
     limit = Ulimit(name=name, soft=_amount(name, soft), hard=_amount(name, hard))
@@ -39,7 +40,7 @@ def merge_ulimits(
     present: Iterable[Ulimit], added: Iterable[Ulimit], removed: Iterable[str] = ()
 ) -> tuple[Ulimit, ...]:
     """Return `present` without the names in `removed` and with `added` in the place of their name."""
-    gone = set(removed)
+    gone = {name.lower() for name in removed}
     limits = {limit.name: limit for limit in present if limit.name not in gone}
     limits.update({limit.name: limit for limit in added})
     return tuple(limits.values())

@@ -15,7 +15,7 @@ from swarmpy.model.kernel import ALL, capability_name
 from swarmpy.model.spec import Ulimit
 from swarmpy.notation.choices import parse_choice
 from swarmpy.notation.command_line import split_words
-from swarmpy.notation.limits import ulimit
+from swarmpy.notation.limits import merge_ulimits, ulimit
 from swarmpy.notation.pairs import host_entry, parse_env, read_env_file
 from swarmpy.registry.reference import parse_reference
 from swarmpy.stack.faults import PartError, reading
@@ -235,7 +235,7 @@ def ulimits(node: Node) -> tuple[Ulimit, ...]:
             if soft is None or hard is None:
                 raise invalid(f"{name} needs both soft and hard")
             found.append(ulimit(name, text(soft), text(hard)))
-    return tuple(found)
+    return merge_ulimits((), found)
 
 
 def depends_on(node: Node) -> dict[str, str]:

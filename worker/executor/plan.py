@@ -6,7 +6,6 @@ Reads the node (users, directories, programs) and changes nothing.
 from __future__ import annotations
 
 import os
-import resource
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Final
 from swarmpy.errors import invalid, not_supported
 from swarmpy.model import network
 from swarmpy.model.endpoints import HostPort, ServicePort, Transport
+from swarmpy.model.kernel import ULIMITS
 from swarmpy.model.payloads import files_of
 from swarmpy.model.spec import Ulimit
 from swarmpy.worker.assignments import Assignment
@@ -213,7 +213,7 @@ def ulimits(wanted: tuple[Ulimit, ...]) -> dict[str, tuple[int, int]]:
     """
     checked = {}
     for limit in wanted:
-        if not hasattr(resource, f"RLIMIT_{limit.name.upper()}"):
+        if limit.name not in ULIMITS:
             raise invalid(f"there is no ulimit {limit.name!r}")
         hard = limit.hard if limit.hard != _UNLIMITED else float("inf")
         soft = limit.soft if limit.soft != _UNLIMITED else float("inf")

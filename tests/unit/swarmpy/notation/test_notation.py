@@ -117,6 +117,8 @@ def test_env_files(tmp_path: Path) -> None:
 
 def test_ulimits() -> None:
     assert parse_ulimit("nofile=1024:2048") == Ulimit(name="nofile", soft=1024, hard=2048)
+    assert parse_ulimit("noFile=5") == Ulimit(name="nofile", soft=5, hard=5)
+    assert parse_ulimit("locks=5") == Ulimit(name="locks", soft=5, hard=5)
     assert parse_ulimit("nproc=5") == Ulimit(name="nproc", soft=5, hard=5)
     assert parse_ulimit("core=-1") == Ulimit(name="core", soft=-1, hard=-1)
     for text in ("nofile", "nofile=", "nofile=-2", "nofile=-1:5", "nofile=2:1", "zz=1"):
