@@ -41,6 +41,7 @@ from swarmpy.stack.service.mode import service_mode, with_ports_in_turn
 from swarmpy.stack.service.ports import check_neighbours, published
 from swarmpy.stack.service.shorthands import RESTARTS, spelled_out
 from swarmpy.stack.service.volumes import stack_volumes
+from swarmpy.stack.volume_switch import AmbiguousVolume, ambiguous_volumes
 from swarmpy.units import format_duration
 
 Keys = dict[str, Node]
@@ -59,6 +60,7 @@ class Converted:
     networks: list[StackNetwork]
     data: tuple[StackData, ...] = ()
     remarks: tuple[str, ...] = ()
+    ambiguous_volumes: tuple[AmbiguousVolume, ...] = ()
 
 
 def convert(
@@ -69,6 +71,7 @@ def convert(
     environ: Mapping[str, str],
     found: Iterable[Fault] = (),
     strict: bool = False,
+    compose_volumes: Mapping[str, Node] | None = None,
 ) -> Converted:
     """Return what a merged document stands for, as the stack `stack` names it.
 
@@ -77,6 +80,7 @@ def convert(
         directory: what env files are relative to.
         environ: where variables without a value take theirs from.
         strict: whether a remark is a fault.
+        compose_volumes: repeated volume declarations as Compose would merge them.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, with every fault by file and line.
@@ -107,7 +111,8 @@ def convert(
         faults.make_strict()
     faults.raise_if_any()
     joined_by_any = used(networks.values(), (s.spec.task.networks for s in converted))
-    return Converted(converted, joined_by_any, _needed(data, specs.values()), told(faults.remarks))
+    ambiguous = tuple(ambiguous_volumes(context.volumes, compose_volumes or {}))
+    return Converted(converted, joined_by_any, _needed(data, specs.values()), told(faults.remarks), ambiguous)
 
 
 def _needed(data: Mapping[str, Mapping[str, StackData]], specs: Iterable[ServiceSpec]) -> tuple[StackData, ...]:

@@ -31,6 +31,10 @@ from tests.support.control_data import DataCalls
 from tests.support.control_keys import KeyCalls
 from tests.support.control_networks import NetworkCalls
 
+_NO_VOLUMES = grpc.method_handlers_generic_handler(
+    "swarmpy.api.v1.Volumes", {"List": grpc.unary_unary_rpc_method_handler(lambda request, context: b"")}
+)
+
 
 class FakeServer:
     """Runs from entering to leaving it; `control` False is a node that is no manager."""
@@ -44,6 +48,7 @@ class FakeServer:
         add_LocalNodeServicer_to_server(_Local(cluster), self._server)
         images = _Images(cluster)  # type: ignore[abstract]  # of its calls, a service asks for one only
         add_ImagesServicer_to_server(images, self._server)
+        self._server.add_generic_rpc_handlers((_NO_VOLUMES,))
         self._server.add_insecure_port(f"unix:{run / 'node.sock'}")
         if control:
             add_ControlServicer_to_server(_Control(cluster), self._server)

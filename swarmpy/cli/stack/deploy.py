@@ -14,6 +14,7 @@ from swarmpy.cli.service.wait import warn_of_ports
 from swarmpy.cli.stack.data import data_of, make_data, present_data, remove_data, unused_data, with_payloads
 from swarmpy.cli.stack.networks import make_networks, networks_of, remove_networks, unused
 from swarmpy.cli.stack.permissions import permitted
+from swarmpy.cli.stack.volumes import check_volumes
 from swarmpy.client.waiting import converge, tasks_gone
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.spec import STACK_LABEL
@@ -60,6 +61,7 @@ def deploy_stack(
 
     async def work(client: Client) -> None:
         present = await present_services(client, name)
+        await check_volumes(client, name, desired, present)
         desk = desk_of(client)
         before = {service.name: service.spec for service in present}
         known = await present_data(client, data)  # what is missing is told before anything is made

@@ -264,6 +264,7 @@ def _converted(session: Session, loaded: Loaded, name: str, *, strict: bool) -> 
         environ=loaded.variables,
         found=loaded.found,
         strict=strict,
+        compose_volumes=loaded.compose_volumes,
     )
     for remark in found.remarks:
         session.warn(f"Warning: {remark}")

@@ -11,6 +11,7 @@ from swarmpy.cli.stack.data import data_of, make_data, present_data, unused_data
 from swarmpy.cli.stack.deploy import present_services
 from swarmpy.cli.stack.networks import check_external, networks_of, unused, with_ids
 from swarmpy.cli.stack.permissions import permitted
+from swarmpy.cli.stack.volumes import check_volumes
 from swarmpy.model.states import ModeKind, word
 from swarmpy.stack.changes import changes, replaces_tasks
 from swarmpy.stack.data import filled
@@ -38,6 +39,7 @@ def show_plan(
 
     async def work(client: Client) -> tuple[list[Step], list[Network], list[str]]:
         present = await present_services(client, name)
+        await check_volumes(client, name, desired, present)
         networks = await client.networks.list()
         check_external(desired, networks)
         ids = {network.name: network.id for network in networks}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import io
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, NamedTuple, TextIO
 
@@ -17,6 +17,7 @@ from swarmpy.stack.files.extends import extended
 from swarmpy.stack.files.include import Included, included, with_included, without_include
 from swarmpy.stack.files.interpolate import Missing, interpolate, referred_to, without_stray
 from swarmpy.stack.files.merge import merge
+from swarmpy.stack.files.overrides import merge_files
 from swarmpy.stack.files.paths import with_absolute_paths
 from swarmpy.stack.files.profiles import active_profiles, chosen
 from swarmpy.stack.files.tree import Node, Place, map_text, parse
@@ -28,13 +29,14 @@ _PIPES: Final = ("/dev/fd/", "/dev/stdin", "/proc/self/fd/")
 class Loaded:
     """A merged document, the directory that its paths are relative to, and the variables that it may refer to.
 
-    `found` are faults, and remarks, such as on a variable that has no value.
+    `found` are faults, and remarks, such as on a variable that has no value. `compose_volumes`: see `Merged`.
     """
 
     document: Node
     directory: Path
     variables: Mapping[str, str]
     found: tuple[Fault, ...] = ()
+    compose_volumes: Mapping[str, Node] = field(default_factory=dict)
 
 
 def load(
@@ -62,8 +64,10 @@ def load(
     reader = _Reader(here, missing, stdin, skip_interpolation=skip_interpolation)
     variables = reader.variables(directory, environ)
     documents = [reader.document(_File(file, here / file), directory, variables) for file in files]
-    document, faults = chosen(merge(*documents), active_profiles(profiles, variables))
-    return Loaded(document, directory, variables, (*missing.found.values(), *reader.found, *faults))
+    merged = merge_files(documents, variables)
+    document, faults = chosen(merged.document, active_profiles(profiles, variables))
+    found = (*missing.found.values(), *reader.found, *merged.remarks, *faults)
+    return Loaded(document, directory, variables, found, merged.compose_volumes)
 
 
 def working_directory(environ: Mapping[str, str]) -> Path:

@@ -7,12 +7,16 @@ out before. The tables name what is merged in another way, by its path, with `*`
 
 from __future__ import annotations
 
+import posixpath
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from functools import reduce
 from typing import Any, Final
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.notation.ports import parse_publish
+from swarmpy.model.endpoints import Transport, addresses_meet
+from swarmpy.model.spec import PortSpec
+from swarmpy.notation.ports import parse_publish, protocol_word
 from swarmpy.stack.files.tree import RESET, Node, kind
 
 Key = Callable[[Any], Any]
@@ -35,6 +39,8 @@ _REPLACED: Final = frozenset(
         "services.*.x-swarmpy.readiness.test",
     }
 )
+
+_PORT_OPTIONS: Final = ("mode", "name", "proxy-protocol")
 
 
 def merge(*documents: Node) -> Node:
@@ -65,7 +71,8 @@ def _merge(base: Node, other: Node, key: str, path: str) -> Node:
                 merged[name] = _merge(merged[name], node, name, below) if name in merged else node
             return Node(merged, other.place)
         case list(), list():
-            return Node(_append(base.value, other.value, _IDENTITY.get(path, repr)), other.place)
+            earlier = _without_republished(base.value, other.value) if path == "services.*.ports" else base.value
+            return Node(_append(earlier, other.value, _IDENTITY.get(path, repr)), other.place)
         case dict() | list(), _:
             raise _mismatch(base, other, key)
         case _, dict() | list():
@@ -93,7 +100,7 @@ def _without_resets(node: Node) -> Node:
     return node
 
 
-def _pairs(node: Node) -> Node:
+def as_pairs(node: Node) -> Node:
     """Return `[a=1, b]` as `{a: 1, b: }`."""
     if not isinstance(node.value, list):
         return node
@@ -137,10 +144,10 @@ def _build(node: Node) -> Node:
 
 
 _LONG: Final[Mapping[str, Callable[[Node], Node]]] = {
-    **dict.fromkeys(("secrets.*.labels", "configs.*.labels"), _pairs),
-    **dict.fromkeys(("networks.*.labels", "volumes.*.labels", "services.*.deploy.labels"), _pairs),
-    **dict.fromkeys(("services.*.build.args", "services.*.build.labels"), _pairs),
-    **{f"services.*.{key}": _pairs for key in ("environment", "labels", "networks", "sysctls")},
+    **dict.fromkeys(("secrets.*.labels", "configs.*.labels"), as_pairs),
+    **dict.fromkeys(("networks.*.labels", "volumes.*.labels", "services.*.deploy.labels"), as_pairs),
+    **dict.fromkeys(("services.*.build.args", "services.*.build.labels"), as_pairs),
+    **{f"services.*.{key}": as_pairs for key in ("environment", "labels", "networks", "sysctls")},
     **{f"services.*.{key}": as_list for key in ("dns", "dns_opt", "dns_search", "env_file", "tmpfs")},
     "services.*.build": _build,
     "services.*.depends_on": _dependencies,
@@ -170,11 +177,51 @@ def _port(value: Any) -> Any:
     return (first.address, span, first.transport.name.lower(), bool(first.published))
 
 
-def _volume(value: Any) -> Any:
+def _without_republished(earlier: list[Node], later: list[Node]) -> list[Node]:
+    """Return the earlier ports without those that a later item publishes again; a range is split if needed."""
+    same = {_port(item.plain()) for item in later}
+    taken: dict[tuple[int, Transport], set[str]] = {}
+    for port in (port for item in later for port in _published(item)):
+        taken.setdefault((port.published, port.transport), set()).add(port.address)
+    found = []
+    for item in earlier:
+        ports = () if _port(item.plain()) in same else _published(item)
+        kept = [
+            port
+            for port in ports
+            if not any(addresses_meet(port.address, one) for one in taken.get((port.published, port.transport), ()))
+        ]
+        found += [item] if len(kept) == len(ports) else [_single_port(item, port) for port in kept]
+    return found
+
+
+def _published(item: Node) -> tuple[PortSpec, ...]:
+    """Return the ports with a fixed number that an item publishes; an invalid item is reported after the merge."""
+    value = item.plain()
     if isinstance(value, Mapping):
-        return value.get("target")
-    parts = str(value).split(":")
-    return parts[1] if len(parts) > 1 else parts[0]
+        value = "{host_ip}:{published}:{target}/{protocol}".format_map(defaultdict(str, {"protocol": "tcp", **value}))
+    try:
+        return tuple(port for port in parse_publish(str(value).removeprefix(":")) if port.published)
+    except SwarmError:
+        return ()
+
+
+def _single_port(item: Node, port: PortSpec) -> Node:
+    """Return one port of a range, with the options of the range."""
+    if isinstance(item.value, dict):
+        numbers = {"published": Node(port.published, item.place), "target": Node(port.target, item.place)}
+        return Node({**item.value, **numbers}, item.place)
+    text = f"{port.address}:{port.published}:{port.target}/{protocol_word(port)}".removeprefix(":")
+    options = [part for part in str(item.value).split(",") if part.partition("=")[0] in _PORT_OPTIONS]
+    return Node(",".join((text, *options)), item.place)
+
+
+def _target(value: Any) -> Any:
+    """Return the path in the container of a volume or a device."""
+    if isinstance(value, Mapping):
+        return posixpath.normpath(str(value.get("target") or value.get("source")))
+    source, *rest = str(value).split(":")
+    return posixpath.normpath(next((part for part in rest if part.startswith(("/", "$"))), source))
 
 
 def _source(value: Any) -> Any:
@@ -188,11 +235,12 @@ def _each(value: Any) -> Any:
 
 _IDENTITY: Final[Mapping[str, Key]] = {
     "services.*.configs": _source,
+    "services.*.devices": _target,
     "services.*.env_file": _each,
     "services.*.expose": str,
     "services.*.ports": _port,
     "services.*.secrets": _source,
     "services.*.tmpfs": lambda value: str(value).partition(":")[0],
-    "services.*.volumes": _volume,
+    "services.*.volumes": _target,
 }
 """What makes an item of a list the same as another, which it replaces."""

@@ -1,0 +1,28 @@
+"""Checks of a stack's volumes before a deploy changes anything."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.stack.volume_switch import check_no_switch
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.model.service import Service
+    from swarmpy.stack.convert import Converted
+
+
+async def check_volumes(client: Client, name: str, desired: Converted, present: Sequence[Service]) -> None:
+    """Raise FAILED_PRECONDITION if a repeated declaration would switch the stack to another volume."""
+    if not desired.ambiguous_volumes:
+        return
+    try:
+        on_node = await client.volumes.list()
+    except SwarmError as error:
+        if error.code is not Code.FAILED_PRECONDITION:
+            raise
+        on_node = []  # this node runs no containers
+    specs, deployed = [one.spec for one in desired.services], [one.spec for one in present]
+    check_no_switch(name, desired.ambiguous_volumes, specs, deployed, on_node)

@@ -1,0 +1,129 @@
+"""Merging of `-c base.yaml -c override.yaml`, where `docker stack deploy` and Compose disagree. Pure.
+
+`merge` has Compose's rules. Docker's differ in two ways that decide which data a service sees, and are followed here:
+a volume, network, secret or config that is declared again is replaced as a whole, and an empty value does not replace
+an earlier one. Each case in which the two results differ gets a warning; a tag says explicitly what is meant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from swarmpy.errors import SwarmError
+from swarmpy.stack.faults import Fault
+from swarmpy.stack.files.merge import as_pairs, merge, merge_below
+from swarmpy.stack.files.tree import OVERRIDE, Node
+from swarmpy.stack.remarks import listed
+
+_DECLARATIONS: Final = ("volumes", "networks", "secrets", "configs")
+_KEPT_IF_EMPTY: Final = ("image", "command", "entrypoint", "user", "working_dir", "hostname", "stop_signal")
+_KEPT: Final = "is empty, so the earlier file's value is kept, as in `docker stack deploy`: add !override to replace it"
+
+
+@dataclass
+class Merged:
+    """The merged document and the warnings about it.
+
+    `compose_volumes` holds each replaced volume declaration as Compose's merge by key would have it.
+    """
+
+    document: Node
+    remarks: list[Fault] = field(default_factory=list)
+    compose_volumes: dict[str, Node] = field(default_factory=dict)
+
+
+def merge_files(documents: Sequence[Node], variables: Mapping[str, str]) -> Merged:
+    """Merge the documents of a deploy, in order.
+
+    Args:
+        variables: the values of environment variables that are listed without one.
+    """
+    merged = Merged(merge(documents[0]))
+    for document in documents[1:]:
+        keys = dict(document.mapping)
+        for kind in _DECLARATIONS:
+            if later := _children(keys.get(kind)):
+                keys[kind] = replace(keys[kind], value=_replacing(merged, kind, later))
+        if later := _children(keys.get("services")):
+            earlier = _children(merged.document.mapping.get("services"))
+            services = {
+                name: _without_empty(earlier.get(name), service, f"services.{name}", variables, merged.remarks)
+                for name, service in later.items()
+            }
+            keys["services"] = replace(keys["services"], value=services)
+        merged.document = merge(merged.document, replace(document, value=keys))
+    return merged
+
+
+def _children(node: Node | None) -> dict[str, Node]:
+    """Return the entries of a mapping that takes part in the merge; a tagged one does not."""
+    return node.value if node is not None and isinstance(node.value, dict) and not node.tag else {}
+
+
+def _replacing(merged: Merged, kind: str, later: Mapping[str, Node]) -> dict[str, Node]:
+    """Tag the declarations that replace an earlier one, and warn of the keys that are dropped."""
+    earlier = _children(merged.document.mapping.get(kind))
+    by_key = merged.compose_volumes if kind == "volumes" else {}
+    found = dict(later)
+    for name in later.keys() & earlier.keys():
+        node = later[name]
+        before = by_key.pop(name, earlier[name])
+        if _has_tags(node):
+            continue  # written for Compose's merge
+        found[name] = replace(node, tag=OVERRIDE)
+        if (combined := _combined(kind, before, node)) is None:
+            continue
+        if dropped := list(_dropped(combined, node)):
+            by_key[name] = replace(combined, place=node.place)
+            sentence = (
+                f"replaces the declaration at {earlier[name].place}, as in `docker stack deploy`; Compose would keep"
+                f" {listed(dropped)}: repeat here what should stay, or add !override"
+            )
+            merged.remarks.append(Fault(node.place, f"{kind}.{name}", sentence, is_remark=True))
+    return found
+
+
+def _combined(kind: str, earlier: Node, later: Node) -> Node | None:
+    """Return two declarations merged by key; None if Compose refuses that, which leaves only one meaning."""
+    try:
+        return merge_below(f"{kind}.*", earlier, later)
+    except SwarmError:
+        return None
+
+
+def _has_tags(node: Node) -> bool:
+    return bool(node.tag) or any(map(_has_tags, _children(node).values()))
+
+
+def _dropped(combined: Node, later: Node) -> Iterator[str]:
+    """Yield the keys whose value in `combined` does not come from `later` alone."""
+    own = _children(later)
+    for key, node in _children(combined).items():
+        if node.value is not None and (key not in own or as_pairs(own[key]).plain() != as_pairs(node).plain()):
+            yield f"{key}: {node.value}" if key == "name" else key
+
+
+def _without_empty(
+    earlier: Node | None, later: Node, path: str, variables: Mapping[str, str], remarks: list[Fault]
+) -> Node:
+    """Return a service without the empty values that would replace those of the earlier files."""
+    before, keys = _children(earlier), dict(_children(later))
+    if not before or not keys:
+        return later
+    blank = [key for key in _KEPT_IF_EMPTY if key in keys and _blanks(before.get(key), keys[key])]
+    remarks += [Fault(keys.pop(key).place, f"{path}.{key}", _KEPT, is_remark=True) for key in blank]
+    if "environment" in before and "environment" in keys and not keys["environment"].tag:
+        known, environment = _children(as_pairs(before["environment"])), as_pairs(keys["environment"])
+        entries = dict(_children(environment))
+        for name in [name for name, node in entries.items() if _blanks(known.get(name), node)]:
+            if not variables.get(name):
+                remarks.append(Fault(entries.pop(name).place, f"{path}.environment.{name}", _KEPT, is_remark=True))
+                keys["environment"] = replace(environment, value=entries)
+    return replace(later, value=keys)
+
+
+def _blanks(earlier: Node | None, later: Node) -> bool:
+    empty: tuple[object, ...] = (None, "", [])
+    return earlier is not None and earlier.value not in empty and later.value in empty and not later.tag

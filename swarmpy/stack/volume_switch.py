@@ -1,0 +1,100 @@
+"""Guard against a deploy that moves a stack to another volume only because of how its files are merged. Pure.
+
+Earlier releases merged a repeated volume declaration by key, as Compose does. Now the later one replaces it, so the
+same files can name another volume than the one that holds the stack's data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from swarmpy.errors import precondition
+from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.states import MountType
+from swarmpy.model.volume import LOCAL, LocalVolume
+from swarmpy.stack.faults import Faults
+from swarmpy.stack.files.tree import Node, Place
+from swarmpy.stack.service.volumes import StackVolume, StackVolumes, stack_volumes
+
+
+@dataclass(frozen=True)
+class AmbiguousVolume:
+    """A repeated declaration that means one volume if it is `replaced`, and another if it is `merged` by key."""
+
+    short: str
+    place: Place
+    replaced: StackVolume
+    merged: StackVolume
+
+
+def ambiguous_volumes(volumes: StackVolumes, compose_volumes: Mapping[str, Node]) -> Iterator[AmbiguousVolume]:
+    """Yield the declarations whose two meanings differ in more than labels."""
+    for short, node in compose_volumes.items():
+        document = Node({"volumes": Node({short: node}, node.place)}, node.place)
+        # Errors in the discarded meaning are not the user's concern.
+        merged = _identity(stack_volumes(document, volumes.stack, Faults()).declared[short])
+        if short in volumes.declared and (replaced := _identity(volumes.declared[short])) != merged:
+            yield AmbiguousVolume(short, node.place, replaced, merged)
+
+
+def check_no_switch(
+    stack: str,
+    ambiguous: Iterable[AmbiguousVolume],
+    desired: Sequence[ServiceSpec],
+    deployed: Sequence[ServiceSpec],
+    on_node: Iterable[LocalVolume],
+) -> None:
+    """Refuse a deploy that would leave the stack's data behind because of an ambiguous declaration.
+
+    Args:
+        on_node: the volumes of this node, which outlive `stack rm`.
+
+    Raises:
+        SwarmError: FAILED_PRECONDITION, with both ways to resolve it.
+    """
+    wanted, present = _mounted(desired), _mounted(deployed)
+    left = [
+        StackVolume(one.name, "" if one.driver == LOCAL else one.driver, one.options)
+        for one in on_node
+        if one.labels.get(STACK_LABEL) == stack
+    ]
+    problems = []
+    for one in ambiguous:
+        places = [place for place, volume in wanted.items() if volume == one.replaced]
+        used = [present[place] for place in places if place in present]
+        if places and not used and one.merged in (*present.values(), *left) and one.merged not in wanted.values():
+            used = [one.merged]
+        if other := next((volume for volume in used if volume != one.replaced), None):
+            problems.append(
+                f"{one.place}: volumes.{one.short} replaces the earlier file's declaration, which would switch stack"
+                f" {stack} from volume {_describe(other)} to {_describe(one.replaced)}, without its data."
+                " To keep the volume, repeat the earlier file's keys here;"
+                f" to switch, write `{one.short}: !override` or remove the earlier declaration"
+            )
+    if problems:
+        raise precondition("\n".join(problems))
+
+
+def _mounted(specs: Iterable[ServiceSpec]) -> dict[tuple[str, str], StackVolume]:
+    """Return the volumes that services mount, by service name and target."""
+    return {
+        (spec.name, mount.target): _of_mount(mount)
+        for spec in specs
+        for mount in spec.task.container.mounts
+        if mount.type is MountType.VOLUME
+    }
+
+
+def _of_mount(mount: Mount) -> StackVolume:
+    return StackVolume(mount.source, mount.driver, mount.driver_options)
+
+
+def _identity(volume: StackVolume) -> StackVolume:
+    return StackVolume(volume.name, volume.driver, volume.options)
+
+
+def _describe(volume: StackVolume) -> str:
+    """Return a volume's name and location; other options may hold passwords."""
+    details = [volume.driver, volume.options.get("device", "with driver_opts" if volume.options else "")]
+    return f"{volume.name} ({', '.join(filter(None, details))})" if any(details) else volume.name
