@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -24,4 +25,4 @@ def unpack(draft: IO[bytes], context: Path) -> None:
     """Unpack an archive that has been written to `draft`."""
     context.mkdir()
     draft.seek(0)
-    archive.unpack(draft, context, owners=True)
+    archive.unpack(draft, context, owners=os.geteuid() == 0)  # only root can give files away

@@ -72,7 +72,7 @@ class TaskLog:
             path = self.fifo(stream)
             if not path.exists():
                 os.mkfifo(path, 0o600)
-            if owner is not None:
+            if owner is not None and os.geteuid() == 0:  # only root can give files away
                 os.chown(path, *owner)
             descriptor = os.open(path, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
             self._descriptors[stream] = descriptor

@@ -192,7 +192,7 @@ async def test_a_client_that_goes_ends_its_build(engine: Path, program: Program,
             ended.set()
 
     program.work = work  # type: ignore[method-assign]  # it never ends by itself
-    async with asking(engine) as channel:
+    async with asking(engine) as channel, asyncio.timeout(10):
         building = asyncio.create_task(build(channel, {}))
         await begun.wait()
     async with asyncio.timeout(10):
