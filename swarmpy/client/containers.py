@@ -27,6 +27,7 @@ STOP_TIMEOUT_S: Final = 24 * 3600.0
 """How long a container may take to stop is its own business."""
 FILES_TIMEOUT_S: Final = 3600.0
 """For what looks at all files of a container."""
+COMMIT_TIMEOUT_S: Final = FILES_TIMEOUT_S
 START_TIMEOUT_S: Final = 90.0
 COPY_BYTES: Final = 256 * 1024
 M = TypeVar("M", bound=Model)
@@ -345,7 +346,7 @@ class Containers:
         request = pb.CommitContainerRequest(
             ref=ref, name=name, author=author, message=message, changes=changes, running=running
         )
-        answer: pb.CommitContainerResponse = await self._call(self._stub.Commit, request, FILES_TIMEOUT_S)
+        answer: pb.CommitContainerResponse = await self._call(self._stub.Commit, request, COMMIT_TIMEOUT_S)
         return answer.image_id
 
     async def _session(self, first: pb.StreamRequest) -> ContainerSession:

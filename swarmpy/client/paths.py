@@ -5,18 +5,17 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 STATE_DIR_VARIABLE: Final = "SWARMPY_STATE_DIR"
 ROOT_STATE_DIR: Final = Path("/var/lib/swarmpy")
 
 
-class Sockets:
+class Sockets(NamedTuple):
     """The two sockets that a client talks to."""
 
-    def __init__(self, *, control: Path, node: Path) -> None:
-        self.control = control
-        self.node = node
+    control: Path
+    node: Path
 
 
 def state_dir(

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
+
+import msgspec
 
 from swarmpy.model.base import Model
 from swarmpy.model.place import Place
@@ -24,10 +26,18 @@ class SlotProgress(Model, frozen=True):
     slot: int
     state: TaskState
     done: bool = False
-    given_up: bool = False
     reason: str = ""
     retrying: bool = False
     node_id: str = ""
+    given_up: bool = False
+
+    def __post_init__(self) -> None:
+        """Also accept the positional arguments of release 0.2.0, which had `given_up` before `reason`."""
+        first: Any = self.reason
+        if isinstance(first, bool):
+            shifted = {"reason": self.retrying or "", "retrying": bool(self.node_id), "node_id": self.given_up or ""}
+            for name, value in {**shifted, "given_up": first}.items():
+                msgspec.structs.force_setattr(self, name, value)
 
     @property
     def place(self) -> Place:

@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import enum
+from typing import Any
 
 import msgspec
 
+from swarmpy.client.log_lines import LogBatch as LogBatch  # these five were defined here in release 0.1.0
+from swarmpy.client.log_lines import LogLine as LogLine
+from swarmpy.client.service_results import ListedService as ListedService
+from swarmpy.client.service_results import ServiceStatus as ServiceStatus
+from swarmpy.client.service_results import Written as Written
 from swarmpy.model.base import Model
 from swarmpy.model.cluster import Cluster, JoinTokens
 from swarmpy.model.config import Config
@@ -87,8 +93,15 @@ class Consensus(Model, frozen=True):
     log_full: str
     feature_level: int
     problem: str
-    snapshot_problem: str = ""
     members: tuple[ConsensusMember, ...] = ()
+    snapshot_problem: str = ""
+
+    def __post_init__(self) -> None:
+        """Also accept the positional arguments of release 0.2.0, which had `snapshot_problem` before `members`."""
+        first: Any = self.members
+        if isinstance(first, str):
+            msgspec.structs.force_setattr(self, "members", self.snapshot_problem or ())
+            msgspec.structs.force_setattr(self, "snapshot_problem", first)
 
 
 class Tokens(Model, frozen=True):

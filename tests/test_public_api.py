@@ -1,0 +1,76 @@
+"""Programs and scripts written for a release keep working: names and flags may be added, but not removed or changed."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from scripts.public_api import broken_commands, broken_names, commands, python_names
+from swarmpy.client import Consensus, ConsensusMember, TaskState
+from swarmpy.client.progress import SlotProgress
+
+RELEASES = sorted((Path(__file__).parent / "testdata" / "public_api").glob("*.json"))
+
+ACCEPTED = {
+    # Only the default timeout changed: it became longer.
+    "0.1.0": {"swarmpy.client.local.LocalNode.init (async)", "swarmpy.client.local.LocalNode.join (async)"},
+    # 0.2.0 inserted a field into these. Its order of arguments is still understood: see the tests below.
+    "0.2.0": {
+        "swarmpy.client.Consensus",
+        "swarmpy.client.results.Consensus",
+        "swarmpy.client.convergence.SlotProgress",
+        "swarmpy.client.progress.SlotProgress",
+    },
+}
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.stem)
+def test_python_names_of_a_release_still_work(release):
+    broken = broken_names(json.loads(release.read_text())["python"], python_names(with_imports=True))
+    assert {name: reason for name, reason in broken.items() if name not in ACCEPTED.get(release.stem, ())} == {}
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.stem)
+def test_commands_and_flags_of_a_release_still_work(release):
+    assert broken_commands(json.loads(release.read_text())["commands"], commands()) == {}
+
+
+def test_consensus_takes_positional_arguments_in_the_order_of_either_release():
+    common = ("node", 1, "leader", 2, 1, "addr", 1, 9, 9, 9, 100, 1, 0, "", 6, "")
+    members = (ConsensusMember(1),)
+    assert Consensus(*common, members) == Consensus(*common, members=members)
+    assert Consensus(*common, "full") == Consensus(*common, snapshot_problem="full")
+    assert Consensus(*common, "full", members) == Consensus(*common, members=members, snapshot_problem="full")
+
+
+def test_slot_progress_takes_positional_arguments_in_the_order_of_either_release():
+    common, fields = (1, TaskState.FAILED, False), {"reason": "exit 1", "retrying": True, "node_id": "n"}
+    assert SlotProgress(*common, "exit 1", True, "n") == SlotProgress(*common, **fields)
+    assert SlotProgress(*common, True, "exit 1", True, "n") == SlotProgress(*common, given_up=True, **fields)
+    assert SlotProgress(*common, True) == SlotProgress(*common, given_up=True)
+
+
+@pytest.mark.parametrize(
+    ("new", "is_broken"),
+    [
+        ("a b=1 * c=2", False),
+        ("a b=1 d=3 * e=4 c=2", False),
+        ("a=0 b=1 c=2", False),
+        ("a d=3 b=1 * c=2", True),
+        ("a * b=1 c=2", True),
+        ("a b=1", True),
+        ("a b=5 * c=2", True),
+        ("a b * c=2", True),
+        ("a b=1 * c=2 d", True),
+    ],
+)
+def test_only_additions_to_a_signature_are_compatible(new, is_broken):
+    assert bool(broken_names({"f": ["a", "b=1", "*", "c=2"]}, {"f": new.split(), "g": []})) == is_broken
+
+
+def test_removed_names_commands_and_flags_are_reported():
+    assert broken_names({"f": []}, {}) == {"f": "removed"}
+    released = {"ls": ["-q", "--format="], "rm": ["1 arguments"]}
+    assert broken_commands(released, {"ls": ["-q", "--all"]}) == {"ls": "lost --format=", "rm": "removed"}
