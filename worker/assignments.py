@@ -10,6 +10,7 @@ import msgspec
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.container import USUAL, Fitting, PortBinding
+from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.model.place import Place
 from swarmpy.model.service import ServiceVersion, version_id
@@ -42,6 +43,8 @@ class Assignment(Model, frozen=True):
 
     With `stdin` a container has a standard input. `fitting` is what only a local one can ask for. `node_id` is what the
     cluster calls the node that a service's task is on.
+
+    `port_history` decides how long the task's ports are waited for (`health.port_wait`).
     """
 
     id: str
@@ -61,6 +64,7 @@ class Assignment(Model, frozen=True):
     fitting: Fitting = USUAL
     node_id: str = ""
     resources: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
+    port_history: PortHistory | None = None
 
     @property
     def place(self) -> Place:
@@ -108,6 +112,7 @@ class AssignedRow:
     state: TaskState = TaskState.ASSIGNED
     networks: tuple[NetworkAddress, ...] = ()
     pinned_to: str = ""
+    port_history: PortHistory | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +189,7 @@ def _assignment(row: AssignedRow, known: Known) -> Assignment:
         networks=tuple(OnNetwork(network, address) for network, address in joined if network is not None),
         stdin=version.task.container.open_stdin,
         node_id=known.node_id,
+        port_history=row.port_history,
     )
 
 
@@ -215,5 +221,6 @@ def _merged(old: Assignment | None, new: Assignment) -> Assignment | None:
         desired_reason=new.desired_reason,
         withdrawn_at=withdrawn_at,
         node_id=new.node_id,  # what an earlier release has stored lacks it
+        port_history=old.port_history or new.port_history,  # the predecessor may have been deleted since
     )
     return None if kept == old else kept

@@ -15,6 +15,7 @@ from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.dispatcher.templates import Templates
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import View
+from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.network import network_row
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
@@ -163,7 +164,12 @@ class Assigning:
             self.stopping.add(task.id)
         else:
             self.stopping.discard(task.id)
-        _assign(batch.tasks.add(), task, endpoints_revision if stops else 0, self._networks)
+        assigned = batch.tasks.add()
+        _assign(assigned, task, endpoints_revision if stops else 0, self._networks)
+        version = view.get(SERVICE_VERSIONS, task.service_version_id) if task.is_wanted else None
+        if version is not None and version.ports:
+            history = port_history(task, view.find(TASKS, "place", task.place_key))
+            assigned.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
 
     def _all_templates(self, view: View, tasks: Iterable[Task]) -> list[types_pb2.ServiceVersion] | None:
         """Return the versions that tasks which have not stopped are run by; None if one message cannot hold them."""
@@ -178,6 +184,17 @@ class Assigning:
                 if size_bytes > self._message_bytes and len(found) > 1:
                     return None
         return found
+
+
+def port_history(task: Task, slot_tasks: Iterable[Task]) -> PortHistory:
+    """Return the ports that the newest other task of the slot listened on, of those tasks that became ready."""
+    others = (other for other in slot_tasks if other.id != task.id and other.ready_since)
+    predecessor = max(others, key=lambda other: other.created_at, default=None)
+    if predecessor is None:
+        return PortHistory()
+    unused = frozenset(predecessor.closed_ports)
+    ports = dict.fromkeys(port.target_port for port in predecessor.host_ports)
+    return PortHistory(served=tuple(port for port in ports if port not in unused), unused=predecessor.closed_ports)
 
 
 def _bare(task: Task) -> types_pb2.ServiceVersion:

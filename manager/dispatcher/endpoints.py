@@ -61,6 +61,8 @@ def backend(task: Task, node: Node) -> Backend:
         node_id=task.node_id,
         address=node.data_addr,
         ports=task.host_ports,
+        closed_ports=task.closed_ports,
+        starting=not task.ready,
     )
 
 
@@ -156,7 +158,7 @@ class EndpointSet:
             changed |= self._take_container(container_id, container)
         for task_change in commit.of(TASKS):
             before, after = task_change.before, task_change.after
-            if (before is not None and before.is_endpoint) or (after is not None and after.is_endpoint):
+            if (before is not None and before.is_discoverable) or (after is not None and after.is_discoverable):
                 changed |= self._backends.note(task_change.id, self._backend_of(after))
             if (before is not None and before.networks) or (after is not None and after.networks):
                 changed |= self._neighbours.note(task_change.id, self._neighbour_of(after))
@@ -179,7 +181,8 @@ class EndpointSet:
             revision=self.revision,
             services=services,
             removed_services=removed_services,
-            backends=backends,
+            backends=tuple(row for row in backends if not row.starting),
+            starting_backends=tuple(row for row in backends if row.starting),
             removed_backends=removed_backends,
             networks=networks,
             removed_networks=removed_networks,
@@ -215,7 +218,8 @@ class EndpointSet:
             revision=self._published_revision,
             complete=True,
             services=tuple(self._services.rows),
-            backends=tuple(self._backends.rows),
+            backends=tuple(row for row in self._backends.rows if not row.starting),
+            starting_backends=tuple(row for row in self._backends.rows if row.starting),
             networks=tuple(self._networks.rows),
             neighbours=tuple(self._neighbours.rows),
             nodes=tuple(self._places.rows),
@@ -252,7 +256,7 @@ class EndpointSet:
         return service_of(row, node), backend_of(row, node), neighbour_of(row, node)
 
     def _backend_of(self, task: Task | None) -> Backend | None:
-        if task is None or not task.is_endpoint:
+        if task is None or not task.is_discoverable:
             return None
         node = self._nodes.get(task.node_id)
         return backend(task, node) if node is not None else None

@@ -8,11 +8,13 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple
 
+import msgspec
 import structlog
 
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.tables import CLUSTERS, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model import features
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, TaskStatus
 
@@ -97,6 +99,8 @@ class StatusWriter:
 
 def _write(tx: Transaction, said: tuple[str, Report]) -> None:
     node_id, report = said
-    task = tx.get(TASKS, report.task_id)
-    if task is not None and accepts(task, node_id, report.status):
-        tx.update(TASKS, task.with_status(report.status))
+    task, status = tx.get(TASKS, report.task_id), report.status
+    if status.closed_ports and any(cluster.feature_level < features.CLOSED_PORTS for cluster in tx.all(CLUSTERS)):
+        status = msgspec.structs.replace(status, closed_ports=())
+    if task is not None and accepts(task, node_id, status):
+        tx.update(TASKS, task.with_status(status))

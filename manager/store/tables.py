@@ -109,7 +109,7 @@ TASKS: Final[Table[Task]] = Table(
         "pending_reason",
         "not_ready_reason",
     ),
-    shared_values=("slot", "version", "created_at", "host_ports"),
+    shared_values=("slot", "version", "created_at", "host_ports", "closed_ports"),
 )
 CONFIGS: Final[Table[Config]] = Table(
     6,

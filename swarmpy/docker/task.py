@@ -84,7 +84,7 @@ def task_document(task: Task) -> Document:
                     ],
                     **({} if task.exit_code is None else {"ExitCode": task.exit_code}),
                 },
-                Message=task.message,
+                Message=task.port_warning or task.message,
                 Err=task.error or _obstacle(task),
                 NotReadyReason=task.not_ready_reason,
                 PID=task.pid,

@@ -5,7 +5,7 @@ Derived by the leader's dispatcher from stored objects, and stored nowhere itsel
 """
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache
 from typing import Final
 
@@ -79,6 +79,23 @@ def services_clash(one: ServicePort, other: ServicePort) -> bool:
     )
 
 
+class TargetPort(Model, frozen=True):
+    """A port of a task, as its service's spec names it."""
+
+    port: int
+    transport: Transport = Transport.TCP
+
+    def __str__(self) -> str:
+        return f"{self.port}/{self.transport.name.lower()}"
+
+
+class PortHistory(Model, frozen=True):
+    """The target ports on which a task's predecessor did and did not listen. Both are empty for a slot's first task."""
+
+    served: tuple[TargetPort, ...] = ()
+    unused: tuple[TargetPort, ...] = ()
+
+
 class HostPort(Model, frozen=True):
     """Where a task listens for one target port: `port` on `address`, or on its node's data address if that is empty."""
 
@@ -86,6 +103,10 @@ class HostPort(Model, frozen=True):
     port: int
     transport: Transport = Transport.TCP
     address: str = ""
+
+    @property
+    def target_port(self) -> TargetPort:
+        return TargetPort(self.target, self.transport)
 
     def reached_at(self, data_addr: str) -> str:
         """Return an address at which the task is reached from its own node, whose data address is given."""
@@ -130,7 +151,10 @@ class ServiceEndpoint(Model, frozen=True):
 
 
 class Backend(Model, frozen=True):
-    """A task that may serve: desired and actually RUNNING, and ready. `address` is its node's data address."""
+    """A task that names resolve to (`Task.is_discoverable`). `address` is its node's data address.
+
+    It has not listened on its `closed_ports` yet. It is `starting` for as long as that keeps it from being ready.
+    """
 
     task_id: str
     service_id: str
@@ -138,6 +162,17 @@ class Backend(Model, frozen=True):
     node_id: str
     address: str
     ports: tuple[HostPort, ...] = ()
+    closed_ports: tuple[TargetPort, ...] = ()
+    starting: bool = False
+
+
+def backends_for(backends: Sequence[Backend], port: TargetPort) -> list[Backend]:
+    """Return the backends over which a port is load balanced: those that listen on it.
+
+    If none is known to, all ready ones are returned, since a program may listen where probes do not see it.
+    """
+    listening = [backend for backend in backends if port not in backend.closed_ports]
+    return listening or [backend for backend in backends if not backend.starting]
 
 
 class Neighbour(Model, frozen=True):
@@ -171,6 +206,9 @@ class EndpointsUpdate(Model, frozen=True):
     Withdrawing a service withdraws its backends; neighbours stay, also those on a network that is withdrawn. A complete
     update without nodes is an earlier release's, which does not tell them.
     Updates arrive in rising order of `revision`.
+
+    `starting_backends` are sent apart from `backends` so that data planes of earlier releases, which would treat them
+    as ready, ignore them.
     """
 
     revision: int
@@ -185,6 +223,11 @@ class EndpointsUpdate(Model, frozen=True):
     removed_neighbours: tuple[str, ...] = ()
     nodes: tuple[NodeAddress, ...] = ()
     removed_nodes: tuple[str, ...] = ()
+    starting_backends: tuple[Backend, ...] = ()
+
+    @property
+    def all_backends(self) -> tuple[Backend, ...]:
+        return self.backends + self.starting_backends
 
 
 ENCODER: Final = msgspec.msgpack.Encoder()

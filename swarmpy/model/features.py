@@ -89,6 +89,9 @@ ROOT_ROTATION: Final = 6
 AUTOLOCK: Final = 6
 """The level from which on managers may be locked."""
 
+CLOSED_PORTS: Final = 7
+"""The level from which on tasks are stored with the target ports on which they do not listen."""
+
 VARIABLE: Final = "SWARMPY_FEATURE_LEVEL"
 """Has a node act as one of an older release would, so that an upgrade can be tried out."""
 

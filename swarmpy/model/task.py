@@ -6,7 +6,7 @@ from typing import Final, Self
 import msgspec
 
 from swarmpy.model.base import Model
-from swarmpy.model.endpoints import HostPort
+from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.place import Place
 from swarmpy.model.service import version_id
@@ -16,6 +16,7 @@ LONGEST_TEXT: Final = 2000
 """Characters of each text of a status."""
 
 _ROW_BYTES: Final = 500
+_MAX_PORTS_SHOWN: Final = 5
 _STEERING: Final = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[@-Z\\^_])")
 """Sequences that begin with an escape: colours and the like, titles and links, single letters."""
 
@@ -26,6 +27,9 @@ class TaskStatus(Model, frozen=True):
     `at` is when the task came into its state. An exit code below zero is `-signal`. `ready` says that the task may be
     given connections; `not_ready_reason` says in words why not: what a check said, or what its node is trying again. A
     REJECTED task has one if that was given up, though it may pass.
+
+    `closed_ports` are the target ports on which the task has not listened yet. Only a task without a health or
+    readiness check has any.
     """
 
     state: TaskState
@@ -38,6 +42,7 @@ class TaskStatus(Model, frozen=True):
     ready_since: float = 0.0
     not_ready_reason: str = ""
     host_ports: tuple[HostPort, ...] = ()
+    closed_ports: tuple[TargetPort, ...] = ()
 
     def in_short(self) -> Self:
         """Return it with texts that can stand in a table: one line each, of words alone, and cut where they are long.
@@ -109,6 +114,7 @@ class Task(Model, frozen=True):
     networks: tuple[NetworkAddress, ...] = ()
     pinned_to: str = ""
     iteration: int = 0
+    closed_ports: tuple[TargetPort, ...] = ()
 
     @property
     def status(self) -> TaskStatus:
@@ -124,6 +130,7 @@ class Task(Model, frozen=True):
             ready_since=self.ready_since,
             not_ready_reason=self.not_ready_reason,
             host_ports=self.host_ports,
+            closed_ports=self.closed_ports,
         )
 
     def with_status(self, status: TaskStatus) -> Self:
@@ -140,6 +147,7 @@ class Task(Model, frozen=True):
             ready_since=status.ready_since,
             not_ready_reason=status.not_ready_reason,
             host_ports=status.host_ports,
+            closed_ports=status.closed_ports,
         )
 
     @property
@@ -175,6 +183,22 @@ class Task(Model, frozen=True):
     def is_endpoint(self) -> bool:
         """Whether connections may be given to the task."""
         return self.ready and self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING
+
+    @property
+    def is_discoverable(self) -> bool:
+        """Whether names resolve to the task: it is ready, or only waits for a listener on a port."""
+        running = self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING
+        return running and (self.ready or bool(self.closed_ports))
+
+    @property
+    def port_warning(self) -> str:
+        """The warning for a task that became ready without listening on all its target ports; otherwise empty."""
+        if not self.is_endpoint or not self.closed_ports:
+            return ""
+        shown = ", ".join(map(str, self.closed_ports[:_MAX_PORTS_SHOWN]))
+        hidden = len(self.closed_ports) - _MAX_PORTS_SHOWN
+        noun = "port" if len(self.closed_ports) == 1 else "ports"
+        return f"warning: nothing listens on {noun} {shown}" + (f" and {hidden} more" if hidden > 0 else "")
 
     @property
     def occupies_node(self) -> bool:

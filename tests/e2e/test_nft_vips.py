@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.network.nft.vip import Vip
+from swarmpy.model.endpoints import TargetPort
+from swarmpy.worker.network.nft.vip import Vip, VipPort
 from swarmpy.worker.network.nft.vips import VipTable
 from tests.support.netlab import datagram, greeting, ping, tcp_server, udp_server
 from tests.support.nft_vips import CLIENT, VIP, VipLab, backend, vip
@@ -57,6 +58,27 @@ def test_new_connections_go_to_those_that_are_left_and_old_ones_stay(lab: VipLab
         assert Counter(greeting(lab.client, VIP, 80)[0] for _ in range(4)) == {"1": 2, "2": 2}
         print("still here", file=lines, flush=True)
         assert lines.readline() == "still here\n"
+
+
+@pytest.mark.usefixtures("servers")
+def test_a_port_with_its_own_backends_leaves_the_other_ports_alone(lab: VipLab) -> None:
+    everyone = vip(0, 1, 2)
+
+    def with_port(number: int) -> Vip:
+        return Vip(everyone.address, everyone.backends, (VipPort(TargetPort(number), vip(0, 2).backends),))
+
+    def servers_reached() -> Counter[str]:
+        return Counter(greeting(lab.client, VIP, 80)[0] for _ in range(6))
+
+    lab.table.sync([with_port(80)])
+    rules = lab.client.ruleset()
+    lab.table.ensure()
+    assert lab.client.ruleset() == rules
+    assert servers_reached() == {"0": 3, "2": 3}
+    assert lab.table.sync([with_port(81)]) == frozenset()
+    assert servers_reached() == {"0": 2, "1": 2, "2": 2}
+    lab.table.sync([])
+    assert "dport" not in lab.client.ruleset()
 
 
 def test_an_address_without_backends_refuses_at_once(lab: VipLab) -> None:

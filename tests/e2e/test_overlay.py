@@ -66,9 +66,10 @@ async def test_an_overlay_over_three_hosts() -> None:
         others_reach_nothing(swarm, front)
         await several_networks_one_of_them_internal(swarm, front)
         await names_without_a_vip(swarm, front)
+        await tasks_find_their_peers_before_they_listen(swarm, front)
         await packets_are_as_large_as_was_asked_for(swarm, front)
         await one_of_a_kind_on_each_node(swarm)
-        for name in ("web", "client", "stranger", "inner", "both", "listed", "sized", "local"):
+        for name in ("web", "client", "stranger", "inner", "both", "listed", "peers", "sized", "local"):
             await swarm.remove(name)
         await swarm.until(lambda: swarm.as_before(before), what="the hosts are as they were")
 
@@ -169,6 +170,16 @@ async def names_without_a_vip(swarm: OverlaySwarm, front: Front) -> None:
     await swarm.until(is_known_everywhere, what="the client's node knows both tasks")
     for name in ("also", "tasks.listed"):
         assert swarm.ask(client, name) == (dnslib.RCODE.NOERROR, everyone)
+
+
+async def tasks_find_their_peers_before_they_listen(swarm: OverlaySwarm, front: Front) -> None:
+    peers = '[ $(nslookup -type=a tasks.peers | grep -c "^Address: 10") = 2 ]'
+    script = f"httpd -p 81 -h /bin; until {peers} && nc peers 81 </dev/null; do sleep 0.1; done; {SERVE[-1]}"
+    spec = service("peers", front.network, command=("sh", "-c", script), replicas=2)
+    await swarm.create(
+        msgspec.structs.replace(spec, endpoint=EndpointSpec(ports=(PortSpec(target=80, published=8100),)))
+    )
+    assert [task.closed_ports for task in await swarm.running("peers", 2)] == [(), ()]
 
 
 async def packets_are_as_large_as_was_asked_for(swarm: OverlaySwarm, front: Front) -> None:

@@ -1,4 +1,4 @@
-"""The table of services and ready backends, and what an update changes in it. Pure."""
+"""The table of services and their backends, and what an update changes in it. Pure."""
 
 from __future__ import annotations
 
@@ -43,22 +43,26 @@ class Change:
 
 
 class EndpointTable:
-    """Services by id, each service's ready backends ordered by slot, then task id, and who is on networks."""
+    """Services by id, each service's backends ordered by slot, then task id, and who is on networks."""
 
     def __init__(self) -> None:
         self.revision = 0
         self.neighbours = NeighbourTable()
         self._services: dict[str, ServiceEndpoint] = {}
         self._backends: dict[str, Backend] = {}
-        self._ready: dict[str, tuple[Backend, ...]] = {}
+        self._by_service: dict[str, tuple[Backend, ...]] = {}
 
     @property
     def services(self) -> Mapping[str, ServiceEndpoint]:
         return MappingProxyType(self._services)
 
-    def ready(self, service_id: str) -> tuple[Backend, ...]:
+    def backends(self, service_id: str) -> tuple[Backend, ...]:
         """Return the backends of a service, ordered by slot; () if there are none."""
-        return self._ready.get(service_id, ())
+        return self._by_service.get(service_id, ())
+
+    def ready(self, service_id: str) -> tuple[Backend, ...]:
+        """Return the backends of a service that are not starting."""
+        return tuple(backend for backend in self.backends(service_id) if not backend.starting)
 
     def snapshot(self) -> EndpointsUpdate:
         """Return the whole table as one complete update."""
@@ -79,10 +83,10 @@ class EndpointTable:
             return None
         self.revision = update.revision
         removed = {s for s in update.removed_services if self._services.pop(s, None) is not None}
-        gone = [b.task_id for s in update.removed_services for b in self._ready.get(s, ())]
+        gone = [b.task_id for s in update.removed_services for b in self._by_service.get(s, ())]
         gone += [t for t in update.removed_backends if t in self._backends]
         leaving = [self._backends.pop(t) for t in dict.fromkeys(gone)]
-        coming = [b for b in {b.task_id: b for b in update.backends}.values() if self._backends.get(b.task_id) != b]
+        coming = [b for b in {b.task_id: b for b in update.all_backends}.values() if self._backends.get(b.task_id) != b]
         replaced = [self._backends[b.task_id] for b in coming if b.task_id in self._backends]
         redefined = {s.service_id for s in update.services if self._services.get(s.service_id) != s}
         self._services.update((s.service_id, s) for s in update.services)
@@ -99,27 +103,27 @@ class EndpointTable:
         )
 
     def _regroup(self, going: Sequence[Backend], coming: Sequence[Backend]) -> set[str]:
-        """Change the ready lists of the services that these backends were or are of; return the services."""
+        """Change the backend lists of the services that these backends were or are of; return the services."""
         touched = {b.service_id for b in (*going, *coming)}
-        ready = {service_id: list(self._ready.pop(service_id, ())) for service_id in touched}
+        by_service = {service_id: list(self._by_service.pop(service_id, ())) for service_id in touched}
         for backend in going:
-            members = ready[backend.service_id]
+            members = by_service[backend.service_id]
             del members[bisect_left(members, _ORDER(backend), key=_ORDER)]
         for backend in coming:
-            insort(ready[backend.service_id], backend, key=_ORDER)
-        self._ready.update((service_id, tuple(members)) for service_id, members in ready.items() if members)
+            insort(by_service[backend.service_id], backend, key=_ORDER)
+        self._by_service.update((service_id, tuple(members)) for service_id, members in by_service.items() if members)
         return touched
 
     def _replace(self, update: EndpointsUpdate) -> Change:
         services = {s.service_id: s for s in update.services}
-        backends = {b.task_id: b for b in update.backends}
+        backends = {b.task_id: b for b in update.all_backends}
         grouped: defaultdict[str, list[Backend]] = defaultdict(list)
         for backend in backends.values():
             grouped[backend.service_id].append(backend)
-        ready = {service_id: tuple(sorted(members, key=_ORDER)) for service_id, members in grouped.items()}
+        by_service = {service_id: tuple(sorted(members, key=_ORDER)) for service_id, members in grouped.items()}
         redefined = frozenset(s for s, endpoint in services.items() if self._services.get(s) != endpoint)
         change = Change(
-            changed=redefined.union(s for s in services if self.ready(s) != ready.get(s, ())),
+            changed=redefined.union(s for s in services if self.backends(s) != by_service.get(s, ())),
             redefined=redefined,
             removed=frozenset(self._services.keys() - services.keys()),
             withdrawn=frozenset(self._backends.keys() - backends.keys()),
@@ -127,5 +131,5 @@ class EndpointTable:
             moves=self.neighbours.apply(update),
         )
         self.revision = update.revision
-        self._services, self._backends, self._ready = services, backends, ready
+        self._services, self._backends, self._by_service = services, backends, by_service
         return change

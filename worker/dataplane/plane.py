@@ -262,7 +262,7 @@ class DataPlane:
         if change.serving:
             self._balancer.apply(
                 {s: self._table.services[s] for s in change.changed},
-                {s: self._table.ready(s) for s in change.changed},
+                {s: self._table.backends(s) for s in change.changed},
             )
             for service_id in change.removed:
                 self._balancer.remove_service(service_id)

@@ -94,13 +94,11 @@ class VipPorts:
     def wants(self, service_id: str) -> bool:
         """Tell whether there are to be listeners for a service's VIP.
 
-        A socket that took the port would keep the service's own task from it: before any task is ready nobody knows.
+        A socket that took the port would keep the service's own task from it: that is unknown until a task listens.
         """
         if service_id not in self.asked:
             return False
-        return self._kernel is not None or (
-            bool(self._table.ready(service_id)) and not self._listens_itself(service_id)
-        )
+        return self._kernel is not None or (self._has_listener(service_id) and not self._listens_itself(service_id))
 
     def depend_on(self, service_ids: Collection[str]) -> bool:
         """Tell whether `wants` may have changed as other tasks of these services are ready."""
@@ -170,6 +168,10 @@ class VipPorts:
             call()
         return True
 
+    def _has_listener(self, service_id: str) -> bool:
+        backends = self._table.backends(service_id)
+        return any(not backend.closed_ports or len(backend.closed_ports) < len(backend.ports) for backend in backends)
+
     def _listens_itself(self, service_id: str) -> bool:
         """Whether tasks listen on their target ports on their nodes, not on the ports that they were given."""
-        return any(port.port == port.target for backend in self._table.ready(service_id) for port in backend.ports)
+        return any(port.port == port.target for backend in self._table.backends(service_id) for port in backend.ports)

@@ -17,8 +17,6 @@ from swarmpy.worker.oci.image import HealthDefaults
 
 USUAL: Final = Healthcheck(interval_s=30.0, timeout_s=30.0, retries=3, start_interval_s=5.0)
 USUAL_READINESS: Final = replace_struct(USUAL, interval_s=1.0)
-PATIENCE_S: Final = 5.0
-"""A port that is published in advance (443 of a server without a certificate) must not keep the others back."""
 _PORT_PATH: Final = re.compile(r":(\d+)(/.*)?")
 
 
@@ -34,9 +32,7 @@ class Check:
     """One check and its pace, in seconds.
 
     `argv` serves COMMAND and SHELL. `ports` are host ports (with the target that each stands for) and `path` the
-    request's path. `once` ends the check with its first pass; `eager` polls from 10 ms up to 250 ms until then.
-    `patience_s` after some of the TCP ports have accepted a connection the others are no longer waited for; 0: always.
-    UDP ports alone are waited for no longer either: their program may be where it is not seen.
+    request's path. An `inferred` check stands in for a missing one, and `port_wait` sets its pace.
     """
 
     kind: CheckKind
@@ -48,9 +44,7 @@ class Check:
     retries: int = USUAL.retries
     start_period_s: float = USUAL.start_period_s
     start_interval_s: float = USUAL.start_interval_s
-    once: bool = False
-    eager: bool = False
-    patience_s: float = 0.0
+    inferred: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +62,7 @@ def plan(
     image: HealthDefaults | None = None,
     any_port: bool = False,
 ) -> HealthPlan:
-    """Return the checks of a task. Without any in the spec, it is to listen on its ports once.
+    """Return the checks of a task. Without any in the spec, readiness is inferred from its ports.
 
     Args:
         image: the health check that comes with the task's image, for what the spec leaves open.
@@ -81,8 +75,8 @@ def plan(
     readiness = _check(
         _whole(container.readiness, usual=USUAL_READINESS), host_ports, "readiness check", any_port=any_port
     )
-    if readiness is None and health is None:
-        readiness = _default_readiness(host_ports)
+    if readiness is None and health is None and host_ports:
+        readiness = Check(CheckKind.TCP, ports=host_ports, timeout_s=2.0, inferred=True)
     return HealthPlan(health, readiness)
 
 
@@ -104,23 +98,6 @@ def _whole(
         return None
     fields = {name: [getattr(check, name) for check in (*said, usual)] for name in Healthcheck.__struct_fields__}
     return Healthcheck(**{name: next(filter(None, values), values[-1]) for name, values in fields.items()})
-
-
-def _default_readiness(host_ports: Iterable[HostPort]) -> Check | None:
-    """The first connection proves the listener; going on would fill the task's log with empty connections."""
-    ports = tuple(host_ports)
-    if not ports:
-        return None
-    return Check(
-        CheckKind.TCP,
-        ports=ports,
-        timeout_s=2.0,
-        interval_s=1.0,
-        retries=1,
-        once=True,
-        eager=True,
-        patience_s=PATIENCE_S,
-    )
 
 
 def _check(spec: Healthcheck | None, host_ports: tuple[HostPort, ...], what: str, *, any_port: bool) -> Check | None:

@@ -14,7 +14,7 @@ async def watch(
     clock: Clock,
     tell: Callable[[Verdict, str], None],
 ) -> None:
-    """Probe until cancelled, or until a check that is asked once has passed.
+    """Probe until cancelled.
 
     Args:
         machine: says when, and what a result means.
@@ -22,7 +22,7 @@ async def watch(
         clock: what the pace is kept by.
         tell: called after each probe with the verdict and the last failure's output.
     """
-    while not machine.finished:
+    while True:
         delay_s = machine.next_probe_s - clock.monotonic()
         if delay_s > 0:
             await clock.sleep(delay_s)

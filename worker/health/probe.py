@@ -10,11 +10,9 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.model.endpoints import HostPort
+from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.worker.health.checks import Check
 
-EAGER_FIRST_S: Final = 0.010
-EAGER_LAST_S: Final = 0.250
 _FIRST_S: Final = 0.050
 
 
@@ -28,7 +26,7 @@ class Verdict(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class ProbeResult:
-    """One answer; `output` is what a failed probe said, for people; `partly`: not all that it has were missing.
+    """One answer; `output` is what a failed probe said, for people; `listening` are the ports found open.
 
     `exit_code` is as Docker tells it: a command's own, 0 or 1 for the others, -1 for one that was not in time. `ports`
     are the task's host ports, if they turned out to be others than it was given.
@@ -36,7 +34,7 @@ class ProbeResult:
 
     passed: bool
     output: str = ""
-    partly: bool = False
+    listening: frozenset[TargetPort] = frozenset()
     code: int | None = None
     ports: tuple[HostPort, ...] = ()
 
@@ -58,22 +56,16 @@ class ProbeMachine:
         self._check = check
         self._passed = passed
         self.failures = 0
-        self._partly_since_s: float | None = None
-        self._eager_s = EAGER_FIRST_S if check.eager else _FIRST_S
+        self._eager_s = _FIRST_S
         self._start_period_ends_s = started_s + check.start_period_s
         self._counts_from_s = self._start_period_ends_s + check.interval_s
         self.next_probe_s = started_s + (check.interval_s if passed else 0.0)
         self.verdict = Verdict.HEALTHY if passed else Verdict.STARTING
         self.output = ""
 
-    @property
-    def finished(self) -> bool:
-        """Whether no further probe is wanted."""
-        return self._check.once and self._passed
-
     def record(self, result: ProbeResult, now_s: float) -> None:
         """Take in the result of the probe that ended at `now_s`."""
-        if result.passed or self._is_patience_over(result, now_s):
+        if result.passed:
             self._passed = True
             self.failures = 0
             self.verdict = Verdict.HEALTHY
@@ -87,29 +79,13 @@ class ProbeMachine:
                 self.verdict = Verdict.UNHEALTHY
         self.next_probe_s = now_s + (self._check.interval_s if self._passed else self._eager_delay_s(now_s))
 
-    def _is_patience_over(self, result: ProbeResult, now_s: float) -> bool:
-        """Tell whether only some ports have been missing for so long that they are not expected any more."""
-        if not result.partly:
-            self._partly_since_s = None
-            return False
-        if self._partly_since_s is None:
-            self._partly_since_s = now_s
-        return 0 < self._check.patience_s <= now_s - self._partly_since_s
-
     def _counts(self, now_s: float) -> bool:
         return self._passed or now_s >= self._counts_from_s
 
     def _eager_delay_s(self, now_s: float) -> float:
         check = self._check
-        if check.eager:
-            longest_s = EAGER_LAST_S
-        elif now_s < self._start_period_ends_s:
-            longest_s = check.start_interval_s
-        else:
-            longest_s = check.interval_s
+        longest_s = check.start_interval_s if now_s < self._start_period_ends_s else check.interval_s
         delay_s = min(self._eager_s, longest_s)
         self._eager_s = delay_s * 2
-        if check.eager:
-            return delay_s
         # The probe that counts must not come late because of the doubling.
         return min(delay_s, max(_FIRST_S, self._counts_from_s - now_s))

@@ -16,6 +16,7 @@ from swarmpy.worker.machine.listening import datagram_ports
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.shortages import SHORTAGES
 
+_MAX_CONNECTS: Final = 16
 _LONGEST_HEAD: Final = 8192
 _LONGEST_LINE_SHOWN: Final = 120
 _OUR_OWN: Final = SHORTAGES | {errno.EADDRNOTAVAIL}
@@ -39,22 +40,36 @@ async def probe_ports(check: Check, address: str, netns: str = "") -> ProbeResul
         netns: the path of the network namespace in which a program listens by UDP; "" is this one.
     """
     ports = [port for port in check.ports if port.transport is Transport.TCP]
-    missing = dict.fromkeys(ports, f"no connection within {check.timeout_s:g} s")
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(check.timeout_s):
-            for port in ports:
-                try:
-                    _, writer = await asyncio.open_connection(port.reached_at(address), port.port)
-                except OSError as error:
-                    missing[port] = _refused(port, error)
-                else:
-                    del missing[port]
-                    await _close(writer)
-    partly = not missing or len(missing) < len(ports)
+    missing: dict[HostPort, str] = {}
+    for start in range(0, len(ports), _MAX_CONNECTS):
+        async with asyncio.TaskGroup() as group:
+            attempts = {
+                port: group.create_task(_connect(port.reached_at(address), port.port, check.timeout_s))
+                for port in ports[start : start + _MAX_CONNECTS]
+            }
+        for port, attempt in attempts.items():
+            error = attempt.result()
+            if isinstance(error, TimeoutError):
+                missing[port] = f"no connection within {check.timeout_s:g} s"
+            elif error is not None:
+                missing[port] = _refused(port, error)
     if len(ports) < len(check.ports):
         heard = await asyncio.to_thread(open_in, Path(netns) if netns else None, datagram_ports)
-        missing |= {port: _unheard(port) for port in check.ports if port not in ports and port.port not in heard}
-    return ProbeResult(not missing, next(iter(missing.values()), ""), partly=bool(missing) and partly)
+        udp_ports = (port for port in check.ports if port.transport is Transport.UDP)
+        missing |= {port: _unheard(port) for port in udp_ports if port.port not in heard}
+    listening = frozenset(port.target_port for port in check.ports if port not in missing)
+    return ProbeResult(not missing, next(iter(missing.values()), ""), listening)
+
+
+async def _connect(address: str, port: int, timeout_s: float) -> OSError | None:
+    """Open a connection and close it; return the error if that fails."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            _, writer = await asyncio.open_connection(address, port)
+    except OSError as error:
+        return error
+    await _close(writer)
+    return None
 
 
 async def probe_http(check: Check, address: str) -> ProbeResult:

@@ -19,7 +19,7 @@ import structlog
 
 from swarmpy.clock import Clock, wait_at_most
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import AppProtocol, EndpointsUpdate, PublishMode, ServicePort
+from swarmpy.model.endpoints import AppProtocol, EndpointsUpdate, PublishMode, ServicePort, TargetPort, backends_for
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.network.task_liveness import Ask, Place, TaskLiveness
@@ -201,13 +201,13 @@ class Publishing:
 
 
 def ways(table: EndpointTable, service_id: str, published_on: Sequence[str]) -> frozenset[Way]:
-    """Return what the kernel can lead of a service: plain ports of mode ingress, to each ready task."""
+    """Return what the kernel can lead of a service: plain ports of mode ingress, to the tasks that serve them."""
     service = table.services.get(service_id)
     found: set[Way] = set()
     for port in filter(_is_plain, service.ports if service is not None else ()):
         addresses = filter(_is_ipv4, [port.address] if port.address else published_on)
         entries = [Place(address, port.published, port.transport) for address in addresses]
-        for backend in table.ready(service_id):
+        for backend in backends_for(table.backends(service_id), TargetPort(port.target, port.transport)):
             target = backend_address(backend, port.target, port.transport)
             if target is not None and _is_ipv4(target[0]):
                 found.update(Way(entry, Place(*target, port.transport), backend.task_id) for entry in entries)

@@ -129,7 +129,7 @@ class TaskTables:
         """
         for task_id in list(self._withdrawn)[:1]:
             task, withdrawn = self._tasks[task_id], self._withdrawn.pop(task_id)
-            back = {(vip, backend) for vip, backend in withdrawn if backend in task.table.vips.get(vip, ())}
+            back = {(vip, backend) for vip, backend in withdrawn if backend in task.table.destinations(vip)}
             try:
                 task.conntrack.forget_backends(withdrawn - back)
             except SwarmError as error:

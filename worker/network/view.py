@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.endpoints import Backend, EndpointsUpdate
 from swarmpy.worker.dataplane.endpoints import Change, EndpointTable
 from swarmpy.worker.network.link.forwarding import Neighbour
-from swarmpy.worker.network.nft.vip import Vip
+from swarmpy.worker.network.nft.vip import Vip, VipPort
 
 
 @dataclass(slots=True)
@@ -137,31 +137,55 @@ class NetworkView:
             if places := self._places(service_id):
                 self._of_service[service_id] = places
             for network_id, address in places.items():
-                vip = Vip(address, self._backends(service_id, network_id))
+                vip = self._vip(address, service_id, network_id)
                 self._vips[network_id][address] = after[network_id, address] = vip
         for place in before.keys() | after.keys():
             had, has = before.get(place), after.get(place)
             if had != has:
                 network_id, address = place
                 self._dirt.vips[network_id].add(address)
-                self._dirt.urgent |= has is None or had is None or not had.backends or not had.members <= has.members
+                self._dirt.urgent |= has is None or had is None or not _only_grew(had, has)
 
     def _places(self, service_id: str) -> dict[str, IPv4Address]:
         service = self._table.services.get(service_id)
         rows = service.networks if service is not None else ()
         return {row.network_id: IPv4Address(row.vip) for row in rows if row.vip}
 
-    def _backends(self, service_id: str, network_id: str) -> tuple[IPv4Address, ...]:
-        """Return the ready tasks' addresses on a network; on a local one those of this node only."""
+    def _vip(self, address: IPv4Address, service_id: str, network_id: str) -> Vip:
+        """Return a VIP that forwards to the ready tasks, or to the starting ones while no task is ready.
+
+        A port gets its own backends if some of those tasks do not listen on it and another task does.
+        """
+        reachable = self._addresses(self._table.backends(service_id), network_id)
+        default = self._addresses(self._table.ready(service_id), network_id) or reachable
+        closed = {at: frozenset(backend.closed_ports) for at, backend in reachable.items() if backend.closed_ports}
+        ports = []
+        for port in dict.fromkeys(port for backend in default.values() for port in backend.closed_ports):
+            listening = [at for at in reachable if port not in closed.get(at, ())]
+            if listening:
+                ports.append(VipPort(port, tuple([at for at in listening if at in default] or listening)))
+        return Vip(address, tuple(default), tuple(ports))
+
+    def _addresses(self, backends: Iterable[Backend], network_id: str) -> dict[IPv4Address, Backend]:
+        """Return backends by their addresses on a network; on a local one those of this node only."""
         rows = self._table.neighbours.rows
         network = self._table.neighbours.networks.get(network_id)
         local = network is not None and network.local
-        found = []
-        for backend in self._table.ready(service_id):
+        found: dict[IPv4Address, Backend] = {}
+        for backend in backends:
             row = rows.get(backend.task_id)
             if row is not None and not (local and row.node_addr != self._data_address):
-                found += [IPv4Address(p.address) for p in row.addresses if p.network_id == network_id]
-        return tuple(found)
+                found.update((_address(p.address), backend) for p in row.addresses if p.network_id == network_id)
+        return found
+
+
+@lru_cache(maxsize=8192)
+def _address(text: str) -> IPv4Address:
+    return IPv4Address(text)
+
+
+def _only_grew(before: Vip, after: Vip) -> bool:
+    return bool(before.backends) and before.members <= after.members and before.ports == after.ports
 
 
 @lru_cache(maxsize=8192)

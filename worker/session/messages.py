@@ -7,6 +7,7 @@ from typing import Final, cast
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
+from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.model.network_keys import NetworkKey, Ring
 from swarmpy.model.node import NodeDescription, NodeSecurity, UnservedPort
@@ -68,6 +69,7 @@ def _row(task: pb.AssignedTask) -> AssignedRow:
         withdrawn_at=task.withdrawn_at,
         state=TaskState(task.state),
         networks=tuple(from_proto(n, NetworkAddress) for n in task.networks),
+        port_history=from_proto(task.port_history, PortHistory) if task.HasField("port_history") else None,
     )
 
 

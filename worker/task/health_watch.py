@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import structlog
@@ -18,6 +18,7 @@ from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.health.checks import Check, at_ports
 from swarmpy.worker.health.monitor import watch
+from swarmpy.worker.health.port_wait import PortWait
 from swarmpy.worker.health.probe import ProbeMachine, ProbeResult, Verdict
 from swarmpy.worker.task.boundary import contained
 from swarmpy.worker.task.held import Held
@@ -89,7 +90,9 @@ class HealthWatch:
         monitors = []
         if plan.health is not None:
             monitors.append(self._monitor(held, executor, plan.health, held.healthy, self._health))
-        if plan.readiness is not None:
+        if plan.readiness is not None and plan.readiness.inferred:
+            monitors.append(self._port_monitor(held, executor, plan.readiness))
+        elif plan.readiness is not None:
             monitors.append(self._monitor(held, executor, plan.readiness, held.ready, self._readiness))
         held.monitors = tuple(monitors)
 
@@ -126,10 +129,7 @@ class HealthWatch:
 
         async def ask() -> ProbeResult:
             began = self._clock.now()
-            result = await self._answer(executor, held, at_ports(check, held.status.host_ports))
-            if result.ports:
-                self._operations.publish(held, host_ports=result.ports)
-                result = await self._answer(executor, held, at_ports(check, result.ports))
+            result = await self._probe(executor, held, check)
             answers.last.append(CheckResult(began, self._clock.now(), result.exit_code, result.output))
             return result
 
@@ -141,6 +141,34 @@ class HealthWatch:
                 self.on_health(held.assignment, answers.health)
 
         return self.group.create_task(watch(machine, ask, self._clock, told))
+
+    def _port_monitor(self, held: Held, executor: Executor, check: Check) -> asyncio.Task[None]:
+        assert self.group is not None, "monitors run while the runner does"
+        ports = tuple(dict.fromkeys(port.target_port for port in check.ports))
+        if not held.ready and not held.closed_ports:  # just started, or adopted from an earlier release
+            held.closed_ports = ports
+        wait = PortWait(ports, held.closed_ports, self._clock.monotonic(), ready=held.ready)
+        return self.group.create_task(self._watch_ports(held, executor, check, wait))
+
+    async def _watch_ports(self, held: Held, executor: Executor, check: Check, wait: PortWait) -> None:
+        """Probe the closed ports until each has a listener."""
+        while closed := frozenset(wait.closed):
+            remaining = replace(check, ports=tuple(port for port in check.ports if port.target_port in closed))
+            result = await self._probe(executor, held, remaining)
+            listening = closed if result.passed else result.listening
+            wait.record(listening, held.assignment.port_history, self._clock.monotonic())
+            held.closed_ports = wait.closed
+            self._readiness(held, Verdict.HEALTHY if wait.ready else Verdict.STARTING, result.output)
+            if wait.closed:
+                await self._clock.sleep(wait.next_delay_s())
+
+    async def _probe(self, executor: Executor, held: Held, check: Check) -> ProbeResult:
+        """Probe at the task's host ports, and again if it turns out to listen on other ones."""
+        result = await self._answer(executor, held, at_ports(check, held.status.host_ports))
+        if result.ports:
+            self._operations.publish(held, host_ports=result.ports)
+            result = await self._answer(executor, held, at_ports(check, result.ports))
+        return result
 
     async def _answer(self, executor: Executor, held: Held, check: Check) -> ProbeResult:
         """Probe until the result counts: a task has not failed that was frozen meanwhile, or that nobody could ask."""

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
-from swarmpy.model.endpoints import PublishMode
+from swarmpy.model.endpoints import PublishMode, TargetPort
 from swarmpy.model.states import Runtime, TaskState, word
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
@@ -38,7 +38,8 @@ class Held:
     unhealthy: str = ""  # why it is not well, such as a failing check; a task of a service is ended for it
     ready: bool = False
     not_ready_reason: str = ""
-    was_ready: bool = False  # so there may be connections
+    closed_ports: tuple[TargetPort, ...] = ()  # no listener yet; only where readiness is inferred from ports
+    was_discoverable: bool = False  # so there may be connections
 
     withdrawn_s: float | None = None
     quiet: bool = False  # nobody is connected to it directly any more, as far as its node sees
@@ -126,7 +127,7 @@ class Held:
 
     def _is_drained(self, settled: int, busy: frozenset[str]) -> bool:
         directly = self.is_reached_directly
-        if not self.was_ready or not (self.status.host_ports or directly):
+        if not self.was_discoverable or not (self.status.host_ports or directly):
             return True
         return self.is_withdrawn_everywhere(settled, busy) and (self.quiet or not directly)
 
@@ -163,7 +164,8 @@ def recovered(
     held = Held(record.assignment, record.status, record.boot_id, record.data_addr, removed=record.removed)
     held.start_time = record.start_time
     held.acknowledged = record.assignment.local
-    held.ready = held.was_ready = record.status.ready
+    held.ready, held.closed_ports = record.status.ready, record.status.closed_ports
+    held.was_discoverable = held.ready or bool(held.closed_ports)
     held.healthy = record.status.state == TaskState.RUNNING
     if held.healthy:  # before that it says what the start waits for
         held.not_ready_reason = record.status.not_ready_reason

@@ -238,11 +238,12 @@ class Operations:
         """Report a running task with its readiness, if that says anything new."""
         status = held.status
         reason = "" if held.ready else held.not_ready_reason or "the first readiness check is under way"
-        same = (status.state, status.ready, status.not_ready_reason) == (TaskState.RUNNING, held.ready, reason)
-        if same:
+        closed_ports = () if held.unhealthy else held.closed_ports  # they would keep the task discoverable
+        reported = status.state, status.ready, status.not_ready_reason, status.closed_ports
+        if reported == (TaskState.RUNNING, held.ready, reason, closed_ports):
             return
         since = status.ready_since if status.ready else self._clock.now()
-        held.was_ready = held.was_ready or held.ready
+        held.was_discoverable = held.was_discoverable or held.ready or bool(closed_ports)
         self.publish(
             held,
             state=TaskState.RUNNING,
@@ -250,6 +251,7 @@ class Operations:
             ready=held.ready,
             ready_since=since if held.ready else 0.0,
             not_ready_reason=reason,
+            closed_ports=closed_ports,
         )
 
     async def _signal(self, held: Held) -> None:

@@ -555,6 +555,7 @@ class AssignedTask(_message.Message):
     STATE_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
     PINNED_TO_FIELD_NUMBER: _builtins.int
+    PORT_HISTORY_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -571,6 +572,10 @@ class AssignedTask(_message.Message):
     """the node's own id, where that is the task's place in its service, and not a slot"""
     @_builtins.property
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.NetworkAddress]: ...
+    @_builtins.property
+    def port_history(self) -> _types_pb2.PortHistory:
+        """for a task with target ports that is to run"""
+
     def __init__(
         self,
         *,
@@ -584,10 +589,11 @@ class AssignedTask(_message.Message):
         state: _types_pb2.TaskState.ValueType = ...,
         networks: _abc.Iterable[_types_pb2.NetworkAddress] | None = ...,
         pinned_to: _builtins.str = ...,
+        port_history: _types_pb2.PortHistory | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["port_history", b"port_history"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["desired_reason", b"desired_reason", "desired_state", b"desired_state", "id", b"id", "networks", b"networks", "pinned_to", b"pinned_to", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["desired_reason", b"desired_reason", "desired_state", b"desired_state", "id", b"id", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -464,6 +464,52 @@ class ServicePort(_message.Message):
 Global___ServicePort: _TypeAlias = ServicePort  # noqa: Y015
 
 @_typing.final
+class TargetPort(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PORT_FIELD_NUMBER: _builtins.int
+    TRANSPORT_FIELD_NUMBER: _builtins.int
+    port: _builtins.int
+    transport: Global___Transport.ValueType
+    def __init__(
+        self,
+        *,
+        port: _builtins.int = ...,
+        transport: Global___Transport.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["port", b"port", "transport", b"transport"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TargetPort: _TypeAlias = TargetPort  # noqa: Y015
+
+@_typing.final
+class PortHistory(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVED_FIELD_NUMBER: _builtins.int
+    UNUSED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def served(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
+    @_builtins.property
+    def unused(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
+    def __init__(
+        self,
+        *,
+        served: _abc.Iterable[Global___TargetPort] | None = ...,
+        unused: _abc.Iterable[Global___TargetPort] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["served", b"served", "unused", b"unused"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PortHistory: _TypeAlias = PortHistory  # noqa: Y015
+
+@_typing.final
 class HostPort(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2112,6 +2158,7 @@ class TaskStatus(_message.Message):
     READY_SINCE_FIELD_NUMBER: _builtins.int
     NOT_READY_REASON_FIELD_NUMBER: _builtins.int
     HOST_PORTS_FIELD_NUMBER: _builtins.int
+    CLOSED_PORTS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     at: _builtins.float
     message: _builtins.str
@@ -2123,6 +2170,8 @@ class TaskStatus(_message.Message):
     not_ready_reason: _builtins.str
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
+    @_builtins.property
+    def closed_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
     def __init__(
         self,
         *,
@@ -2136,10 +2185,11 @@ class TaskStatus(_message.Message):
         ready_since: _builtins.float = ...,
         not_ready_reason: _builtins.str = ...,
         host_ports: _abc.Iterable[Global___HostPort] | None = ...,
+        closed_ports: _abc.Iterable[Global___TargetPort] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "error", b"error", "exit_code", b"exit_code", "host_ports", b"host_ports", "message", b"message", "not_ready_reason", b"not_ready_reason", "pid", b"pid", "ready", b"ready", "ready_since", b"ready_since", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "host_ports", b"host_ports", "message", b"message", "not_ready_reason", b"not_ready_reason", "pid", b"pid", "ready", b"ready", "ready_since", b"ready_since", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -2178,6 +2228,7 @@ class Task(_message.Message):
     NETWORKS_FIELD_NUMBER: _builtins.int
     PINNED_TO_FIELD_NUMBER: _builtins.int
     ITERATION_FIELD_NUMBER: _builtins.int
+    CLOSED_PORTS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -2207,6 +2258,8 @@ class Task(_message.Message):
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[Global___NetworkAddress]: ...
+    @_builtins.property
+    def closed_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
     def __init__(
         self,
         *,
@@ -2237,10 +2290,11 @@ class Task(_message.Message):
         networks: _abc.Iterable[Global___NetworkAddress] | None = ...,
         pinned_to: _builtins.str = ...,
         iteration: _builtins.int = ...,
+        closed_ports: _abc.Iterable[Global___TargetPort] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "attempts", b"attempts", "attempts_since", b"attempts_since", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "hold_until", b"hold_until", "host_ports", b"host_ports", "id", b"id", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "hold_until", b"hold_until", "host_ports", b"host_ports", "id", b"id", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015

@@ -89,7 +89,7 @@ def why(task: Task) -> str:
         return task.pending_reason
     if task.is_wanted and not task.ready:
         return task.not_ready_reason
-    return task.desired_reason if task.desired_state > TaskState.RUNNING else ""
+    return task.desired_reason if task.desired_state > TaskState.RUNNING else task.port_warning
 
 
 def title(text: str) -> str:

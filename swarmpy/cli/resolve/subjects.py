@@ -105,7 +105,7 @@ def _of_task(service: Service, task: Task, nodes: Mapping[str, Node]) -> Member:
         frozenset({str(task.place).lower(), task.id}),
         node,
         {one.network_id: one.address for one in task.networks},
-        "" if task.is_endpoint else _flaw(task),
+        "" if task.is_discoverable else _flaw(task),
         hostname_of(service, task, node) if node is not None else "",
     )
 

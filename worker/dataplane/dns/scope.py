@@ -3,7 +3,7 @@
 Beside the names of `view`, with and without `.swarm` behind them:
 
 <alias>                                    in place of <service>; one that several services have means all of them
-<host name>                                the ready tasks that call themselves so, where no service has that name
+<host name>                                the backends that call themselves so, where no service has that name
 <service>.<network>                        the service on that network
 <service>.<slot>.<task id>[.<network>]     one task, ready or not; with the node's id for a slot it has none of
 <address>.in-addr.arpa                     PTR: the last two, of an address that the asker can reach; a single
@@ -137,11 +137,11 @@ class ScopedView(View):
         return [pair for pair in found if pair[0].name.lower() == name] or found
 
     def _members(self, endpoint: ServiceEndpoint, there: Scope) -> tuple[Backend, ...]:
-        """Return a service's ready tasks as the asker reaches them: an address of a network, and target ports."""
+        """Return a service's backends as the asker reaches them: an address of a network, and target ports."""
         ports = dict.fromkeys(HostPort(target=p.target, port=p.target, transport=p.transport) for p in endpoint.ports)
         rows = self.zone.table.neighbours.rows
         members = []
-        for backend in self.zone.table.ready(endpoint.service_id):
+        for backend in self.zone.table.backends(endpoint.service_id):
             row = rows.get(backend.task_id)
             address = next(self._reached(row, there), "") if row else ""
             if address:

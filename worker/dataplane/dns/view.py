@@ -1,8 +1,8 @@
 """What names mean to one kind of asker: the grammar of names, and what services hold for askers on no network. Pure.
 
 <service>             the VIP to askers on this machine, else its nodes' addresses; with dnsrr the tasks'
-tasks.<service>       the addresses of all ready tasks
-<slot>.<service>      the ready task in that slot; <task id>.<service> names one task, too
+tasks.<service>       the addresses of all tasks that are backends
+<slot>.<service>      the backend in that slot; <task id>.<service> names one task, too
 _<port>._tcp.<name>   SRV: where that port (by name or target number) of the name's tasks is
 <short>.<stack>       the service `<stack>_<short>` of a stack, in place of <service> anywhere above
 """
@@ -133,29 +133,31 @@ class NodeView(View):
         endpoint = self.zone.endpoint(name)
         if endpoint is None:
             return None
-        ready = self.zone.table.ready(endpoint.service_id)
+        backends = self.zone.table.backends(endpoint.service_id)
         has_vip = self._local and not endpoint.dnsrr and endpoint.vip_index and self.zone.vip_prefix
         front = self.zone.front(endpoint.service_id) if has_vip else Front.NODES
         vip = () if front is Front.NODES else (render_vip(self.zone.vip_prefix, endpoint.vip_index),)
         unopened = endpoint.service_id if front is Front.UNOPENED else ""
-        return Name(vip or addresses_of(ready), tokens, service=name, peers=ready, backends=ready, unopened=unopened)
+        return Name(
+            vip or addresses_of(backends), tokens, service=name, peers=backends, backends=backends, unopened=unopened
+        )
 
     def part(self, part: str, name: str, tokens: tuple[str, ...]) -> Name | None:
         endpoint = self.zone.endpoint(name)
         if endpoint is None:
             return None
-        ready = self.zone.table.ready(endpoint.service_id)
-        chosen = chosen_by(part, ready)
+        backends = self.zone.table.backends(endpoint.service_id)
+        chosen = chosen_by(part, backends)
         if chosen is None:
             return None
-        return Name(addresses_of(chosen), tokens, service=name, peers=ready, backends=chosen)
+        return Name(addresses_of(chosen), tokens, service=name, peers=backends, backends=chosen)
 
 
-def chosen_by(part: str, ready: tuple[Backend, ...]) -> tuple[Backend, ...] | None:
+def chosen_by(part: str, backends: tuple[Backend, ...]) -> tuple[Backend, ...] | None:
     """Return which of a service's tasks `tasks`, a slot (of a global service: a node), or a task id means."""
     if part == "tasks":
-        return ready
-    return tuple(b for b in ready if part in (str(Place(b.slot, b.node_id)).lower(), b.task_id.lower())) or None
+        return backends
+    return tuple(b for b in backends if part in (str(Place(b.slot, b.node_id)).lower(), b.task_id.lower())) or None
 
 
 def addresses_of(backends: Iterable[Backend]) -> tuple[str, ...]:

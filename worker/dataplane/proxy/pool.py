@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Hashable, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-from swarmpy.model.endpoints import Backend, Transport
+from swarmpy.model.endpoints import Backend, TargetPort, Transport, backends_for
 from swarmpy.worker.dataplane.proxy.api import TRANSPORT_NAMES, CounterRow
 from swarmpy.worker.dataplane.proxy.reactor import Socket
 from swarmpy.worker.dataplane.proxy.rotation import Rotation
@@ -255,10 +255,10 @@ class Pool:
         self.bytes_out = 0
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
-        """Make `backends` the ready set; those no longer in it are withdrawn, and waiting clients are served."""
+        """Use those of `backends` that serve this port; the others are withdrawn, and waiting clients are served."""
         known = {member.address: member for member in (*self.leaving, *self.members.values())}
         wanted: dict[str, Member] = {}
-        for backend in backends:
+        for backend in backends_for(backends, TargetPort(self.port, self.transport)):
             address = backend_address(backend, self.port, self.transport)
             if address is None:
                 continue

@@ -6,8 +6,18 @@ from dataclasses import dataclass
 from functools import cached_property
 from ipaddress import IPv4Address
 
+from swarmpy.model.endpoints import TargetPort
+
 Withdrawn = frozenset[tuple[IPv4Address, IPv4Address]]
 """Pairs of a VIP and a backend to which no new connection goes by it."""
+
+
+@dataclass(frozen=True)
+class VipPort:
+    """A port of a VIP that has other backends than the rest of its ports; it has at least one."""
+
+    port: TargetPort
+    backends: tuple[IPv4Address, ...]
 
 
 @dataclass(frozen=True)
@@ -16,6 +26,7 @@ class Vip:
 
     address: IPv4Address
     backends: tuple[IPv4Address, ...]
+    ports: tuple[VipPort, ...] = ()
 
     @cached_property
     def members(self) -> frozenset[IPv4Address]:

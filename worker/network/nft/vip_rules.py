@@ -1,6 +1,7 @@
 """The table of a task's namespace that balances VIPs over tasks; pure.
 
-    output       looks up a VIP's verdict: its own chain, or `refuse` while it has no backend
+    output       calls `ports`, then looks up a VIP's verdict: its own chain, or `refuse` while it has no backend
+    ports        has a rule for each backend of a port on which only some tasks listen; it is usually empty
     vip-...      takes the next number below the number of its backends, and the backend of that number
     refuse       answers at once that nobody is there
 
@@ -18,6 +19,7 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.endpoints import Transport
 from swarmpy.worker.machine.netfilter.batch import Base, Batch, Element, Field, Hook, Set
 from swarmpy.worker.machine.netfilter.expressions import (
     CT_NEW,
@@ -44,18 +46,20 @@ from swarmpy.worker.machine.netfilter.phrases import (
     in_state,
     protocol,
 )
+from swarmpy.worker.network.nft.vip import VipPort
 
 TABLE: Final = "swarmpy"
 NAMES: Final = IPv4Address("127.0.0.11")
 """Where tasks ask for names."""
 
 DNS_PORT: Final = (53).to_bytes(2, "big")
-LAYOUT: Final = 1
+LAYOUT: Final = 2
 """Goes up with changes of the chains and rules below, so that the table of an older version is replaced."""
 
 VIPS: Final = "vips"
 BACKENDS: Final = "backends"
 OUTPUT: Final = "output"
+PORTS: Final = "ports"
 REFUSE: Final = "refuse"
 REFUSED: Final = Verdict(Outcome.GOTO, REFUSE)
 
@@ -66,6 +70,8 @@ SETS: Final = (
 
 Backends = Sequence[IPv4Address]
 """A VIP's backends in the order of their numbers."""
+
+PortsByVip = Mapping[IPv4Address, Sequence[VipPort]]
 
 
 def describe(names_port: int) -> str:
@@ -88,6 +94,8 @@ def add_layout(batch: Batch, names_port: int = 0) -> None:
     batch.add_rule(TABLE, REFUSE, *in_state(CT_NEW), *protocol(TCP), Reject(RejectKind.TCP_RESET))
     batch.add_rule(TABLE, REFUSE, Reject())
     batch.add_chain(TABLE, OUTPUT, Base("nat", Hook.OUTPUT, -100))
+    batch.add_chain(TABLE, PORTS)
+    batch.add_rule(TABLE, OUTPUT, Verdict(Outcome.JUMP, PORTS))
     batch.add_rule(TABLE, OUTPUT, destination(), Lookup(VIPS, into=VERDICT_REGISTER))
     if not names_port:
         return
@@ -97,9 +105,23 @@ def add_layout(batch: Batch, names_port: int = 0) -> None:
         batch.add_rule(TABLE, OUTPUT, *asked, *led)
 
 
-def count_rules(vips: Mapping[IPv4Address, Backends], names_port: int) -> int:
+def count_rules(vips: Mapping[IPv4Address, Backends], ports: PortsByVip, names_port: int) -> int:
     """Return how many rules the table of these VIPs has."""
-    return 3 + (2 if names_port else 0) + 3 * sum(bool(backends) for backends in vips.values())
+    port_rules = sum(len(port.backends) for of_vip in ports.values() for port in of_vip)
+    return 4 + (2 if names_port else 0) + 3 * sum(bool(backends) for backends in vips.values()) + port_rules
+
+
+def set_ports(batch: Batch, ports: PortsByVip) -> None:
+    """Replace the rules of the chain `ports`. Of n backends the first takes every n-th connection, and so on."""
+    batch.flush_chain(TABLE, PORTS)
+    for vip, of_vip in ports.items():
+        for row in of_vip:
+            transport = protocol(TCP if row.port.transport is Transport.TCP else UDP)
+            number = Compare(row.port.port.to_bytes(2, "big"))
+            match = (*destined_to(vip), *transport, destination_port(FIRST_REGISTER), number)
+            for index, backend in enumerate(row.backends):
+                share = (NumberGenerator(len(row.backends) - index), Compare(native(0)))
+                batch.add_rule(TABLE, PORTS, *match, *share, Immediate(backend.packed), DestinationNat())
 
 
 def change(batch: Batch, vip: IPv4Address, have: Backends | None, wanted: Backends | None) -> None:

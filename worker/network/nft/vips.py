@@ -14,7 +14,7 @@ from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import Batch
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.network.nft.host_table import ASTRAY, delete_table
-from swarmpy.worker.network.nft.vip import Vip, Withdrawn
+from swarmpy.worker.network.nft.vip import Vip, VipPort, Withdrawn
 from swarmpy.worker.network.nft.vip_rules import (
     BACKENDS,
     TABLE,
@@ -25,6 +25,7 @@ from swarmpy.worker.network.nft.vip_rules import (
     describe,
     read,
     renumber,
+    set_ports,
 )
 
 log = structlog.get_logger()
@@ -34,7 +35,8 @@ class VipTable:
     """The table `swarmpy` of one task's namespace.
 
     Every port and protocol of a VIP goes to the same port of one of its backends, in turn. Connections stay with the
-    backend that they have. What is in force outlives this process: `ensure` reads it back.
+    backend that they have. What is in force outlives this process: `ensure` reads it back, except for the ports that
+    have their own backends, which the next `sync` sets again.
 
     Args:
         sock: opened in the task's namespace.
@@ -48,11 +50,16 @@ class VipTable:
         self._names_port = names_port
         self._is_known = False  # before the kernel was asked
         self._vips: dict[IPv4Address, list[IPv4Address]] = {}
+        self._ports: dict[IPv4Address, tuple[VipPort, ...]] = {}
 
     @property
     def vips(self) -> Mapping[IPv4Address, list[IPv4Address]]:
         """The VIPs that are in force, each with its backends in the order of their turns."""
         return MappingProxyType(self._vips)
+
+    def destinations(self, vip: IPv4Address) -> set[IPv4Address]:
+        """Return the backends to which any port of a VIP is forwarded."""
+        return set(self._vips.get(vip, ())).union(*(port.backends for port in self._ports.get(vip, ())))
 
     def ensure(self) -> None:
         """Make the table, or take over the one that is there; call it before anything else, and now and then.
@@ -66,7 +73,7 @@ class VipTable:
         comment = next((row.comment for row in dump.tables(self._sock) if row.name == TABLE), None)
         found = {} if comment is None else self._read()
         wanted = self._vips if self._is_known else found or {}
-        rules = count_rules(wanted, self._names_port)
+        rules = count_rules(wanted, self._ports, self._names_port)
         is_whole = comment == describe(self._names_port) and dump.count_rules(self._sock, TABLE) == rules
         if is_whole and found == wanted:
             self._note(found)
@@ -83,6 +90,7 @@ class VipTable:
         add_layout(batch, self._names_port)
         for vip, backends in vips.items():
             change(batch, vip, None, backends)
+        set_ports(batch, self._ports)
         self._sock.commit(batch)
         self._note(vips)
 
@@ -116,11 +124,18 @@ class VipTable:
             SwarmError: INVALID_ARGUMENT, a VIP comes twice, or is a backend; or the kernel refuses.
         """
         wanted: dict[IPv4Address, list[IPv4Address] | None] = dict.fromkeys(remove)
+        ports = {address: rows for address, rows in self._ports.items() if address not in wanted}
         for vip in vips:
             if wanted.get(vip.address) is not None or vip.address in vip.backends:
                 raise SwarmError(Code.INVALID_ARGUMENT, f"VIP {vip.address} comes twice, or is a backend of its own")
             wanted[vip.address] = self._ordered(vip)
+            if vip.ports:
+                ports[vip.address] = vip.ports
+            else:
+                ports.pop(vip.address, None)
         batch = Batch()
+        if ports != self._ports:
+            set_ports(batch, ports)
         for address, backends in wanted.items():
             change(batch, address, self._vips.get(address), backends)
         try:
@@ -131,14 +146,14 @@ class VipTable:
             log.warning("a table is not as it was left", table=TABLE, error=error.message)
             self._make(self._vips)
             self._sock.commit(batch)
-        withdrawn = set()
+        before = {address: self.destinations(address) for address in wanted}
+        self._ports = ports
         for address, backends in wanted.items():
-            withdrawn |= {(address, gone) for gone in set(self._vips.get(address, ())).difference(backends or ())}
             if backends is None:
                 self._vips.pop(address, None)
             else:
                 self._vips[address] = backends
-        return frozenset(withdrawn)
+        return frozenset((address, gone) for address in wanted for gone in before[address] - self.destinations(address))
 
     def _ordered(self, vip: Vip) -> list[IPv4Address]:
         have = self._vips.get(vip.address, ())
@@ -150,4 +165,5 @@ class VipTable:
         """Remove the table with everything in it; one that is not there is no error."""
         delete_table(self._sock, TABLE)
         self._note({})
+        self._ports = {}
         self._is_known = False

@@ -15,10 +15,10 @@ def test_without_ports_and_checks_there_is_nothing_to_ask() -> None:
     assert plan(ContainerSpec(), ()) == HealthPlan()
 
 
-def test_by_default_each_port_is_looked_at_once() -> None:
+def test_readiness_is_inferred_from_ports_by_default() -> None:
     readiness = plan(ContainerSpec(), (WEB, DNS)).readiness
     assert readiness is not None
-    assert (readiness.kind, readiness.ports, readiness.once) == (CheckKind.TCP, (WEB, DNS), True)
+    assert (readiness.kind, readiness.ports, readiness.inferred) == (CheckKind.TCP, (WEB, DNS), True)
 
 
 def test_any_check_of_the_spec_takes_the_place_of_the_default() -> None:
@@ -31,7 +31,7 @@ def test_any_check_of_the_spec_takes_the_place_of_the_default() -> None:
     found = plan(ContainerSpec(readiness=Healthcheck(test=("TCP", ":8000"))), (WEB,))
     assert found.health is None
     assert found.readiness is not None
-    assert (found.readiness.kind, found.readiness.once) == (CheckKind.TCP, False)
+    assert (found.readiness.kind, found.readiness.inferred) == (CheckKind.TCP, False)
     assert found.readiness.interval_s == 1.0, "a second, where nothing or 0 is said"
 
 

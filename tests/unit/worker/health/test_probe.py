@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from swarmpy.worker.health.checks import Check, CheckKind
-from swarmpy.worker.health.probe import EAGER_LAST_S, ProbeMachine, ProbeResult, Verdict
+from swarmpy.worker.health.probe import ProbeMachine, ProbeResult, Verdict
 
 PASS = ProbeResult(True)
 FAIL = ProbeResult(False, "no")
@@ -60,28 +60,8 @@ def test_failures_in_a_row_end_health_and_a_pass_forgives() -> None:
     assert verdicts == [Verdict.HEALTHY, Verdict.UNHEALTHY, Verdict.HEALTHY]
 
 
-def test_a_quick_check_polls_quickly_and_ends_with_its_first_pass() -> None:
-    machine = ProbeMachine(check(eager=True, once=True, retries=10**9), 0.0)
-    times = run_failing(machine, until_s=10.0)
-    assert times[:3] == pytest.approx([0.0, 0.01, 0.03])
-    assert times[-1] - times[-2] == pytest.approx(EAGER_LAST_S)
-    assert not machine.finished
-    machine.record(PASS, 10.0)
-    assert machine.finished
-
-
 def test_a_task_taken_over_keeps_its_verdict_until_it_fails() -> None:
     machine = ProbeMachine(check(retries=1), 100.0, passed=True)
     assert (machine.verdict, machine.next_probe_s) == (Verdict.HEALTHY, 130.0)
     machine.record(FAIL, 130.0)
     assert machine.verdict is Verdict.UNHEALTHY
-
-
-def test_ports_that_never_listen_do_not_keep_the_others_back() -> None:
-    partly = ProbeResult(False, "nothing listens on port 443 yet", partly=True)
-    machine = ProbeMachine(check(once=True, eager=True, patience_s=5.0), 0.0)
-    for now_s, result in ((0.0, partly), (4.0, FAIL), (5.0, partly), (9.9, partly)):
-        machine.record(result, now_s)
-        assert not machine.finished
-    machine.record(partly, 10.0)
-    assert (machine.finished, machine.verdict) == (True, Verdict.HEALTHY)

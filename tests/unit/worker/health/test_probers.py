@@ -82,7 +82,7 @@ async def test_tcp_wants_every_port_to_listen() -> None:
             good = await probe_ports(Check(CheckKind.TCP, ports=(port,)), "127.0.0.1")
             bad = await probe_ports(Check(CheckKind.TCP, ports=(port, deaf)), "127.0.0.1")
     assert good.passed
-    assert (good.partly, bad.partly) == (False, True)
+    assert good.listening == bad.listening == {port.target_port}
     assert (bad.passed, bad.output) == (False, f"nothing listens on port 81 (PORT={deaf.port}) yet")
 
 
@@ -97,8 +97,8 @@ async def test_udp_ports_are_to_be_listened_at_and_are_sent_nothing() -> None:
             heard.recv(1)
         refused = await probe_ports(Check(CheckKind.TCP, ports=(there, HostPort(81, deaf.port))), "127.0.0.1")
     assert (good.passed, bad.passed) == (True, False)
-    assert (bad.partly, bad.output) == (True, f"nothing listens on port 53/udp (PORT={deaf.port}) yet")
-    assert (refused.passed, refused.partly) == (False, False), "what is asked by TCP is waited for"
+    assert bad.output == f"nothing listens on port 53/udp (PORT={deaf.port}) yet"
+    assert (refused.passed, refused.listening) == (False, {there.target_port})
 
 
 @pytest.mark.parametrize("kind", [CheckKind.HTTP, CheckKind.TCP])

@@ -17,6 +17,7 @@ from swarmpy.model.endpoints import (
     PublishMode,
     ServiceEndpoint,
     ServicePort,
+    TargetPort,
     Transport,
 )
 from swarmpy.worker.dataplane.endpoints import EndpointTable
@@ -284,3 +285,16 @@ async def test_a_restarted_worker_looks_after_the_connections_of_the_one_before(
         rig.kernel.open = set()
         await rig.clock.advance(LOOK_S)
         assert rig.told[-1] == (2, frozenset())
+
+
+def test_a_port_is_forwarded_only_to_tasks_that_listen_on_it() -> None:
+    def forwarded_to(*, closed: int, starting: bool, others: tuple[int, ...]) -> frozenset[Way]:
+        (row,) = update(2, 1).backends
+        row = msgspec.structs.replace(row, closed_ports=(TargetPort(closed),), starting=starting)
+        later = EndpointsUpdate(revision=2, starting_backends=(row,))
+        return ways(table(update(1, *others, complete=True), later), "web", (HERE,))
+
+    assert forwarded_to(closed=80, starting=True, others=()) == frozenset()
+    assert forwarded_to(closed=443, starting=True, others=(2,)) == {way(1), way(2)}
+    assert forwarded_to(closed=80, starting=False, others=(2,)) == {way(2)}
+    assert forwarded_to(closed=80, starting=False, others=()) == {way(1)}, "it may listen where probes do not see it"

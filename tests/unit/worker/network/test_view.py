@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address
 
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, Neighbour, ServiceEndpoint, ServiceNetwork
+import msgspec
+
+from swarmpy.model.endpoints import Backend, EndpointsUpdate, Neighbour, ServiceEndpoint, ServiceNetwork, TargetPort
 from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.worker.network.link.forwarding import Neighbour as Place
-from swarmpy.worker.network.nft.vip import Vip
+from swarmpy.worker.network.nft.vip import Vip, VipPort
 from swarmpy.worker.network.view import NetworkView
 
 HERE, THERE = "10.83.0.1", "10.83.0.2"
@@ -126,3 +128,18 @@ def test_on_a_local_network_only_this_node_s_tasks_are_reached() -> None:
 def test_an_old_update_changes_nothing() -> None:
     view = seen(first(), EndpointsUpdate(revision=4, removed_backends=("t1",)))
     assert view.vips(["front"]) == backends(1)
+
+
+def test_a_vip_prefers_ready_tasks_and_skips_a_closed_port() -> None:
+    port = TargetPort(80)
+
+    def vips(one: dict[str, object], two: dict[str, object]) -> tuple[Vip, ...]:
+        rows = msgspec.structs.replace(backend(1), **one), msgspec.structs.replace(backend(2, THERE), **two)
+        return seen(first(), EndpointsUpdate(revision=6, backends=rows)).vips(["front"])
+
+    closed = {"closed_ports": (port,)}
+    starting = {**closed, "starting": True}
+    assert vips(starting, starting) == vips(closed, closed) == backends(1, 2)
+    assert vips({}, starting) == vips(closed, starting) == backends(1)
+    (everyone,), (second,) = backends(1, 2), backends(2)
+    assert vips(closed, {}) == (Vip(VIP, everyone.backends, (VipPort(port, second.backends),)),)

@@ -32,7 +32,7 @@ def held(task_id: str = "t1", *, networks: bool = True) -> Held:
         withdrawn_at=WITHDRAWN_AT,
         networks=one,
     )
-    return Held(assignment, TaskStatus(state=TaskState.RUNNING), "boot", was_ready=True)
+    return Held(assignment, TaskStatus(state=TaskState.RUNNING), "boot", was_discoverable=True)
 
 
 class Desk:

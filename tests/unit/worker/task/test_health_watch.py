@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 
+import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import HealthState
-from swarmpy.model.endpoints import HostPort
+from swarmpy.model.endpoints import HostPort, PortHistory, TargetPort
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import LONGEST_TEXT
+from swarmpy.model.task import LONGEST_TEXT, TaskStatus
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import Started
-from swarmpy.worker.health.checks import Check, HealthPlan
+from swarmpy.worker.health.checks import Check, CheckKind, HealthPlan
+from swarmpy.worker.health.port_wait import READY_INTERVAL_S, SHORT_WAIT_S
 from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.task.health_watch import AGAIN_S
 from tests.support.clock import settle
@@ -184,3 +186,41 @@ async def test_a_start_that_an_inventory_has_told_of_already_is_watched_once(mon
         asked = 0
         await desk.clock.advance(HEALTH.interval_s)
         assert asked == 1
+
+
+HTTP, HTTPS = TargetPort(80), TargetPort(443)
+INFERRED = HealthPlan(readiness=Check(CheckKind.TCP, ports=(HostPort(80, 80), HostPort(443, 443)), inferred=True))
+
+
+async def test_closed_ports_are_reported_from_the_start_until_they_get_a_listener() -> None:
+    async with open_desk() as desk:
+        desk.executor.plan, desk.executor.probes["/"] = INFERRED, UNWELL
+        await desk.put(msgspec.structs.replace(assignment(), port_history=PortHistory()))
+        assert (desk.status().ready, desk.status().closed_ports) == (False, (HTTP, HTTPS))
+        desk.executor.probes["/"] = ProbeResult(False, "nothing listens", frozenset({HTTP}))
+        await desk.clock.advance(1.0)
+        assert (desk.status().ready, desk.status().closed_ports) == (False, (HTTPS,))
+        await desk.clock.advance(SHORT_WAIT_S)
+        assert (desk.status().ready, desk.status().closed_ports) == (True, (HTTPS,))
+        desk.executor.probes["/"] = ProbeResult(True)
+        await desk.clock.advance(READY_INTERVAL_S)
+        assert (desk.status().ready, desk.status().closed_ports) == (True, ())
+
+
+@pytest.mark.parametrize(
+    ("ready", "stored", "expected"), [(True, (HTTPS,), (HTTPS,)), (True, (), ()), (False, (), (HTTP, HTTPS))]
+)
+async def test_a_restarted_worker_continues_to_probe_closed_ports(monkeypatch, ready, stored, expected) -> None:
+    async def probe(_executor, _task, _ports, _check):
+        return results[-1]
+
+    results = [UNWELL]
+    monkeypatch.setattr(ScriptedExecutor, "health_plan", lambda *_: INFERRED)
+    monkeypatch.setattr(ScriptedExecutor, "probe", probe)
+    status = TaskStatus(state=TaskState.RUNNING, pid=9, ready=ready, closed_ports=stored)
+    async with open_desk(record(TaskState.RUNNING, status=status), a=FOUND) as desk:
+        await desk.clock.advance(READY_INTERVAL_S)
+        assert (desk.status().ready, desk.status().closed_ports) == (ready, expected)
+        results.append(ProbeResult(True))
+        await desk.clock.advance(READY_INTERVAL_S)
+        assert (desk.status().ready, desk.status().closed_ports) == (True, ())

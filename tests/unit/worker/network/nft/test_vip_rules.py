@@ -157,7 +157,7 @@ def test_a_table_leads_to_the_name_server_where_it_is_told(kernel: FakeNetfilter
     named = VipTable(kernel, rng=random.Random(1), names_port=34953)
     named.ensure()
     assert named.vips == plain.vips
-    assert len(kernel.tables[TABLE].chains["output"]) == 3
+    assert len(kernel.tables[TABLE].chains["output"]) == 4
     count = len(kernel.batches)
     named.ensure()
     assert len(kernel.batches) == count

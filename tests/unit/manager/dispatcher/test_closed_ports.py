@@ -1,0 +1,78 @@
+"""Tasks that do not listen on a target port: what is stored, and what workers and data planes are sent."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.cli.output.summaries import why
+from swarmpy.client.convergence import Convergence
+from swarmpy.manager.dispatcher.assignments import port_history
+from swarmpy.manager.dispatcher.endpoints import EndpointSet
+from swarmpy.manager.dispatcher.statuses import Batch, Report, StatusWriter
+from swarmpy.manager.store.tables import CLUSTERS, NODES, TASKS
+from swarmpy.model import features
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.endpoints import HostPort, PortHistory, TargetPort, decoder
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+from tests.support.clock import settle
+from tests.support.store import put, running_store
+
+HTTP, HTTPS = TargetPort(80), TargetPort(443)
+STARTING = Task(
+    id="a",
+    service_id="web",
+    spec_version=1,
+    slot=1,
+    node_id="n",
+    state=TaskState.RUNNING,
+    host_ports=(HostPort(80, 20000), HostPort(443, 20001)),
+    closed_ports=(HTTPS,),
+)
+READY = replace(STARTING, id="b", ready=True, ready_since=5.0, created_at=2.0)
+
+
+async def test_starting_tasks_are_sent_apart_from_ready_ones():
+    async with running_store() as store:
+        await put(store, NODES, Node(id="n"))
+        await put(store, TASKS, STARTING, READY, replace(STARTING, id="fails-its-check", closed_ports=()))
+        (encoded,) = EndpointSet(store.view()).since(0)
+    update = decoder().decode(encoded.data)
+    assert [(row.task_id, row.closed_ports) for row in update.backends] == [("b", (HTTPS,))]
+    assert [(row.task_id, row.starting) for row in update.starting_backends] == [("a", True)]
+
+
+@pytest.mark.parametrize(("level", "stored"), [(features.CLOSED_PORTS - 1, ()), (features.CLOSED_PORTS, (HTTPS,))])
+async def test_closed_ports_are_stored_only_from_their_feature_level_on(level, stored):
+    async with running_store() as store, asyncio.TaskGroup() as group:
+        await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
+        await put(store, TASKS, replace(STARTING, state=TaskState.STARTING, closed_ports=()))
+        writer = StatusWriter(store)
+        await writer.put(Batch("n", (Report("a", STARTING.status),), lambda: None))
+        running = group.create_task(writer.run())
+        await settle()
+        running.cancel()
+        task = store.view().get(TASKS, "a")
+    assert (task.state, task.closed_ports) == (TaskState.RUNNING, stored)
+
+
+def test_port_history_is_that_of_the_newest_task_that_became_ready():
+    older = replace(READY, id="older", created_at=1.0, closed_ports=())
+    crashed = replace(STARTING, id="crashed", created_at=3.0, state=TaskState.FAILED)
+    assert port_history(STARTING, [STARTING, crashed]) == PortHistory()
+    assert port_history(STARTING, [older, READY, crashed, STARTING]) == PortHistory(served=(HTTP,), unused=(HTTPS,))
+
+
+def test_a_ready_task_with_a_closed_port_converges_with_a_warning():
+    service = Service(id="web", spec=ServiceSpec(name="web"), spec_version=1)
+    convergence = Convergence(service)
+    convergence.reset(service, [READY])
+    progress = convergence.progress()
+    assert progress.converged
+    assert progress.slots[0].reason == why(READY) == "warning: nothing listens on port 443/tcp"

@@ -1,0 +1,75 @@
+"""Readiness inferred from a task's target ports: when to probe them, and how long to wait for a listener. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from swarmpy.model.endpoints import PortHistory, TargetPort, Transport
+
+DEFAULT_WAIT_S: Final = 30.0
+SHORT_WAIT_S: Final = 5.0
+"""For a port that is probably unused, such as 443 of a server that has no certificate yet."""
+
+SERVED_WAIT_S: Final = 300.0
+SERVED_SHORT_WAIT_S: Final = 120.0
+"""For a port that the task's predecessor served: an update that continued without it would lose requests."""
+
+FIRST_INTERVAL_S: Final = 0.010
+STARTING_INTERVAL_S: Final = 0.250
+READY_INTERVAL_S: Final = 1.0
+_PORTS_PER_INTERVAL: Final = 32
+
+
+class PortWait:
+    """Tracks which target ports of one task have had no listener yet. Times are monotonic seconds.
+
+    The task becomes ready, and stays ready, once every port has a listener or has been waited for long enough. Closed
+    ports are probed for as long as the task runs. An open port is never probed again, because that would fill the
+    task's log with empty connections.
+    """
+
+    def __init__(self, ports: Iterable[TargetPort], closed: Iterable[TargetPort], now_s: float, *, ready: bool) -> None:
+        """
+        Args:
+            closed: those of `ports` that are still to be probed.
+            ready: whether the task was ready when this worker adopted it.
+        """
+        self._tcp_ports = frozenset(port for port in ports if port.transport is Transport.TCP)
+        self._started_s = now_s
+        self._serving_since_s = math.inf
+        self._interval_s = FIRST_INTERVAL_S
+        self.closed = tuple(closed)
+        self.ready = ready
+
+    def record(self, listening: Collection[TargetPort], history: PortHistory | None, now_s: float) -> None:
+        """Record the ports on which a probe found a listener.
+
+        Args:
+            history: None if the manager is of a release that sends none.
+        """
+        self.closed = tuple(port for port in self.closed if port not in listening)
+        if not self._tcp_ports or self._tcp_ports.difference(self.closed):
+            self._serving_since_s = min(self._serving_since_s, now_s)
+        self.ready = self.ready or now_s >= self._deadline_s(history)
+
+    def next_delay_s(self) -> float:
+        """Return the pause before the next probe. It grows with time, and with the size of a port range."""
+        limit_s = READY_INTERVAL_S if self.ready else STARTING_INTERVAL_S
+        delay_s = min(self._interval_s, limit_s * max(1.0, len(self.closed) / _PORTS_PER_INTERVAL))
+        self._interval_s = 2 * delay_s
+        return delay_s
+
+    def _deadline_s(self, history: PortHistory | None) -> float:
+        """Return when the closed ports are no longer waited for. The shorter waits begin once the task serves."""
+        closed = frozenset(self.closed)
+        if not closed:
+            return -math.inf
+        if history is None:  # any port may have been served before
+            return self._serving_since_s + SHORT_WAIT_S
+        if not closed.isdisjoint(history.served):
+            return min(self._started_s + SERVED_WAIT_S, self._serving_since_s + SERVED_SHORT_WAIT_S)
+        if closed.issubset(history.unused):
+            return self._started_s + SHORT_WAIT_S
+        return min(self._started_s + DEFAULT_WAIT_S, self._serving_since_s + SHORT_WAIT_S)
