@@ -6,7 +6,7 @@ import msgspec
 
 from swarmpy.manager.api.cluster import the_cluster
 from swarmpy.manager.store.view import View
-from swarmpy.model.job import Timetable, started
+from swarmpy.model.job import Timetable, has_failed, started
 from swarmpy.model.schedule import first_after
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
@@ -16,10 +16,11 @@ from swarmpy.model.states import ConcurrencyPolicy
 def with_run(view: View, service: Service, before: ServiceSpec | None = None) -> Service:
     """Return a job as its new spec has it go on; `before` is the spec that was replaced, None in a new one.
 
-    Each change has it run once more. Where there is, or was, a schedule only a forced one does.
+    Each change runs it again, and so does an unchanged spec after a failed run. Where there is, or was, a schedule
+    only a forced update does.
     """
     spec, now_s = service.spec, service.updated_at
-    if not spec.mode.kind.is_job or spec == before:
+    if not spec.mode.kind.is_job or (spec == before and not has_failed(service.runs)):
         return service
     schedule, earlier = spec.mode.schedule, before.mode.schedule if before is not None else None
     if schedule != earlier:

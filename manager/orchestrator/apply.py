@@ -116,7 +116,9 @@ def _put_back(tx: Transaction, service: Service, now: float) -> Service:
         paused = UpdateStatus(state=UpdateState.PAUSED, started_at=service.updated_at, message=why)
         return msgspec.structs.replace(service, update_status=paused)
     number = service.spec_version + 1
-    copy = msgspec.structs.replace(previous, id=version_id(service.id, number), number=number, created_at=now)
+    copy = msgspec.structs.replace(
+        previous, id=version_id(service.id, number), number=number, labels=before.labels, created_at=now
+    )
     tx.create(SERVICE_VERSIONS, copy)
     at = max(now, service.updated_at + _CREATION_STEP_S)
     return msgspec.structs.replace(

@@ -2,27 +2,34 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.job import Timetable, started
+from swarmpy.manager.orchestrator.places import age_order
+from swarmpy.model.job import Run, Timetable, started
 from swarmpy.model.schedule import MAX_COUNTED, due, first_after, is_misplaced
 from swarmpy.model.service import Service
-from swarmpy.model.states import ConcurrencyPolicy
+from swarmpy.model.states import ConcurrencyPolicy, RunState, TaskState
+from swarmpy.model.task import Task
 
 RETRY_S: Final = 3600.0
 """After this a schedule is looked at again that this manager cannot read."""
 
 
-def fired(service: Service, now_s: float) -> Service | None:
+def fired(service: Service, now_s: float, tasks: Iterable[Task] = ()) -> Service | None:
     """Return a job that its schedule has begun anew, or left as it was with the reason; None if nothing is due.
 
     A next time that a clock far ahead has stored is put right: the job would not run until then.
 
     However many times have passed while nobody led, it runs once: the others are counted as missed. The next time is
     stored with the run, so that no leader begins one twice, and none is lost between two.
+
+    Args:
+        tasks: the job's tasks, which show whether an earlier run is stuck and must give way.
     """
     schedule = service.spec.mode.schedule
     try:
@@ -36,6 +43,7 @@ def fired(service: Service, now_s: float) -> Service | None:
         return msgspec.structs.replace(service, timetable=table)
     if schedule is None or times is None:
         return None
+    service = _without_stuck_runs(service, tasks, now_s)
     active = next((run for run in service.runs if run.is_active), None)
     table = msgspec.structs.replace(service.timetable, next_at=times.next_at)
     if active is not None and schedule.concurrency is ConcurrencyPolicy.FORBID:
@@ -53,6 +61,34 @@ def fired(service: Service, now_s: float) -> Service | None:
         total=service.spec.mode.total_completions,
     )
     return msgspec.structs.replace(service, timetable=table, runs=runs)
+
+
+def _without_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float) -> Service:
+    """End each run whose unfinished tasks are all stuck: retries are unlimited by default, so it might never end."""
+    latest = {task.place: task for task in sorted(tasks, key=age_order)}
+    unfinished: defaultdict[int, list[Task]] = defaultdict(list)
+    for task in latest.values():
+        if task.desired_state <= TaskState.RUNNING and task.state is not TaskState.COMPLETE:
+            unfinished[task.iteration].append(task)
+
+    def checked(run: Run) -> Run:
+        left, outdated = unfinished[run.iteration], run.spec_version != service.spec_version
+        if not run.is_active or not left or not all(_is_stuck(task, outdated=outdated) for task in left):
+            return run
+        message = f"task {left[0].place} had not succeeded when the next run was due"
+        return msgspec.structs.replace(run, state=RunState.FAILED, ended_at=now_s, message=message)
+
+    return msgspec.structs.replace(service, runs=tuple(map(checked, service.runs)))
+
+
+def _is_stuck(task: Task, *, outdated: bool) -> bool:
+    """Return whether a task waits to be retried or, if the job was changed since, is a retry or cannot start."""
+    is_retry = task.restarts > 0
+    if task.state.is_stopped:
+        return True
+    if task.state >= TaskState.STARTING:
+        return is_retry and outdated
+    return is_retry or (outdated and bool(task.pending_reason or task.not_ready_reason))
 
 
 def _missed(table: Timetable, count: int, why: str) -> Timetable:

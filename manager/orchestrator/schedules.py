@@ -11,7 +11,7 @@ from swarmpy.clock import Clock, WallWatcher, look_by_s
 from swarmpy.manager.orchestrator.due_runs import fired
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import SERVICES
+from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
 from swarmpy.model.service import Service
@@ -75,7 +75,7 @@ class Schedules:
 
         def change(tx: Transaction) -> Service | None:
             service = tx.get(SERVICES, service_id)
-            changed = fired(service, now_s) if service is not None else None
+            changed = fired(service, now_s, tx.find(TASKS, "service_id", service_id)) if service is not None else None
             return tx.update(SERVICES, changed) if changed is not None else None
 
         service = await self._store.update(change)

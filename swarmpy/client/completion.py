@@ -16,9 +16,8 @@ from swarmpy.model.wishes import wanted_nodes
 
 def begun(service: Service) -> int:
     """Return the run that is to be waited for after a change of a job; 0 if it only waits for its schedule now."""
-    if service.spec.mode.schedule is None or (service.runs and service.runs[-1].started_at == service.updated_at):
-        return service.iteration
-    return 0
+    is_forced = any(run.is_active and run.started_at == service.updated_at for run in service.runs[-1:])
+    return service.iteration if service.spec.mode.schedule is None or is_forced else 0
 
 
 def run_progress(service: Service, iteration: int, tasks: Iterable[Task], nodes: Iterable[Node]) -> Progress:

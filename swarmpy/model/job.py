@@ -40,6 +40,11 @@ class Timetable(Model, frozen=True):
     message: str = ""
 
 
+def has_failed(runs: Sequence[Run]) -> bool:
+    """Return whether a job's latest run failed."""
+    return bool(runs) and runs[-1].state is RunState.FAILED
+
+
 def started(
     runs: Sequence[Run],
     spec_version: int,

@@ -15,7 +15,8 @@ from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model.job import Run, Timetable
 from swarmpy.model.service import Service
 from swarmpy.model.spec import Schedule, ServiceMode, ServiceSpec
-from swarmpy.model.states import ConcurrencyPolicy, ModeKind, RunState
+from swarmpy.model.states import ConcurrencyPolicy, ModeKind, RunState, TaskState
+from swarmpy.model.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import leading
 from tests.support.store import put, running_store
@@ -63,6 +64,39 @@ def test_what_becomes_of_a_run_while_another_goes_on(concurrency: ConcurrencyPol
     assert [run.state for run in after.runs] == states
     left_out = "1 run left out: run 1 was still going on"
     assert after.timetable.message == (left_out if concurrency is ConcurrencyPolicy.FORBID else "")
+
+
+RUNNING = {"state": TaskState.RUNNING}
+WAITING_RETRY = {"state": TaskState.READY, "desired_state": TaskState.READY, "restarts": 3}
+UNPLACED = {"state": TaskState.PENDING, "pending_reason": "no suitable node"}
+
+
+@pytest.mark.parametrize("concurrency", [ConcurrencyPolicy.FORBID, ConcurrencyPolicy.ALLOW])
+@pytest.mark.parametrize(
+    ("slots", "spec_version", "gives_way"),
+    [
+        ([WAITING_RETRY], 1, True),
+        ([{"state": TaskState.REJECTED}], 1, True),
+        ([WAITING_RETRY, {"state": TaskState.COMPLETE}], 1, True),
+        ([WAITING_RETRY, RUNNING], 2, False),
+        ([RUNNING | {"restarts": 1}], 1, False),
+        ([RUNNING | {"restarts": 1}], 2, True),
+        ([RUNNING], 2, False),
+        ([UNPLACED], 1, False),
+        ([UNPLACED], 2, True),
+        ([{"state": TaskState.PREPARING}], 2, False),
+        ([], 2, False),
+    ],
+)
+def test_a_stuck_run_gives_way_to_the_next(concurrency, slots, spec_version, gives_way):
+    tasks = [
+        Task(id=f"t{slot}", service_id="s", spec_version=1, slot=slot, iteration=1, **fields)
+        for slot, fields in enumerate(slots, 1)
+    ]
+    after = fired(msgspec.structs.replace(job(concurrency, ACTIVE), spec_version=spec_version), NEXT_AT, tasks)
+    assert after.runs[0].state is (RunState.FAILED if gives_way else RunState.ACTIVE)
+    if gives_way:
+        assert (after.iteration, after.runs[-1].spec_version, after.timetable.missed) == (2, spec_version, 0)
 
 
 def test_runs_that_go_on_are_remembered_beyond_the_limit() -> None:
