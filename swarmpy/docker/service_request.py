@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from swarmpy.docker.container_request import asked_isolation, asked_log, asked_ulimits, log_warnings
 from swarmpy.docker.fields import Fields
 from swarmpy.docker.health_request import asked_healthcheck, health_warnings
+from swarmpy.docker.leniency import adjusted
 from swarmpy.docker.mount_request import asked_mount
 from swarmpy.docker.parts import INTERNAL
 from swarmpy.docker.privileges import with_privileges, without_effect
@@ -54,11 +55,20 @@ _PROXY_PROTOCOLS: Final[Mapping[int, str]] = {0: "off", 1: "v1", 2: "v2"}
 
 
 def asked_service(body: Fields) -> ServiceSpec:
-    """Return what the body of `POST /services/create` and `update` asks for.
+    """Return what the body of `POST /services/create` and `update` asks for, adjusted as `leniency` describes.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, and which field it is about.
     """
+    return adjusted(_as_sent(body)).spec
+
+
+def adjustment_warnings(body: Fields) -> list[str]:
+    """Return a warning for each adjustment that `asked_service` makes."""
+    return adjusted(_as_sent(body)).warnings
+
+
+def _as_sent(body: Fields) -> ServiceSpec:
     return ServiceSpec(
         name=body.text("Name"),
         labels=body.pairs("Labels"),
@@ -85,6 +95,11 @@ def service_warnings(body: Fields) -> list[str]:
     ]
     driver = template.fields("LogDriver")
     found += log_warnings(driver.text("Name"), driver.pairs("Options"))
+    found += [
+        f"port {row.whole('TargetPort')}/sctp is ignored: SCTP is not supported"
+        for row in body.fields("EndpointSpec").rows("Ports")
+        if _is_sctp(row)
+    ]
     found += _memory_warnings(template.fields("Resources"))
     found += health_warnings(template.fields("ContainerSpec").fields("Healthcheck"))
     return found + [f"{name} has no effect here" for name in without_effect(template.fields("ContainerSpec"))]
@@ -289,6 +304,8 @@ def _rollout(body: Fields, name: str) -> UpdateConfig:
 def _endpoint(fields: Fields) -> EndpointSpec:
     ports: list[PortSpec] = []
     for row in fields.rows("Ports"):
+        if _is_sctp(row):
+            continue
         mode = row.text("PublishMode").lower()
         made = port_specs(
             target=str(row.whole("TargetPort")),
@@ -305,6 +322,10 @@ def _endpoint(fields: Fields) -> EndpointSpec:
             )
         ports += made
     return EndpointSpec(mode=_choice(fields, "Mode", EndpointMode, EndpointMode.VIP), ports=without_doubles(ports))
+
+
+def _is_sctp(port: Fields) -> bool:
+    return port.text("Protocol").lower() == "sctp"
 
 
 def _choice(fields: Fields, name: str, kind: type[E], default: E) -> E:

@@ -15,6 +15,7 @@ from swarmpy.model.kernel import ALL, capability_name
 from swarmpy.model.spec import Ulimit
 from swarmpy.notation.choices import parse_choice
 from swarmpy.notation.command_line import split_words
+from swarmpy.notation.lenient import normalize_user
 from swarmpy.notation.limits import merge_ulimits, ulimit
 from swarmpy.notation.pairs import host_entry, parse_env, read_env_file
 from swarmpy.registry.reference import parse_reference
@@ -34,7 +35,6 @@ _SWITCHES: Final = {
     **dict.fromkeys(("true", "yes", "y", "on", "1"), True),
     **dict.fromkeys(("false", "no", "n", "off", "0"), False),
 }
-_GROUP: Final = re.compile(r":[\w.-]+")
 _BRACKETS: Final = re.compile(r"(?<=:)\[(.*)\]$")
 
 
@@ -70,8 +70,7 @@ def capabilities(node: Node) -> tuple[str, ...]:
 
 def user(node: Node) -> str:
     """Return a user; what unset variables leave of `${UID}:${GID}` means to Docker's nodes what it does here."""
-    written = text(node)
-    return f"0{written}" if _GROUP.fullmatch(written) else written.removesuffix(":")
+    return normalize_user(text(node))
 
 
 def choice(choices: type[E]) -> Callable[[Node], E | None]:

@@ -10,12 +10,13 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
-from swarmpy.client.service_results import ServiceStatus
+from swarmpy.client.service_results import ServiceStatus, Written
+from swarmpy.docker.fields import Fields
 from swarmpy.docker.optional_fields import with_zeros
 from swarmpy.docker.own_fields import as_asked, for_docker, published, with_own_fields, with_said
 from swarmpy.docker.parts import Document
 from swarmpy.docker.service import service_document
-from swarmpy.docker.service_request import asked_service, service_warnings
+from swarmpy.docker.service_request import adjustment_warnings, asked_service, service_warnings
 from swarmpy.engine_api import queries
 from swarmpy.engine_api.call import Call, answer, done
 from swarmpy.engine_api.errors import ApiError, saying
@@ -100,7 +101,7 @@ async def create(call: Call) -> web.Response:
     auth = image_auth(call.request.headers.get(AUTH_HEADER, ""), spec.task.container.image)
     with saying(Code.ALREADY_EXISTS, 409, f"service {spec.name} already exists"):
         written = await call.client.services.create(spec, auth=auth)
-    return answer({"ID": written.service.id, "Warnings": [*service_warnings(body), *written.warnings] or None}, 201)
+    return answer({"ID": written.service.id, "Warnings": _warnings(body, written)}, 201)
 
 
 async def update(call: Call) -> web.Response:
@@ -129,7 +130,11 @@ async def update(call: Call) -> web.Response:
         raise ApiError(501, "rpc error: code = Unimplemented desc = service mode change is not allowed")
     auth = image_auth(call.request.headers.get(AUTH_HEADER, ""), spec.task.container.image)
     written = await call.client.services.update(service, spec, auth=auth)
-    return answer({"Warnings": [*service_warnings(body), *written.warnings] or None})
+    return answer({"Warnings": _warnings(body, written)})
+
+
+def _warnings(body: Fields, written: Written) -> list[str] | None:
+    return [*adjustment_warnings(body), *service_warnings(body), *written.warnings] or None
 
 
 async def remove(call: Call) -> web.Response:

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarmpy.model.log_options import DRIVERS, without_idle
 from swarmpy.model.spec import LogDriver
+from swarmpy.notation.lenient import normalize_log_driver
 from swarmpy.stack import values
 from swarmpy.stack.faults import Faults
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.origins import node_at
-
-_LOKI_PLUGIN: Final = "grafana/loki-docker-driver"
-"""What Docker calls the driver for Loki where its plugin has no other name; nodes have it of their own."""
 
 
 def log_driver(keys: dict[str, Node], path: str, faults: Faults) -> LogDriver:
     """Return the log driver of a service; what no node has leaves the log on the nodes, where it can be read back."""
     logging = keys["logging"].mapping if "logging" in keys else {}
     path = f"{path}.logging"
-    name = faults.read(logging, "driver", path, values.text) or ""
-    if name.partition(":")[0] == _LOKI_PLUGIN:
-        name = "loki"
+    name = normalize_log_driver(faults.read(logging, "driver", path, values.text) or "")
     options = faults.read(logging, "options", path, values.labels) or {}
     if name and name not in DRIVERS:
         sentence = f"is left out: no node has the log driver {name}, and the logs stay on the nodes"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.spec import Schedule, ServiceMode, ServiceSpec, UpdateConfig, with_replicas
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, UpdateOrder
+from swarmpy.notation.lenient import exclusive_port
 from swarmpy.stack import values
 from swarmpy.stack.faults import Faults
 from swarmpy.stack.service.container import Keys, below, changed
@@ -31,8 +31,8 @@ def with_ports_in_turn(spec: ServiceSpec, deploy: Keys, path: str, faults: Fault
 
     Docker takes such a service, and only its updates hang.
     """
-    fixed = next((one.published for one in spec.endpoint.ports if one.mode is PublishMode.HOST and one.published), 0)
-    for field in ("update", "rollback") if fixed and spec.mode.kind is ModeKind.GLOBAL else ():
+    fixed = exclusive_port(spec)
+    for field in ("update", "rollback") if fixed else ():
         config: UpdateConfig = getattr(spec, field)
         if config.order is UpdateOrder.START_FIRST:
             key = f"{field}_config"

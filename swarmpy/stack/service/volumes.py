@@ -14,6 +14,7 @@ from swarmpy.errors import invalid
 from swarmpy.model.spec import STACK_LABEL, Mount
 from swarmpy.model.states import MountType
 from swarmpy.model.volume import LOCAL, option_fault
+from swarmpy.notation.lenient import normalize_volume_options
 from swarmpy.notation.mounts import OF_WINDOWS, PROPAGATIONS, VOLUME_WORDS, mount_of, parse_tmpfs, parse_volume
 from swarmpy.stack import values
 from swarmpy.stack.faults import Faults, meant
@@ -87,10 +88,7 @@ def _local_options(options: dict[str, str], keys: Keys, path: str, faults: Fault
     if "size" in options:
         node = node_at(keys["driver_opts"], "size")
         faults.remark(node, f"{path}.driver_opts.size", "is left out: nothing keeps a volume from growing")
-        options = {name: value for name, value in options.items() if name != "size"}
-    options = {name: value for name, value in options.items() if value}
-    if {"bind", "rbind"} & set(options.get("o", "").split(",")):
-        options.setdefault("type", "none")
+    options = normalize_volume_options(options)
     if fault := option_fault(options):
         faults.add(keys["driver_opts"], f"{path}.driver_opts", fault)
     return options
