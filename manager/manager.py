@@ -23,6 +23,7 @@ from swarmpy.api.v1 import (
     node_pb2,
     node_pb2_grpc,
     payloads_pb2_grpc,
+    service_images_pb2_grpc,
 )
 from swarmpy.clock import Clock
 from swarmpy.daemon import access
@@ -49,6 +50,7 @@ from swarmpy.manager.consensus import Lead
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.names import NameDesk
+from swarmpy.manager.dispatcher.service_images import ServiceImagesServicer
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
 from swarmpy.manager.initial_state import InitialState
 from swarmpy.manager.leader import Leader, Loop
@@ -330,6 +332,8 @@ class Manager:
             peer=peer_name,
         )
         dispatcher_pb2_grpc.add_DispatcherServicer_to_server(dispatcher, server)
+        images = ServiceImagesServicer(self._store, self._dispatcher.connected, peer_name)
+        service_images_pb2_grpc.add_ServiceImagesServicer_to_server(images, server)
         renewals = CAServicer(self._authority, peer_name, self._raft.read_barrier)
         node_pb2_grpc.add_CAServicer_to_server(renewals, server)
         membership = MembershipServicer(self._placement, self._caller, lambda r: admit_node(self._authority, r))

@@ -8,6 +8,11 @@
     [storage.options]                            # the driver's own, as in containerd's documentation
     pool_name = "containers"
 
+    [images]
+    gc = true                                    # remove unused images that were pulled for services
+    gc-high-percent = 85                         # when the disk is fuller than this
+    gc-low-percent = 80                          # until it is down to this
+
     [network]
     publish-driver = "nftables"                  # or balancer
     publish-addresses = ["10.0.0.5"]             # where ports are published that name no address; else everywhere
@@ -69,7 +74,17 @@ PROFILES: Final = ("full", "read", "services", PROJECT)
 VOLUME_PLUGINS: Final = ("/run/docker/plugins", "/etc/docker/plugins", "/usr/lib/docker/plugins")
 """Where programs put the sockets of volume drivers, and files that say where these are."""
 
-_SECTIONS: Final = ("containerd", "storage", "registry", "network", "access", "containers", "docker", "resources")
+_SECTIONS: Final = (
+    "containerd",
+    "storage",
+    "registry",
+    "network",
+    "access",
+    "containers",
+    "docker",
+    "resources",
+    "images",
+)
 _NETWORK_KEYS: Final = ("publish-driver", "publish-addresses", "address-pools", "data-path-port", "balancer-processes")
 _MOST_BALANCERS: Final = 64
 
@@ -87,6 +102,15 @@ class DockerSocket:
     profile: str = PROFILES[0]
     label: str = ""
     folder: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ImageGc:
+    """Image garbage collection starts above `high_percent` of disk use and stops at `low_percent`."""
+
+    enabled: bool = True
+    high_percent: int = 85
+    low_percent: int = 80
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +135,7 @@ class NodeFile:
     docker_sockets: tuple[DockerSocket, ...] | None = None
     cluster_reads: bool = False
     resources: Mapping[str, int | tuple[str, ...]] = field(default_factory=dict)
+    image_gc: ImageGc = field(default_factory=ImageGc)
 
 
 def read_node_file(state_dir: Path) -> NodeFile:
@@ -183,7 +208,25 @@ def parse_node_file(text: str) -> NodeFile:
         docker_sockets=_docker_sockets(found["docker"]) if "docker" in found else None,
         cluster_reads=_flag("docker", found.get("docker", {}), "cluster-reads"),
         resources=read_resources(found.get("resources", {})),
+        image_gc=_image_gc(found.get("images", {})),
     )
+
+
+def _image_gc(images: Mapping[str, object]) -> ImageGc:
+    _refuse_unknown("images", images, ("gc", "gc-high-percent", "gc-low-percent"))
+    default = ImageGc()
+    high = _percent(images, "gc-high-percent", default.high_percent)
+    low = _percent(images, "gc-low-percent", max(0, high - (default.high_percent - default.low_percent)))
+    if low > high:
+        raise invalid(f"[images] gc-low-percent = {low} is above gc-high-percent = {high}: lower it")
+    return ImageGc("gc" not in images or _flag("images", images, "gc"), high, low)
+
+
+def _percent(images: Mapping[str, object], key: str, default: int) -> int:
+    value = images.get(key, default)
+    if isinstance(value, int) and not isinstance(value, bool) and 0 <= value <= 100:
+        return value
+    raise invalid(f"[images] {key} has to be a whole number from 0 to 100, and not {value!r}")
 
 
 def _addresses(found: object) -> tuple[str, ...]:

@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -69,6 +69,7 @@ if TYPE_CHECKING:
     from swarmpy.worker.containers.api import ContainerApi
     from swarmpy.worker.containers.local.networks import LocalNetworks
     from swarmpy.worker.executor.container.assembly import Containers
+    from swarmpy.worker.image.collector import ImageCollector
     from swarmpy.worker.network.networks import NodeNetworks
 
 log = structlog.get_logger()
@@ -187,6 +188,8 @@ class Engine:
                 if self.networks is not None:
                     group.create_task(self.names.run())
                     group.create_task(self.networks.run())
+                if self.image_collector is not None:
+                    group.create_task(self.image_collector.run())
                 if self.api is not None:
                     from swarmpy.worker.containers.node_restart import note_life
                     from swarmpy.worker.containers.takeover import take_over
@@ -316,6 +319,22 @@ class Engine:
             events=self.events,
             clock=self._clock,
             rng=self._rng,
+        )
+
+    @cached_property
+    def image_collector(self) -> ImageCollector | None:
+        """The garbage collector of images; None if it is turned off or the node runs no containers."""
+        if self.containers is None or not self._file.image_gc.enabled:
+            return None
+        from swarmpy.worker.image.collector import ImageCollector, containerd_disk_use, query_service_images
+
+        return ImageCollector(
+            self._file.image_gc,
+            self.containers.images.open,
+            partial(query_service_images, self.connection),
+            partial(containerd_disk_use, self.containers.client),
+            self.events,
+            self._clock,
         )
 
     def _process_executor(self) -> ProcessExecutor:

@@ -22,6 +22,7 @@ from scripts.cluster import command_line, processes
 from scripts.cluster.command_line import Output
 from scripts.cluster.forks import Fork
 from scripts.cluster.release import python_for
+from scripts.cluster.run import NO_DOCKER_HUB
 from scripts.cluster.waiting import until
 from swarmpy.client import Client
 from swarmpy.client.reach import knock
@@ -95,7 +96,7 @@ class Node:
         self._options = tuple(options)
         self._wrap = tuple(wrap)
         self.sources = sources
-        self.environ: dict[str, str] = {**environ, "PYTHONPATH": str(ROOT)}
+        self.environ: dict[str, str] = {**NO_DOCKER_HUB, **environ, "PYTHONPATH": str(ROOT)}
         self._client: Client | None = None
 
     @property

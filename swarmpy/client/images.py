@@ -127,8 +127,9 @@ class Images:
                 _tell(watch, answer.step)
         raise AssertionError("the last answer has the digest")
 
-    async def get(self, image: str) -> ImageDetail:
-        answer = await self._call(self._stub.Get, pb.GetImageRequest(image=image))
+    async def get(self, image: str, *, platform: str = "") -> ImageDetail:
+        """Return an image; `platform` selects one where the node has several under the name."""
+        answer = await self._call(self._stub.Get, pb.GetImageRequest(image=image, platform=platform))
         layers = tuple(from_proto(layer, ImageLayer) for layer in answer.layers)
         return ImageDetail(from_proto(answer.image, LocalImage), answer.config, layers, answer.driver)
 
@@ -184,9 +185,9 @@ class Images:
 
         return list((await self._call.upload(self._stub.Load, requests(), TRANSFER_TIMEOUT_S)).names)
 
-    async def save(self, images: Sequence[str]) -> AsyncGenerator[bytes]:
+    async def save(self, images: Sequence[str], *, platform: str = "") -> AsyncGenerator[bytes]:
         """Yield an archive with images, which other tools read, too."""
-        request = pb.SaveImagesRequest(images=images)
+        request = pb.SaveImagesRequest(images=images, platform=platform)
         async with aclosing(self._call.stream(lambda: self._stub.Save(request), _same, TRANSFER_TIMEOUT_S)) as answers:
             async for answer in answers:
                 yield answer.data

@@ -66,7 +66,7 @@ async def read_blob(
             if len(places) > 1:
                 registry.endpoints.failed(places.pop(0), error)
                 failures = 0
-            elif not error.again or failures >= registry.transport.patience.attempts:
+            elif not registry.transport.may_retry(error) or failures >= registry.transport.patience.attempts:
                 raise
             else:
                 await registry.transport.pause(max(failures, 1), error)

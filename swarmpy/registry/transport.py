@@ -17,7 +17,7 @@ import yarl
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code
-from swarmpy.registry.failures import RegistryError, refusal, retry_after_s
+from swarmpy.registry.failures import LONGEST_WAIT_S, RegistryError, refusal, retry_after_s
 from swarmpy.registry.names import Names
 from swarmpy.registry.reply import Answer, Reply, by_proxy, host_of, origin, translated
 from swarmpy.registry.settings import RegistrySettings, may_be_plain
@@ -43,7 +43,7 @@ class Patience:
     `connect_s` for its address and again for a connection, `answer_s` for the beginning of a blob, which a cache may
     have to fetch as a whole first, `idle_s` for each further piece, `call_s` for a whole answer that is no blob.
     `attempts` >= 1 requests, with pauses that double from `first_pause_s` to `longest_pause_s`, less chance; two at
-    most where these have taken `trying_s`.
+    most where these have taken `trying_s`. A `Retry-After` above `longest_retry_after_s` ends the attempts.
     """
 
     connect_s: float = 10.0
@@ -54,6 +54,7 @@ class Patience:
     trying_s: float = 15.0
     first_pause_s: float = 0.2
     longest_pause_s: float = 10.0
+    longest_retry_after_s: float = LONGEST_WAIT_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,13 +94,19 @@ class Transport:
             return await call()
 
         return await tenacity.AsyncRetrying(
-            retry=tenacity.retry_if_exception(lambda error: isinstance(error, RegistryError) and error.again),
+            retry=tenacity.retry_if_exception(self.may_retry),
             wait=lambda state: self.pause_s(state.attempt_number, state.outcome.exception() if state.outcome else None),
             stop=self._is_enough,
             sleep=self._clock.sleep,
             before_sleep=lambda state: self._tell(state.outcome.exception() if state.outcome else None),
             reraise=True,
         )(attempt)
+
+    def may_retry(self, error: BaseException) -> bool:
+        """Return whether another attempt may succeed after a pause that the caller accepts."""
+        if not isinstance(error, RegistryError):
+            return False
+        return error.again and (error.retry_after_s or 0.0) <= self.patience.longest_retry_after_s
 
     def _is_enough(self, state: tenacity.RetryCallState) -> bool:
         took_s = (state.seconds_since_start or 0.0) - state.idle_for

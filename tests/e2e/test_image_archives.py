@@ -21,6 +21,7 @@ from swarmpy.registry.transport import Patience
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.image.assembly import ImageRoom, image_room
 from swarmpy.worker.image.fetch import ingest_ref
+from swarmpy.worker.image.file_tree import Tree
 from tests.support.containerd_process import NAMESPACE, ContainerdProcess
 from tests.support.docker_registry import USER, DockerRegistry
 from tests.support.image_room import DRIVER, clear
@@ -34,6 +35,7 @@ from tests.support.images import (
     write_docker_tar,
     write_layout_tar,
 )
+from tests.support.registries import ScriptedRegistry
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
 
@@ -183,10 +185,26 @@ async def test_an_image_without_a_name_is_there_by_its_id(parts: ImageRoom, tmp_
     assert (row.tags, row.names) == ((), (f"nameless@{image.digest}",))
 
 
-async def test_an_image_of_another_platform_is_not_imported(parts: ImageRoom, tmp_path: Path) -> None:
-    write_layout_tar(tmp_path / "in.tar", {"web:1": busybox_image(platform="linux/arm64")})
-    with pytest.raises(SwarmError, match="is built for linux/arm64"):
-        await parts.importer.load(tmp_path / "in.tar")
+@pytest.mark.parametrize("in_index", [False, True])
+async def test_an_image_of_another_platform_is_loaded_and_pushed_but_not_run(
+    parts: ImageRoom, registry: ScriptedRegistry, tmp_path: Path, in_index: bool
+) -> None:
+    foreign = ImageBuilder().layer([Entry("x", b"1")]).build(platform="linux/arm64")
+    write_layout_tar(tmp_path / "in.tar", {"web:1": index(foreign) if in_index else foreign})
+    await parts.importer.load(tmp_path / "in.tar")
+    (row,) = await parts.catalog.list()
+    assert row.image is not None and row.image.config.platform == Platform("linux", "arm64")
+    await parts.catalog.tag("web:1", f"{registry.host}/web:arm")
+    assert await parts.pusher.push(f"{registry.host}/web:arm") == foreign.digest
+    with pytest.raises(SwarmError, match="linux/arm64"):
+        await parts.images.ensure("web:1")
+
+
+async def test_an_empty_file_tree_is_an_image_without_files(parts: ImageRoom, tmp_path: Path) -> None:
+    (tmp_path / "empty").touch()
+    tree = Tree(Platform("linux", "amd64"), "2024-01-01T00:00:00Z")
+    (image,) = await parts.importer.load(tmp_path / "empty", name="empty:1", tree=tree)
+    assert await parts.images.ensure("empty:1") == image
 
 
 async def test_names_are_given_moved_and_taken_away(parts: ImageRoom, tmp_path: Path) -> None:
@@ -222,20 +240,6 @@ async def test_prune_takes_what_has_no_tag_and_with_every_what_is_not_used(
     assert pruned.deleted == (new.config_digest,)
     assert pruned.reclaimed_bytes > 1_000_000
     assert await client.snapshots(DRIVER).list() == ()
-
-
-async def test_history_keeps_the_newest(parts: ImageRoom, tmp_path: Path) -> None:
-    for number in range(4):
-        write_layout_tar(tmp_path / "in.tar", {"web:1": busybox_image(cmd=(str(number),))})
-        await parts.importer.load(tmp_path / "in.tar")
-    catalog = parts.catalog
-    repository = (await catalog.find("web:1")).image
-    assert repository is not None
-    name = repository.name.rpartition(":")[0]
-    assert (await catalog.limit_history(name, 1, 0.0)).deleted == ()
-    await catalog.limit_history(name, 1, SystemClock().now() + 1)
-    left = [row.image.config.cmd for row in await catalog.list() if row.image is not None]
-    assert left == [("3",), ("2",)]
 
 
 @pytest.mark.needs("docker-registry")

@@ -48,7 +48,9 @@ class FakeImages:
         self.asked: list[str] = []
         self.events: list[PullEvent] = []
 
-    async def ensure(self, reference: str, *, auth: Credentials | None = None, watch: Watch | None = None) -> Image:
+    async def ensure(
+        self, reference: str, *, task_id: str, version_id: str, auth: Credentials | None, watch: Watch | None
+    ) -> Image:
         if watch is not None:
             for event in self.events:
                 watch(event)

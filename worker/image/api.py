@@ -6,7 +6,7 @@ import asyncio
 import os
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import IO, Final
@@ -64,19 +64,21 @@ class ImageApi:
         room = await self.room()
         return [await self._described(room, row) async for row in spread(await room.catalog.list())]
 
-    async def get(self, text: str) -> Detail:
+    async def get(self, text: str, platform: Platform | None = None) -> Detail:
         """Return one image, by name, digest or the beginning of its ID.
 
         Raises:
-            SwarmError: NOT_FOUND, also for one of which something is missing.
+            SwarmError: NOT_FOUND, also for one of which something is missing; FAILED_PRECONDITION, the name has no
+                image for `platform`.
         """
         room = await self.room()
         row = await room.catalog.find(text)
         if row.image is None:
             raise not_found(f"the image {text} cannot be used: {row.problem}")
-        _, parts = await room.exporter.find(text)
+        _, parts = await room.exporter.find(text, platform)
+        row = replace(row, image=parts.image(row.image.name))
         layers = await self._layers(room, parts)
-        return Detail(await self._described(room, row), row.image.raw_config, layers, room.images.snapshotter)
+        return Detail(await self._described(room, row), parts.raw_config, layers, room.images.snapshotter)
 
     async def pull(
         self, reference: str, *, platform: Platform | None, auth: Credentials | None, watch: Watch | None

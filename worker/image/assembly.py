@@ -16,11 +16,12 @@ from swarmpy.worker.image.exporting import Exporter
 from swarmpy.worker.image.images import Images
 from swarmpy.worker.image.importing import Importer
 from swarmpy.worker.image.pushing import Pusher
+from swarmpy.worker.image.task_images import TaskImages
 
 
 @dataclass(frozen=True, slots=True)
 class ImageRoom:
-    """What the executor (`images`) and the commands of a user (the others) need."""
+    """What the executor (`images`, `tasks`) and the commands of a user (the others) need."""
 
     images: Images
     catalog: Catalog
@@ -28,6 +29,7 @@ class ImageRoom:
     committer: Committer
     exporter: Exporter
     pusher: Pusher
+    tasks: TaskImages
 
 
 def image_room(
@@ -43,7 +45,7 @@ def image_room(
     """Return the room over a client, which stays its caller's to close. `driver` is the storage driver."""
     images = Images(client, driver, settings, clock=clock, rng=rng, platform=platform, patience=patience)
     exporter = Exporter(client, images.local, images.catalog, images.platform)
-    importer = Importer(client, driver, images.unpacker, clock, images.platform)
+    importer = Importer(client, driver, images.unpacker, clock, images.platform, images.catalog.holds)
     return ImageRoom(
         images=images,
         catalog=images.catalog,
@@ -51,4 +53,5 @@ def image_room(
         committer=Committer(client, driver, importer, clock, images.platform),
         exporter=exporter,
         pusher=Pusher(client, exporter, settings, clock=clock, rng=rng, patience=patience),
+        tasks=TaskImages(images, clock),
     )

@@ -13,8 +13,9 @@ from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import Container, ImageRecord
+from swarmpy.worker.image.holds import ImageHolds
 from swarmpy.worker.image.local import LocalImages
-from swarmpy.worker.image.types import IMAGE_LABEL, Image, as_registry
+from swarmpy.worker.image.types import IMAGE_LABEL, SERVICE_LABEL, Image, as_registry
 from swarmpy.worker.loop_turns import spread
 
 IMAGE_ID: Final = re.compile("(?:sha256:)?([0-9a-f]{4,64})")  # or its beginning
@@ -24,7 +25,8 @@ IMAGE_ID: Final = re.compile("(?:sha256:)?([0-9a-f]{4,64})")  # or its beginning
 class Listed:
     """An image with all its names, the familiar ones sorted. `created_at_s` is when this node got it, wall seconds.
 
-    `image` is None where it is damaged, incomplete or for another platform: `problem` then says what is wrong.
+    `image` is None where it is damaged or incomplete: `problem` then says what is wrong. `for_service` is set if all
+    its names come from pulls for services.
     """
 
     digest: str
@@ -33,6 +35,12 @@ class Listed:
     image: Image | None
     problem: str = ""
     used_by: tuple[str, ...] = ()
+    for_service: bool = False
+
+    @property
+    def id(self) -> str:
+        """The image's ID, or its digest if it is damaged."""
+        return self.image.config_digest if self.image is not None else self.digest
 
     @property
     def tags(self) -> tuple[str, ...]:
@@ -57,6 +65,7 @@ class Catalog:
     """Looks after the image records of one namespace."""
 
     def __init__(self, client: Containerd, local: LocalImages, platform: Platform) -> None:
+        self.holds = ImageHolds()
         self._client = client
         self._local = local
         self._platform = platform
@@ -104,13 +113,18 @@ class Catalog:
         Raises:
             SwarmError: NOT_FOUND; INVALID_ARGUMENT, the name has a digest, which nobody can choose.
         """
-        row = await self.find(source)
-        name = new_name(target)
-        known = _familiar(source)
-        known = known if known in row.names else (row.tags or row.names)[0]
-        record = await self._client.images.get(str(parse_reference(known)))
-        await self._client.images.put(ImageRecord(str(name), record.target))
-        return str(name), _id(row)
+        async with self.holds.lock:
+            row = await self.find(source)
+            name = new_name(target)
+            known = _familiar(source)
+            known = known if known in row.names else (row.tags or row.names)[0]
+            record = await self._client.images.get(str(parse_reference(known)))
+            await self._client.images.put(ImageRecord(str(name), record.target))
+            if row.for_service:
+                # The image is the user's from now on, also if a service's pull moves the new tag away from it.
+                exact = parse_reference(known).at(record.target.digest)
+                await self._client.images.put(ImageRecord(str(exact), record.target))
+        return str(name), row.id
 
     async def remove(self, text: str, *, force: bool = False) -> Removed:
         """Remove one name of an image, and the image with its last name. By ID, all its names.
@@ -134,27 +148,47 @@ class Catalog:
         return await self._delete([(row, names, not left)])
 
     async def prune(self, asked: Pruning, *, every: bool = False) -> Removed:
-        """Remove images that no container uses: those without a tag, or with `every` all of them."""
-        rows = [
-            row
-            for row in await self.list()
-            if not row.used_by and (every or not row.tags) and asked.takes(_labels(row), row.created_at_s)
-        ]
-        return await self._delete([(row, row.names, True) for row in rows])
+        """Remove images that no container uses: those without a tag, or with `every` all of them.
 
-    async def limit_history(self, repository: str, keep: int, created_before_s: float) -> Removed:
-        """Remove images of a repository that have no tag and are not used, but for the newest `keep`.
-
-        Only those that came here before that wall time go: a younger one may be about to be used.
+        With `every`, an image in use also loses the tags that no container was created from, except its last one.
         """
-        rows = [row for row in await self.list() if _of(row, repository) and not row.tags and not row.used_by]
-        old = [row for row in rows[keep:] if row.created_at_s < created_before_s]
-        return await self._delete([(row, row.names, True) for row in old])
+        referenced = {_familiar(container.image) for container in await self._client.containers.list()}
+        chosen = []
+        for row in await self.list():
+            if not (every or not row.tags) or not asked.takes(_labels(row), row.created_at_s):
+                continue
+            if not row.used_by:
+                chosen.append((row, row.names, True))
+            else:
+                kept = referenced.intersection(row.tags) or row.tags[:1]
+                chosen.append((row, tuple(tag for tag in row.tags if tag not in kept), False))
+        return await self._delete(chosen)
+
+    async def collectable(self) -> tuple[Listed, ...]:
+        """Return the images that were pulled only for services and that nothing on this node uses."""
+        rows = await self.list()
+        held = self.holds.held()
+        return tuple(
+            row for row in rows if row.for_service and not row.used_by and held.isdisjoint((row.id, *row.names))
+        )
+
+    async def collect(self, row: Listed) -> bool:
+        """Remove an image if it is still collectable and unchanged; return whether it was removed."""
+        async with self.holds.lock:
+            if row not in await self.collectable():
+                return False
+            await self._delete_names(row.names)
+        return True
 
     async def _delete(self, chosen: Sequence[tuple[Listed, tuple[str, ...], bool]]) -> Removed:
         names = [name for _, found, _ in chosen for name in found]
-        ids = tuple(_id(row) for row, found, _ in chosen for _ in found)
+        ids = tuple(row.id for row, found, _ in chosen for _ in found)
         before_bytes = await self._stored_bytes() if names else 0
+        await self._delete_names(names)
+        freed = max(0, before_bytes - await self._stored_bytes()) if names else 0
+        return Removed(tuple(names), tuple(row.id for row, _, whole in chosen if whole), freed, ids)
+
+    async def _delete_names(self, names: Sequence[str]) -> None:
         for place, name in enumerate(names, 1):
             try:
                 # What nothing refers to any more is collected once, with the last of them.
@@ -162,8 +196,6 @@ class Catalog:
             except SwarmError as error:
                 if error.code is not Code.NOT_FOUND:
                     raise
-        freed = max(0, before_bytes - await self._stored_bytes()) if names else 0
-        return Removed(tuple(names), tuple(_id(row) for row, _, whole in chosen if whole), freed, ids)
 
     async def _stored_bytes(self) -> int:
         return sum(info.size_bytes for info in await self._client.content.list())
@@ -173,14 +205,15 @@ class Catalog:
         names = tuple(sorted(_familiar(record.name) for record in group))
         problem, image = "", None
         try:
-            parts = await self._local.parts(target, self._platform, names[0])
+            parts = await self._local.any_parts(target, self._platform, names[0])
             image = parts.image(group[0].name) if parts else None
             problem = "" if parts else "part of its content is missing: pull it again"
         except SwarmError as error:
             problem = error.message
         keys = {record.name for record in group} | ({image.manifest_digest} if image else set())
         used_by = tuple(sorted({user for key in keys for user in users.get(key, ())}))
-        return Listed(target.digest, names, max(r.updated_at_s for r in group), image, problem, used_by)
+        for_service = all(SERVICE_LABEL in record.labels for record in group)
+        return Listed(target.digest, names, max(r.updated_at_s for r in group), image, problem, used_by, for_service)
 
 
 def by_digest(records: Iterable[ImageRecord]) -> list[list[ImageRecord]]:
@@ -195,13 +228,14 @@ def _by_id(rows: Iterable[Listed]) -> list[Listed]:
     """Join what is one image under several digests: that of an index, and that of the manifest in it."""
     groups: dict[str, list[Listed]] = {}
     for row in sorted(rows, key=lambda row: (not row.tags, row.digest)):
-        groups.setdefault(_id(row), []).append(row)
+        groups.setdefault(row.id, []).append(row)
     return [
         replace(
             group[0],
             names=tuple(sorted(name for row in group for name in row.names)),
             created_at_s=max(row.created_at_s for row in group),
             used_by=tuple(sorted({user for row in group for user in row.used_by})),
+            for_service=all(row.for_service for row in group),
         )
         for group in groups.values()
     ]
@@ -244,18 +278,9 @@ def _familiar(text: str) -> str:
     return found.decided().familiar()
 
 
-def _id(row: Listed) -> str:
-    """Return an image's ID; of one that is damaged or for another platform its digest."""
-    return row.image.config_digest if row.image is not None else row.digest
-
-
 def _digests(row: Listed) -> tuple[str, ...]:
     image = row.image
     return (row.digest, *((image.config_digest, image.manifest_digest) if image else ()))
-
-
-def _of(row: Listed, repository: str) -> bool:
-    return any(parse_reference(name).repository == repository for name in row.names)
 
 
 def _labels(row: Listed) -> Mapping[str, str]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import tarfile
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from contextlib import AbstractContextManager
 from typing import Final
 
 import msgspec
@@ -24,7 +25,7 @@ Named = tuple[Parts, list[Reference]]
 
 
 class Exporter:
-    """Writes images of one namespace, each for this node's platform alone."""
+    """Writes images of one namespace, each for one platform: by default this node's, or else one that is here."""
 
     def __init__(self, client: Containerd, local: LocalImages, catalog: Catalog, platform: Platform) -> None:
         self._client = client
@@ -32,7 +33,7 @@ class Exporter:
         self._catalog = catalog
         self._platform = platform
 
-    async def save(self, names: Sequence[str]) -> AsyncGenerator[bytes, None]:
+    async def save(self, names: Sequence[str], platform: Platform | None = None) -> AsyncGenerator[bytes, None]:
         """Yield an archive of images in pieces of any size. By name, which goes with them, or by ID, without a name.
 
         A name without a tag stands for all tags that it has here.
@@ -42,25 +43,30 @@ class Exporter:
         """
         if not names:
             raise invalid("no image is named to be saved")
-        chosen = await self._chosen([each for text in names for each in await self._tags(text)])
-        for parts, _ in chosen:
-            for blob in blobs_of(parts):
-                await self._client.content.info(blob.digest)
-        yield _file("oci-layout", msgspec.json.encode({"imageLayoutVersion": "1.0.0"}))
-        yield _file("index.json", _index(chosen))
-        yield _file("manifest.json", _saved(chosen))
-        for digest, blob in {blob.digest: blob for parts, _ in chosen for blob in blobs_of(parts)}.items():
-            yield _header(f"blobs/{digest.replace(':', '/')}", blob.size)
-            async for piece in self._client.content.read(digest):
-                yield piece
-            yield bytes(-blob.size % BLOCK)
-        yield END
+        chosen = await self._chosen([each for text in names for each in await self._tags(text)], platform)
+        with self.holding(parts for parts, _ in chosen):
+            for parts, _ in chosen:
+                for blob in blobs_of(parts):
+                    await self._client.content.info(blob.digest)
+            yield _file("oci-layout", msgspec.json.encode({"imageLayoutVersion": "1.0.0"}))
+            yield _file("index.json", _index(chosen))
+            yield _file("manifest.json", _saved(chosen))
+            for digest, blob in {blob.digest: blob for parts, _ in chosen for blob in blobs_of(parts)}.items():
+                yield _header(f"blobs/{digest.replace(':', '/')}", blob.size)
+                async for piece in self._client.content.read(digest):
+                    yield piece
+                yield bytes(-blob.size % BLOCK)
+            yield END
 
-    async def _chosen(self, texts: Sequence[str]) -> list[Named]:
+    def holding(self, images: Iterable[Parts]) -> AbstractContextManager[None]:
+        """Return a context in which garbage collection leaves these images alone."""
+        return self._catalog.holds.holding(parts.manifest.config.digest for parts in images)
+
+    async def _chosen(self, texts: Sequence[str], platform: Platform | None) -> list[Named]:
         """Return each image once, with the names that it was asked for by: none for an ID."""
         found: dict[str, Named] = {}
         for text in texts:
-            name, parts = await self.find(text)
+            name, parts = await self.find(text, platform)
             _, names = found.setdefault(parts.manifest.config.digest, (parts, []))
             if _decided(text) == name and name not in names:
                 names.append(name)
@@ -72,14 +78,15 @@ class Exporter:
             return [text]
         return tags_in(text, (tag for row in await self._catalog.list() for tag in row.tags)) or [text]
 
-    async def find(self, text: str) -> tuple[Reference, Parts]:
+    async def find(self, text: str, platform: Platform | None = None) -> tuple[Reference, Parts]:
         """Return an image that is here, under the name that was asked for if it has it."""
         row = await self._catalog.find(text)
         name = parse_reference(row.tags[0] if row.tags else row.names[0])
         asked = _decided(text)
         name = asked if asked is not None and asked.familiar() in row.names else name
         record = await self._local.record(str(name))
-        parts = await self._local.parts(as_registry(record.target), self._platform, text) if record else None
+        read = self._local.any_parts if platform is None else self._local.parts
+        parts = await read(as_registry(record.target), platform or self._platform, text) if record else None
         if parts is None:
             raise not_found(f"part of the image {text} is missing on this node: pull it again")
         return name, parts

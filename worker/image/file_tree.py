@@ -40,10 +40,11 @@ class FileTree:
 
     def __init__(self, path: Path, tree: Tree, called: str) -> None:
         try:
-            with tarfile.open(path, "r:"):
-                self._path = path
+            if path.stat().st_size:  # an empty file is an empty layer, as in Docker
+                tarfile.open(path, "r:").close()
         except (tarfile.TarError, OSError, EOFError) as error:
             raise invalid(f"{called} is no tar archive of files: {error}") from error
+        self._path = path
         with path.open("rb") as file:
             layer = Descriptor(OCI_LAYER, f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}", file.tell())
         bare = {"architecture": tree.platform.architecture, "os": tree.platform.os, "config": {}}
@@ -58,6 +59,10 @@ class FileTree:
 
     def images(self) -> tuple[Found, ...]:
         return (Found(self._target, ()),)
+
+    def has(self, digest: str) -> bool:
+        """Return whether `read` has this document."""
+        return digest in self._made
 
     def read(self, digest: str) -> bytes:
         return self._made[digest]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import weakref
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
@@ -28,8 +29,18 @@ from swarmpy.worker.image.unpack import Limits, Unpacker
 
 OWNER_LABEL: Final = "swarmpy.snapshot"
 """On the snapshots that `snapshot` and `view` make, by which `snapshots` finds them."""
-YOUNG_S: Final = 3600.0
-"""An image that came within that time may belong to a task that is still being prepared."""
+
+
+@dataclass(frozen=True, slots=True)
+class _PullRequest:
+    """The arguments of a pull. Concurrent equal requests share one."""
+
+    name: Reference
+    platform: Platform
+    auth: Credentials | None
+    refresh: bool
+    for_service: bool
+    patience: Patience | None
 
 
 class Images:
@@ -54,7 +65,11 @@ class Images:
         self.platform = platform or host_platform()
         self.local = LocalImages(client, snapshotter)
         self.catalog = Catalog(client, self.local, self.platform)
+        self.keep_versions = settings.keep_versions
+        self.pulled = asyncio.Event()
+        """Set when a pull has ended, also in failure; the garbage collector clears it."""
         self._client = client
+        self._holds = self.catalog.holds
         self._settings = settings
         self._clock = clock
         self._rng = rng
@@ -63,7 +78,13 @@ class Images:
         limits = Limits(settings.max_unpacked_layer_bytes, settings.max_unpacked_image_bytes)
         self.unpacker = Unpacker(snapshotter, limits, clock)
         self._puller = Puller(
-            client, self.local, self.unpacker, clock, driver=snapshotter, at_once=settings.layers_at_once
+            client,
+            self.local,
+            self.unpacker,
+            clock,
+            driver=snapshotter,
+            at_once=settings.layers_at_once,
+            holds=self._holds,
         )
         self._pulls: SingleFlight[Image] = SingleFlight()
         self._looks: SingleFlight[Image | None] = SingleFlight(share_failures=False)
@@ -79,18 +100,24 @@ class Images:
         auth: Credentials | None = None,
         refresh: bool = False,
         watch: Watch | None = None,
+        for_service: bool = False,
+        patience: Patience | None = None,
     ) -> Image:
         """Return the image, pulled and unpacked if it is not here. One pull at a time however many ask for it.
 
         A caller that is cancelled leaves the pull to the others that wait. `refresh` asks the registry again what the
         tag stands for. An image that is here is given to whoever asks, with or without credentials.
 
+        Args:
+            for_service: lets garbage collection remove what this call pulls.
+            patience: replaces the default timeouts of the pull.
+
         Raises:
             SwarmError: INVALID_ARGUMENT for the reference; what the registry or containerd refuse. Retryable ones may
                 pass, and the next attempt goes on from what has come.
         """
-        name = parse_reference(reference)
-        record = str(name.decided())
+        name = parse_reference(reference).decided()
+        record = str(name)
         wanted = platform or self.platform
         if not refresh and (found := await self._look(record, wanted)) is not None:
             if watch is not None:
@@ -100,10 +127,9 @@ class Images:
         if watch is not None:
             watch(PullEvent(record, Stage.WAITING))
             watchers.append(watch)
+        request = _PullRequest(name, wanted, auth, refresh, for_service, patience or self._patience)
         try:
-            return await self._pulls.run(
-                (record, wanted, auth, refresh), lambda: self._in_turn(name, record, wanted, auth, refresh=refresh)
-            )
+            return await self._pulls.run(request, lambda: self._in_turn(request))
         finally:
             if watch is not None:
                 watchers.remove(watch)
@@ -112,7 +138,16 @@ class Images:
 
     async def _look(self, record: str, wanted: Platform) -> Image | None:
         """Return the image if it is here. The tasks of a service ask all at once, and one look is for all of them."""
-        return await self._looks.run((record, wanted), lambda: self.local.ready(record, wanted))
+        return await self._looks.run((record, wanted), lambda: self._ready(record, wanted))
+
+    async def _ready(self, record: str, wanted: Platform) -> Image | None:
+        async with self._holds.lock:
+            return await self.local.ready(record, wanted)
+
+    def registry(self, name: Reference, auth: Credentials | None, patience: Patience | None) -> Registry:
+        """Return a client for the registry of a name, which the caller closes."""
+        keychain = FixedKeychain({name.domain: auth} if auth else {})
+        return Registry(self._settings, keychain, clock=self._clock, rng=self._rng, patience=patience)
 
     async def is_here(self, reference: str) -> bool:
         """Tell whether the image is here, unpacked for this platform."""
@@ -136,7 +171,11 @@ class Images:
         return await self._snapshots.mounts(key)
 
     async def drop(self, key: str) -> None:
-        """Remove a snapshot; one that is not there is no error."""
+        """Remove a snapshot, which need not exist, and release the images held under its key."""
+        await self._remove(key)
+        self._holds.release(key, self._clock.now())
+
+    async def _remove(self, key: str) -> None:
         try:
             await self._snapshots.remove(key)
         except SwarmError as error:
@@ -163,39 +202,33 @@ class Images:
         if found.parent == image.chain_id:
             return Root(await self._snapshots.mounts(key), is_new=False)
         # Made for another image by a former attempt that then learned of a newer one; nothing has run in it.
-        await self.drop(key)
+        await self._remove(key)
         return Root(await make(key, image.chain_id, labels), is_new=True)
 
-    async def _in_turn(
-        self, name: Reference, record: str, wanted: Platform, auth: Credentials | None, *, refresh: bool
-    ) -> Image:
-        turn = self._turns.setdefault(record, asyncio.Lock())
+    async def _in_turn(self, request: _PullRequest) -> Image:
+        turn = self._turns.setdefault(str(request.name), asyncio.Lock())
         async with turn:
-            return await self._pull(name, record, wanted, auth, refresh=refresh)
+            try:
+                return await self._pull(request)
+            finally:
+                self.pulled.set()
 
-    async def _pull(
-        self, name: Reference, record: str, wanted: Platform, auth: Credentials | None, *, refresh: bool
-    ) -> Image:
-        asked = name
-        if not refresh:
+    async def _pull(self, request: _PullRequest) -> Image:
+        asked, record, wanted = request.name, str(request.name), request.platform
+        if not request.refresh:
             # Another may have pulled it while we waited; of one that lost a part, the tag stays what it was.
-            if (found := await self.local.ready(record, wanted)) is not None:
+            if (found := await self._ready(record, wanted)) is not None:
                 return found
             if (known := await self.local.record(record)) is not None:
                 target = as_registry(known.target)
                 if (revived := await self._puller.unpack_again(record, target, wanted)) is not None:
                     return revived
-                asked = name.at(target.digest)
-        keychain = FixedKeychain({name.domain: auth} if auth else {})
-        registry = Registry(self._settings, keychain, clock=self._clock, rng=self._rng, patience=self._patience)
+                asked = asked.at(target.digest)
+        registry = self.registry(asked, request.auth, request.patience)
         registry.transport.on_trouble = lambda error: self._tell(PullEvent(record, Stage.WAITING, trouble=str(error)))
         async with registry:
-            image = await self._puller.pull(Job(Source(registry, asked), record, wanted, self._tell))
-        if name.digest:
-            # Services follow digests, and would fill the disk with what they ran once.
-            before_s = self._clock.now() - YOUNG_S
-            await self.catalog.limit_history(name.repository, self._settings.keep_versions, before_s)
-        return image
+            job = Job(Source(registry, asked), record, wanted, self._tell, request.for_service)
+            return await self._puller.pull(job)
 
     def _tell(self, event: PullEvent) -> None:
         for watch in tuple(self._watchers.get(event.reference, ())):

@@ -17,8 +17,9 @@ from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import ImageRecord
 from swarmpy.worker.image.fetch import forget, when_free
 from swarmpy.worker.image.file_tree import FileTree, Tree
+from swarmpy.worker.image.holds import ImageHolds
 from swarmpy.worker.image.leasing import leased, left_behind
-from swarmpy.worker.image.local import Parts, check_config, find_manifest
+from swarmpy.worker.image.local import Parts, available_platform, check_config, find_manifest
 from swarmpy.worker.image.tarball import Found, Tarball, open_tarball
 from swarmpy.worker.image.types import Image, as_containerd, manifest_labels, snapshot_labels, understood
 from swarmpy.worker.image.unpack import Unpacker
@@ -27,7 +28,17 @@ from swarmpy.worker.image.unpack import Unpacker
 class Importer:
     """Imports into one namespace under one storage driver."""
 
-    def __init__(self, client: Containerd, driver: str, unpacker: Unpacker, clock: Clock, platform: Platform) -> None:
+    def __init__(
+        self,
+        client: Containerd,
+        driver: str,
+        unpacker: Unpacker,
+        clock: Clock,
+        platform: Platform,
+        holds: ImageHolds | None = None,
+    ) -> None:
+        """`holds` are those that the garbage collector checks, if one runs."""
+        self._holds = holds or ImageHolds()
         self._client = client
         self._driver = driver
         self._unpacker = unpacker
@@ -94,8 +105,9 @@ class Importer:
         if labels := snapshot_labels(self._driver, chain):
             await client.content.set_labels(parts.manifest.config.digest, labels)
         exact = names[0].at(parts.target.digest)
-        for each in dict.fromkeys((*names, exact)):
-            await self._client.images.put(ImageRecord(str(each), as_containerd(parts.target)))
+        async with self._holds.lock:
+            for each in dict.fromkeys((*names, exact)):
+                await self._client.images.put(ImageRecord(str(each), as_containerd(parts.target)))
         return parts.image(str(names[0]))
 
     async def _documents(self, client: Containerd, tarball: Tarball | FileTree, target: Descriptor, what: str) -> Parts:
@@ -105,10 +117,13 @@ class Importer:
         async def keep(raw: bytes, labels: Mapping[str, str]) -> None:
             await client.content.put(raw, labels=labels)
 
-        found = await find_manifest(target, await read(target), self._platform, what, read, keep)
-        chosen, manifest, raw = found
+        async def read_if_present(row: Descriptor) -> bytes | None:
+            return await read(row) if tarball.has(row.digest) else None
+
+        platform = await available_platform(target, self._platform, what, read_if_present)
+        chosen, manifest, raw = await find_manifest(target, await read(target), platform, what, read, keep)
         raw_config = await read(manifest.config)
-        config = check_config(manifest, raw_config, self._platform, what)
+        config = check_config(manifest, raw_config, platform, what)
         await keep(raw_config, {})
         await keep(raw, manifest_labels(manifest))
         return Parts(target, chosen, manifest, config, raw_config)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.registry.manifests import Descriptor, Manifest, choose, decode
-from swarmpy.registry.platforms import Platform, rank
+from swarmpy.registry.manifests import INDEXES, MANIFESTS, Descriptor, Index, Manifest, choose, decode
+from swarmpy.registry.platforms import Platform, normalised, rank
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import ImageRecord
 from swarmpy.worker.image.config import ImageConfig
@@ -19,6 +19,8 @@ from swarmpy.worker.image.types import Image, as_registry, chain_ids, index_labe
 MAX_KNOWN: Final = 256
 MAX_DEPTH: Final = 8
 """Indexes that lead to an image, one within the other."""
+MAX_DOCUMENTS: Final = 256
+"""Manifests and indexes under one name that are searched for a platform."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +85,21 @@ class LocalImages:
             self._known.popitem(last=False)
         return found
 
+    async def any_parts(self, target: Descriptor, preferred: Platform, where: str) -> Parts | None:
+        """Return `parts` for the preferred platform, or else for another one whose image is here."""
+        if (known := self._known.get((target.digest, preferred))) is not None:
+            return known
+
+        async def read(row: Descriptor) -> bytes | None:
+            try:
+                return await self._client.content.read_all(row.digest)
+            except SwarmError as error:
+                if error.code is Code.NOT_FOUND:
+                    return None
+                raise
+
+        return await self.parts(target, await available_platform(target, preferred, where, read), where)
+
     async def ready(self, name: str, wanted: Platform) -> Image | None:
         """Return the image of a record if it is here and unpacked for the platform."""
         record = await self.record(name)
@@ -128,6 +145,35 @@ async def find_manifest(
         raw = await read(found)
         document = decode(raw, found.media_type, where)
     raise SwarmError(Code.NOT_SUPPORTED, f"{where} has indexes within indexes, {MAX_DEPTH} and more: it cannot be run")
+
+
+async def available_platform(
+    target: Descriptor, preferred: Platform, where: str, read: Callable[[Descriptor], Awaitable[bytes | None]]
+) -> Platform:
+    """Return `preferred`, unless the only images present under `target` are for other platforms: then the first's.
+
+    Args:
+        read: returns the document of a descriptor, or None if it is absent.
+    """
+    other: Platform | None = None
+    pending = deque([target])
+    for _ in range(MAX_DOCUMENTS):
+        if not pending:
+            break
+        row = pending.popleft()
+        if (raw := await read(row)) is None:
+            continue
+        document = decode(raw, row.media_type, where)
+        if isinstance(document, Index):
+            # Attestations have the platform unknown/unknown.
+            images = (one for one in document.manifests if one.platform is None or one.platform.as_platform())
+            pending.extend(one for one in images if one.media_type in MANIFESTS | INDEXES)
+        elif (raw_config := await read(document.config)) is not None:
+            found = ImageConfig.decode(raw_config, where).platform
+            if not found.architecture or rank(preferred, found) is not None:
+                return preferred
+            other = other or normalised(found.os, found.architecture, found.variant)
+    return other or preferred
 
 
 def check_config(manifest: Manifest, raw: bytes, wanted: Platform, where: str) -> ImageConfig:

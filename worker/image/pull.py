@@ -11,13 +11,16 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.failure_groups import final_first, ungrouped
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.platforms import Platform
+from swarmpy.registry.reference import Reference
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import ImageRecord, content_resource
 from swarmpy.worker.image.fetch import Source, fetch_blob
+from swarmpy.worker.image.holds import ImageHolds
 from swarmpy.worker.image.leasing import leased
 from swarmpy.worker.image.local import LocalImages, Parts, check_config, find_manifest
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import (
+    SERVICE_LABEL,
     Image,
     PullEvent,
     Stage,
@@ -39,6 +42,7 @@ class Job:
     name: str
     platform: Platform
     watch: Watch
+    for_service: bool = False
 
     @property
     def where(self) -> str:
@@ -53,7 +57,15 @@ class Puller:
     """Pulls images into one namespace. Blobs that several pulls need at a time are fetched by one of them."""
 
     def __init__(
-        self, client: Containerd, local: LocalImages, unpacker: Unpacker, clock: Clock, *, driver: str, at_once: int
+        self,
+        client: Containerd,
+        local: LocalImages,
+        unpacker: Unpacker,
+        clock: Clock,
+        *,
+        driver: str,
+        at_once: int,
+        holds: ImageHolds,
     ) -> None:
         self._client = client
         self._local = local
@@ -61,6 +73,7 @@ class Puller:
         self._unpacker = unpacker
         self._clock = clock
         self._at_once = at_once
+        self._holds = holds
         self._blobs: SingleFlight[bool] = SingleFlight(share_failures=False)
 
     async def pull(self, job: Job) -> Image:
@@ -111,9 +124,22 @@ class Puller:
         return parts.image(name)
 
     async def _name(self, job: Job, target: Descriptor) -> None:
-        exact = str(job.source.name.at(target.digest))
-        for name in dict.fromkeys((exact, job.name)):
-            await self._client.images.put(ImageRecord(name, as_containerd(target)))
+        """Write the image's records. A pull for a service never takes a name or an image away from a user."""
+        async with self._holds.lock:
+            for name in dict.fromkeys((str(job.source.name.at(target.digest)), job.name)):
+                labels: Mapping[str, str] = {}
+                if job.for_service:
+                    old = await self._local.record(name)
+                    labels = {SERVICE_LABEL: "true"} if old is None else old.labels
+                    if old is not None and old.target.digest != target.digest:
+                        await self._keep_by_digest(job.source.name, old)
+                await self._client.images.put(ImageRecord(name, as_containerd(target), labels))
+
+    async def _keep_by_digest(self, name: Reference, old: ImageRecord) -> None:
+        """Keep the image that a tag is about to leave, which may have no other name."""
+        exact = str(name.at(old.target.digest))
+        if await self._local.record(exact) is None:
+            await self._client.images.put(ImageRecord(exact, old.target, old.labels))
 
     async def _documents(self, job: Job, client: Containerd, lease: str) -> Parts:
         """Store index, manifest and configuration, with the labels that keep their parts, and return them read."""

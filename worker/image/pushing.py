@@ -11,17 +11,18 @@ from swarmpy.failure_groups import final_first, ungrouped
 from swarmpy.registry.client import Registry
 from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.manifests import Descriptor
-from swarmpy.registry.reference import parse_reference
+from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import Patience
 from swarmpy.registry.upload import Upload
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.image.exporting import Exporter, blobs_of
+from swarmpy.worker.image.local import Parts
 from swarmpy.worker.image.types import SOURCE_LABEL, PullEvent, Stage, Watch, source_labels
 
 
 class Pusher:
-    """Pushes images of one namespace, each for this node's platform alone."""
+    """Pushes images of one namespace, each for one platform."""
 
     def __init__(
         self,
@@ -48,6 +49,10 @@ class Pusher:
         """
         name = parse_reference(reference)
         _, parts = await self._exporter.find(str(name))
+        with self._exporter.holding([parts]):
+            return await self._push(name, parts, auth, watch)
+
+    async def _push(self, name: Reference, parts: Parts, auth: Credentials | None, watch: Watch | None) -> str:
         keychain = FixedKeychain({name.domain: auth} if auth else {})
         slots = asyncio.Semaphore(self._settings.layers_at_once)
         *content, manifest = blobs_of(parts)

@@ -56,7 +56,7 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
 
     async def Pull(self, request: pb.PullImageRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its answers is as good
         api = self._api
-        platform = parse_platform(request.platform) if request.platform else None
+        platform = _platform(request.platform)
 
         async def tell(event: PullEvent) -> None:
             await context.write(pb.PullImageResponse(step=_step(event)))
@@ -92,7 +92,7 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
         return response
 
     async def Get(self, request: pb.GetImageRequest, context: Any) -> pb.GetImageResponse:
-        found = await self._api.get(request.image)
+        found = await self._api.get(request.image, _platform(request.platform))
         return pb.GetImageResponse(
             image=cast(pb.LocalImage, to_proto(found.image)),
             config=found.raw_config,
@@ -136,7 +136,7 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
     async def Save(self, request: pb.SaveImagesRequest, context: Any) -> AsyncGenerator[pb.SaveImagesResponse]:
         room = await self._api.room()
         held = bytearray()
-        async for piece in room.exporter.save(tuple(request.images)):
+        async for piece in room.exporter.save(tuple(request.images), _platform(request.platform)):
             held += piece
             while len(held) >= PIECE_BYTES:
                 yield pb.SaveImagesResponse(data=bytes(held[:PIECE_BYTES]))
@@ -230,6 +230,10 @@ async def _platforms(registry: Registry, name: Reference) -> list[Platform]:
         offered = (row.platform.as_platform() for row in document.manifests if row.platform is not None)
         return [platform for platform in offered if platform is not None]
     return [ImageConfig.decode(await registry.blob_bytes(name, document.config), where).platform]
+
+
+def _platform(text: str) -> Platform | None:
+    return parse_platform(text) if text else None
 
 
 def _credentials(auth: types_pb2.RegistryAuth) -> Credentials | None:

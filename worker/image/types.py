@@ -15,6 +15,8 @@ from swarmpy.worker.image.config import ImageConfig
 
 IMAGE_LABEL: Final = "swarmpy.image"
 """On a container's record: the digest of the manifest that it was made from."""
+SERVICE_LABEL: Final = "swarmpy.pulled-for-service"
+"""On an image record that a pull for a service created. An image with any record that lacks it belongs to a user."""
 CHILD_LABEL: Final = "containerd.io/gc.ref.content"
 SNAPSHOT_LABEL: Final = "containerd.io/gc.ref.snapshot"
 ROOT_LABEL: Final = "containerd.io/gc.root"

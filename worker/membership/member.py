@@ -159,10 +159,12 @@ class Member:
                 group.create_task(self._lag.measure())
 
     def _figures(self) -> CollectorRegistry:
-        from swarmpy.worker.session.metrics import DataPlaneMetrics, WorkerMetrics, registry_of
+        from swarmpy.worker.session.metrics import DataPlaneMetrics, ImageMetrics, WorkerMetrics, registry_of
 
         worker = WorkerMetrics(self.runner, self.session, self._engine.logs, self.endpoints, self._lag)
-        return registry_of(worker, DataPlaneMetrics(lambda: self._counters))
+        collector = self._engine.image_collector
+        images = ImageMetrics({} if collector is None else collector.removed)
+        return registry_of(worker, images, DataPlaneMetrics(lambda: self._counters))
 
     async def _count(self) -> None:
         self._counters = await self.endpoints.counters()

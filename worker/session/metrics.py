@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, TypeVar
 
 from prometheus_client import CollectorRegistry
@@ -80,6 +80,20 @@ class WorkerMetrics(Collector):
         for state, count in sorted(self._runner.operations.ended.items()):
             family.add_metric([word(state)], count)
         return family
+
+
+class ImageMetrics(Collector):
+    """Image garbage collection; `removed` is the collector's live count by reason."""
+
+    def __init__(self, removed: Mapping[str, int]) -> None:
+        self._removed = removed
+
+    def collect(self) -> Iterable[Metric]:
+        help_text = "Images removed by garbage collection"
+        family = CounterMetricFamily("swarmpy_worker_images_collected", help_text, labels=["reason"])
+        for reason, count in sorted(self._removed.items()):
+            family.add_metric([reason], count)
+        yield family
 
 
 class DataPlaneMetrics(Collector):

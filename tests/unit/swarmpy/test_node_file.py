@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.node_file import DockerSocket, NodeFile, parse_node_file, read_node_file
+from swarmpy.node_file import DockerSocket, ImageGc, NodeFile, parse_node_file, read_node_file
 
 WHOLE = """
 [containerd]
@@ -124,3 +124,18 @@ def test_a_refusal_names_the_file(tmp_path: Path) -> None:
 def test_what_services_may_reserve() -> None:
     found = parse_node_file("[resources]\ngpu = 2\nfpga = ['a', 'b']\n").resources
     assert found == {"gpu": 2, "fpga": ("a", "b")}
+
+
+def test_image_gc_is_on_by_default_and_configurable() -> None:
+    assert parse_node_file("").image_gc == ImageGc(True, 85, 80)
+    assert parse_node_file("[images]\ngc = false").image_gc == ImageGc(False, 85, 80)
+    assert parse_node_file("[images]\ngc-high-percent = 50").image_gc == ImageGc(True, 50, 45)
+    assert parse_node_file("[images]\ngc-low-percent = 0").image_gc == ImageGc(True, 85, 0)
+
+
+@pytest.mark.parametrize(
+    "line", ["gc = 1", "gc-high-percent = 101", "gc-high-percent = '85%'", "gc-low-percent = 90", "high = 1"]
+)
+def test_bad_image_gc_settings_are_refused(line: str) -> None:
+    with pytest.raises(SwarmError, match=rf"\[images\].*{line.split()[0]}"):
+        parse_node_file(f"[images]\n{line}")

@@ -95,8 +95,11 @@ class NodeImages:
         assert self._room is not None, "a record is made after its snapshot"
         return self._room.images.snapshotter
 
-    async def ensure(self, reference: str, *, auth: Credentials | None = None, watch: Watch | None = None) -> Image:
-        return await (await self.open()).ensure(reference, auth=auth, watch=watch)
+    async def ensure(
+        self, reference: str, *, task_id: str, version_id: str, auth: Credentials | None, watch: Watch | None
+    ) -> Image:
+        tasks = (await self.room()).tasks
+        return await tasks.ensure(reference, task_id=task_id, version_id=version_id, auth=auth, watch=watch)
 
     async def snapshot(self, key: str, image: Image) -> Root:
         """Return a container's root. Its layer is named where Docker's tools look for that."""

@@ -119,11 +119,15 @@ class Preparation:
         return self._abilities.capabilities
 
     async def image(self, assignment: Assignment, watch: Watch) -> Image:
-        """Return the task's image, pulled if it is not here; `watch` is told how that goes."""
+        """Return the task's image, pulled if it is missing or its tag has moved; `watch` is told how that goes."""
         version = assignment.version
         given = version.pull_auth
         auth = Credentials(given.username, given.password, given.identity_token) if given is not None else None
-        return await self._images.ensure(version.task.container.image, auth=auth, watch=watch)
+        version_id = "" if assignment.local else version.id
+        reference = version.task.container.image
+        return await self._images.ensure(
+            reference, task_id=assignment.id, version_id=version_id, auth=auth, watch=watch
+        )
 
     async def user(self, assignment: Assignment, image: Image, root: Root) -> User:
         """Return whom the container runs as, by the accounts in its root file system.

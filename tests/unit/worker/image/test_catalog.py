@@ -44,7 +44,7 @@ def records() -> Records:
 def catalog(records: Records) -> Catalog:
     empty = SimpleNamespace(list=_nothing)
     client = SimpleNamespace(images=records, containers=empty, content=empty)
-    return Catalog(cast(Containerd, client), cast(LocalImages, SimpleNamespace(parts=_nothing)), host_platform())
+    return Catalog(cast(Containerd, client), cast(LocalImages, SimpleNamespace(any_parts=_nothing)), host_platform())
 
 
 @pytest.mark.parametrize("name", ["web:1", f"web@{DIGEST}", f"web:1@{DIGEST}", f"web:2@{DIGEST}", "a1a1a1"])
@@ -79,7 +79,7 @@ async def test_an_image_that_is_here_by_an_index_and_by_its_manifest_is_one() ->
 
     empty = SimpleNamespace(list=_nothing)
     client = SimpleNamespace(images=SimpleNamespace(list=listed, get=get, put=put), containers=empty, content=empty)
-    catalog = Catalog(cast(Containerd, client), cast(LocalImages, SimpleNamespace(parts=parts)), host_platform())
+    catalog = Catalog(cast(Containerd, client), cast(LocalImages, SimpleNamespace(any_parts=parts)), host_platform())
     (row,) = await catalog.list()
     assert (row.digest, row.tags) == (INDEX, ("web:1",))
     assert await catalog.find(ID) == await catalog.find(DIGEST) == await catalog.find("web:1") == row

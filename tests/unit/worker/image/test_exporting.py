@@ -17,6 +17,7 @@ from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.image.catalog import Catalog, Listed
 from swarmpy.worker.image.exporting import Exporter
+from swarmpy.worker.image.holds import ImageHolds
 from swarmpy.worker.image.local import LocalImages
 
 DIGEST, CONFIG = "sha256:" + "a1" * 32, "sha256:" + "c0" * 32
@@ -69,8 +70,10 @@ async def test_an_image_is_in_an_archive_once_with_the_names_by_which_it_was_ask
     asked: list[str], tags: list[str] | None, names: list[str | None]
 ) -> None:
     client = cast(Containerd, SimpleNamespace(content=Content()))
-    local = cast(LocalImages, SimpleNamespace(record=_record, parts=_parts))
-    exporter = Exporter(client, local, cast(Catalog, SimpleNamespace(find=_found, list=_list)), host_platform())
+    local = cast(LocalImages, SimpleNamespace(record=_record, any_parts=_parts))
+    exporter = Exporter(
+        client, local, cast(Catalog, SimpleNamespace(find=_found, list=_list, holds=ImageHolds())), host_platform()
+    )
     data = b"".join([piece async for piece in exporter.save(asked)])
     with tarfile.open(fileobj=io.BytesIO(data)) as archive:
         (row,) = json.load(archive.extractfile("manifest.json") or io.BytesIO())

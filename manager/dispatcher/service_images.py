@@ -1,0 +1,39 @@
+"""The ServiceImages RPC, by which workers learn which images their garbage collection must keep."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from typing import Any
+
+from swarmpy.api.v1 import service_images_pb2 as pb
+from swarmpy.api.v1 import service_images_pb2_grpc
+from swarmpy.errors import precondition
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.store.view import View
+from swarmpy.registry.reference import parse_reference
+from swarmpy.security.names import NodeName
+
+
+class ServiceImagesServicer(service_images_pb2_grpc.ServiceImagesServicer):
+    """`connected` returns the nodes that have a session with this manager; `peer` identifies the caller."""
+
+    def __init__(self, store: Store, connected: Callable[[], Container[str]], peer: Callable[[Any], NodeName]) -> None:
+        self._store = store
+        self._connected = connected
+        self._peer = peer
+
+    async def InUse(self, request: pb.ImagesInUseRequest, context: Any) -> pb.ImagesInUseResponse:  # noqa: N802  # gRPC's name
+        # Only the leader has sessions. Another manager's store may lack the newest services.
+        if self._peer(context).node_id not in self._connected():
+            raise precondition("the node has no session with this manager")
+        used = service_images(self._store.view())
+        return pb.ImagesInUseResponse(names=[name for name in request.names if name in used])
+
+
+def service_images(view: View) -> set[str]:
+    """Return the short names of the images of all services, of their rollback targets and of their stored versions."""
+    specs = (spec for service in view.all(SERVICES) for spec in (service.spec, service.previous_spec) if spec)
+    tasks = (*(spec.task for spec in specs), *(version.task for version in view.all(SERVICE_VERSIONS)))
+    images = {task.container.image for task in tasks}
+    return {parse_reference(image).decided().familiar() for image in images if image}

@@ -1,0 +1,164 @@
+"""Image garbage collection: removes images that were pulled for services and that nothing uses any more."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from typing import Final
+
+import grpc.aio
+import structlog
+
+from swarmpy.api.v1 import service_images_pb2, service_images_pb2_grpc
+from swarmpy.clock import Clock, wait_at_most
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.node_file import ImageGc
+from swarmpy.registry.reference import parse_reference
+from swarmpy.worker.containerd.client import Containerd
+from swarmpy.worker.events import Events
+from swarmpy.worker.image.catalog import Listed
+from swarmpy.worker.image.images import Images
+from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
+
+INTERVAL_S: Final = 10.0
+HISTORY_MIN_AGE_S: Final = 3600.0
+DISK: Final = "disk"
+HISTORY: Final = "history"
+
+ServiceImages = Callable[[Sequence[str]], Awaitable[Collection[str]]]
+"""Returns those of the image names that a stored service version refers to; raises SwarmError if that is unknown."""
+DiskUse = Callable[[str], Awaitable[float]]
+"""Returns how full the disk of a storage driver is, in percent."""
+
+_log = structlog.get_logger()
+
+
+class ImageCollector:
+    """Keeps the disk below its threshold, and the old versions of each repository within their limit."""
+
+    def __init__(
+        self,
+        policy: ImageGc,
+        images: Callable[[], Awaitable[Images]],
+        service_images: ServiceImages,
+        disk_use: DiskUse,
+        events: Events,
+        clock: Clock,
+    ) -> None:
+        self.removed: Counter[str] = Counter({DISK: 0, HISTORY: 0})
+        """The number of removed images, by reason."""
+        self._policy = policy
+        self._images = images
+        self._service_images = service_images
+        self._disk_use = disk_use
+        self._events = events
+        self._clock = clock
+        self._problem = ""
+
+    async def run(self) -> None:
+        """Collect periodically and after each pull, until cancelled."""
+        await self._clock.sleep(INTERVAL_S)  # containerd and the session with the managers start first
+        while True:
+            try:
+                images = await self._images()
+                await self.collect(images)
+            except SwarmError as error:
+                self._report(error.message)
+                await self._clock.sleep(INTERVAL_S)
+            else:
+                await wait_at_most(self._clock, INTERVAL_S, images.pulled.wait())
+
+    async def collect(self, images: Images) -> None:
+        """Run one pass.
+
+        Raises:
+            SwarmError: containerd fails, or the managers cannot tell which images are in use; the rest is kept.
+        """
+        has_pulled = images.pulled.is_set()
+        images.pulled.clear()
+        problem = ""
+        if await self._disk_use(images.snapshotter) > self._policy.high_percent:
+            problem = await self._free_disk(images)
+        if has_pulled:
+            rows = await images.catalog.collectable()
+            before_s = self._clock.now() - HISTORY_MIN_AGE_S
+            for row in excess_history(rows, images.keep_versions, before_s):
+                await self._remove(images, row, HISTORY)
+        self._report(problem)
+
+    async def _free_disk(self, images: Images) -> str:
+        """Remove the least recently used images down to the low threshold; return a warning if the disk stays full."""
+        rows, holds = await images.catalog.collectable(), images.catalog.holds
+        names = [name for row in rows for name in row.names]
+        kept = frozenset(await self._service_images(names) if names else ())
+        unused = [row for row in rows if kept.isdisjoint(row.names)]
+        for row in sorted(unused, key=lambda row: max(row.created_at_s, holds.used_at_s(row.id))):
+            await self._remove(images, row, DISK)
+            if await self._disk_use(images.snapshotter) <= self._policy.low_percent:
+                return ""
+        if await self._disk_use(images.snapshotter) <= self._policy.high_percent:
+            return ""
+        return (
+            f"the disk is more than {self._policy.high_percent} % full, and all remaining images are in use or were"
+            " added by users: free space, for example with `swarmpy image prune -a`"
+        )
+
+    async def _remove(self, images: Images, row: Listed, reason: str) -> None:
+        # Checked for each image, because a pass can take long and services change meanwhile.
+        if await self._service_images(row.names) or not await images.catalog.collect(row):
+            return
+        self.removed[reason] += 1
+        _log.info("image_collected", id=row.id, names=list(row.names), reason=reason)
+        for name in row.names:
+            self._events.happened("image", "untag", row.id, name=name, reason=reason)
+        self._events.happened("image", "delete", row.id, name=row.id, reason=reason)
+
+    def _report(self, problem: str) -> None:
+        """Log a problem once for as long as it lasts."""
+        if problem and problem != self._problem:
+            _log.warning("image_gc_incomplete", reason=problem)
+        self._problem = problem
+
+
+def excess_history(rows: Sequence[Listed], keep: int, before_s: float) -> list[Listed]:
+    """Return the untagged images beyond the newest `keep` of their repository that were pulled before a wall time."""
+    seen: Counter[str] = Counter()
+    excess = []
+    for row in sorted((row for row in rows if not row.tags), key=lambda row: -row.created_at_s):
+        repositories = {parse_reference(name).repository for name in row.names}
+        seen.update(repositories)
+        if row.created_at_s < before_s and all(seen[repository] > keep for repository in repositories):
+            excess.append(row)
+    return excess
+
+
+async def query_service_images(managers: ManagerConnection, names: Sequence[str]) -> Collection[str]:
+    """Implement `ServiceImages` by a call to the leader. A leader of an older release fails it."""
+    request = service_images_pb2.ImagesInUseRequest(names=names)
+
+    async def call(channel: grpc.aio.Channel) -> Collection[str]:
+        stub = service_images_pb2_grpc.ServiceImagesStub(channel)
+        return tuple((await stub.InUse(request, timeout=CALL_DEADLINE_S)).names)
+
+    try:
+        return await managers.ask(call)
+    except SwarmError as error:
+        raise SwarmError(error.code, f"cannot learn which images services use, so all stay: {error.message}") from error
+
+
+async def containerd_disk_use(client: Containerd, driver: str) -> float:
+    """Implement `DiskUse` as `df` counts, for the fuller of the disks of containerd's content and its snapshots."""
+    plugins = await client.introspection.plugins(
+        "type==io.containerd.content.v1", f"type==io.containerd.snapshotter.v1,id=={driver}"
+    )
+    percents = [0.0]
+    for root in (plugin.exports["root"] for plugin in plugins if "root" in plugin.exports):
+        try:
+            disk = await asyncio.to_thread(os.statvfs, root)
+        except OSError as error:
+            raise precondition(f"cannot measure the disk use of {root}: {error.strerror}") from error
+        used = disk.f_blocks - disk.f_bfree
+        percents.append(100 * used / max(1, used + disk.f_bavail))
+    return max(percents)
