@@ -15,8 +15,12 @@ _SMALLEST_BITS: Final = 29
 QUARANTINE_S: Final = 30.0
 """How long an address that was given back is given to nobody: connections and caches of others outlive their task."""
 
-# Of 172.16.0.0/12 the first /16 is what clouds have, the second is Docker's own.
+# In order of preference: first the ranges that Compose files are least likely to name as a fixed subnet. None names
+# 172.17.0.0/16, which is Docker's default bridge; a Docker that starts later assigns addresses from its lower half.
+# 172.16.0.0/16 is left to clouds.
 POOLS: Final = (
+    IPv4Network("172.17.128.0/17"),
+    IPv4Network("172.26.0.0/15"),
     IPv4Network("172.18.0.0/15"),
     IPv4Network("172.20.0.0/14"),
     IPv4Network("172.24.0.0/13"),
@@ -80,8 +84,8 @@ def pick_subnet(taken: Iterable[IPv4Network], pools: Sequence[IPv4Network] = POO
 
     Args:
         taken: what to keep clear of (`in_the_way`); the default route does not count.
-        start: which candidate is looked at first (of all, counted round), so that nodes that start together on one
-            machine do not meet.
+        start: which candidate of each pool is tried first, so that nodes that start together on one machine do not
+            collide. A pool is used only when those before it are full.
 
     Raises:
         SwarmError: RESOURCE_EXHAUSTED, all are taken; INVALID_ARGUMENT, a pool has no room for a task.
@@ -100,11 +104,12 @@ def pick_subnet(taken: Iterable[IPv4Network], pools: Sequence[IPv4Network] = POO
 
 def _free(taken: Iterable[IPv4Network], pools: Sequence[IPv4Network], start: int = 0) -> Iterator[IPv4Network]:
     used = [network for network in taken if network.prefixlen]
-    candidates = [subnet for pool in pools for subnet in pool.subnets(new_prefix=max(SUBNET_BITS, pool.prefixlen))]
-    for offset in range(len(candidates)):
-        candidate = candidates[(start + offset) % len(candidates)]
-        if not any(candidate.overlaps(network) for network in used):
-            yield candidate
+    for pool in pools:
+        candidates = list(pool.subnets(new_prefix=max(SUBNET_BITS, pool.prefixlen)))
+        for offset in range(len(candidates)):
+            candidate = candidates[(start + offset) % len(candidates)]
+            if not any(candidate.overlaps(network) for network in used):
+                yield candidate
 
 
 @dataclass

@@ -21,15 +21,22 @@ SMALL = IPv4Network("172.18.0.0/29")
 
 
 def test_the_first_subnet_that_nothing_overlaps() -> None:
-    assert pick_subnet([]) == IPv4Network("172.18.0.0/20")
-    taken = [IPv4Network("0.0.0.0/0"), IPv4Network("172.18.4.0/24"), IPv4Network("172.18.16.0/20")]
-    assert pick_subnet(taken) == IPv4Network("172.18.32.0/20")
+    assert pick_subnet([]) == IPv4Network("172.17.128.0/20")
+    taken = [IPv4Network("0.0.0.0/0"), IPv4Network("172.17.132.0/24"), IPv4Network("172.17.144.0/20")]
+    assert pick_subnet(taken) == IPv4Network("172.17.160.0/20")
     assert pick_subnet([IPv4Network("172.16.0.0/12")]) == IPv4Network("192.168.0.0/20")
-    assert pick_subnet([], start=10**9) != pick_subnet([])
+    assert pick_subnet([], start=10**9 + 1) != pick_subnet([])
+
+
+def test_no_node_takes_a_range_that_compose_files_commonly_name() -> None:
+    named = [IPv4Network(f"172.{second}.0.0/16") for second in (18, 19, 20, 28, 30, 31)]
+    for start in range(300):
+        for taken in ([], [IPv4Network("172.17.0.0/16")]):  # without and with Docker on the machine
+            assert not any(map(pick_subnet(taken, start=start).overlaps, named))
 
 
 def test_a_machine_that_uses_all_of_them() -> None:
-    with pytest.raises(SwarmError, match=r"no /20 of 172.18.0.0/15, .* another pool by address-pools in") as refused:
+    with pytest.raises(SwarmError, match=r"no /20 of 172.17.128.0/17, .* another pool by address-pools in") as refused:
         pick_subnet(POOLS)
     assert refused.value.code is Code.RESOURCE_EXHAUSTED
 
@@ -39,15 +46,15 @@ PRIVATE = (IPv4Network("10.0.0.0/8"), IPv4Network("172.16.0.0/12"), IPv4Network(
 
 
 def test_a_way_to_everywhere_takes_no_subnet() -> None:
-    assert pick_subnet(in_the_way(Reached(far=VPN), (), POOLS)) == IPv4Network("172.18.0.0/20")
-    lan = IPv4Network("172.18.0.0/16")
-    assert pick_subnet(in_the_way(Reached((lan,), VPN), (), POOLS)) == IPv4Network("172.19.0.0/20")
+    assert pick_subnet(in_the_way(Reached(far=VPN), (), POOLS)) == IPv4Network("172.17.128.0/20")
+    lan = IPv4Network("172.17.0.0/16")
+    assert pick_subnet(in_the_way(Reached((lan,), VPN), (), POOLS)) == IPv4Network("172.26.0.0/20")
 
 
 def test_a_company_s_addresses_are_used_only_where_nothing_else_is_left() -> None:
     far = Reached(far=(*VPN, PRIVATE[1]))
     assert pick_subnet(in_the_way(far, (), POOLS)) == IPv4Network("192.168.0.0/20")
-    assert pick_subnet(in_the_way(Reached(far=PRIVATE), (), POOLS)) == IPv4Network("172.18.0.0/20")
+    assert pick_subnet(in_the_way(Reached(far=PRIVATE), (), POOLS)) == IPv4Network("172.17.128.0/20")
     named = [IPv4Network("10.9.0.0/20")]
     assert pick_subnet(in_the_way(Reached(far=PRIVATE), (), named), named) == named[0]
 
