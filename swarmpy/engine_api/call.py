@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import json
+import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing, asynccontextmanager, contextmanager
@@ -24,7 +25,7 @@ from swarmpy.client import Client
 from swarmpy.client.sessions import ContainerSession
 from swarmpy.docker.fields import Fields
 from swarmpy.engine_api import container_ids, queries
-from swarmpy.engine_api.documents import ServiceDocuments
+from swarmpy.engine_api.documents import ServiceDocuments, TaskSpecs
 from swarmpy.engine_api.errors import ApiError, translated
 from swarmpy.engine_api.execs import Execs
 from swarmpy.engine_api.profiles import Profile
@@ -37,6 +38,7 @@ from swarmpy.model.states import NodeRole
 
 log = structlog.get_logger()
 
+_INTEGER: Final = re.compile(r"[-+]?[0-9]{1,18}")
 JSON: Final = "application/json"
 TAR: Final = "application/x-tar"
 NO_HEADERS: Final[Mapping[str, str]] = MappingProxyType({})
@@ -59,6 +61,7 @@ class Engine:
     prunes: Prunes = field(default_factory=Prunes)
     now: Callable[[], float] = time.time
     pause_s: float = 5.0
+    task_specs: TaskSpecs = field(default_factory=TaskSpecs)
     _sessions: dict[str, ContainerSession] = field(default_factory=dict)
     _background: set[asyncio.Task[None]] = field(default_factory=set)
 
@@ -205,10 +208,9 @@ class Call:
             ApiError: 400, it is something else.
         """
         text = self.query(name)
-        try:
-            return int(text) if text else None
-        except ValueError:
-            raise ApiError(400, f"invalid value {text!r} for {name}: it is no whole number") from None
+        if text and not _INTEGER.fullmatch(text):
+            raise ApiError(400, f"invalid value {text!r} for {name}: it is no whole number of at most 18 digits")
+        return int(text) if text else None
 
     def version_of(self, what: str) -> int:
         """Return the version of an object that a change is built on.

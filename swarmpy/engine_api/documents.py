@@ -8,7 +8,10 @@ from typing import Any, Final
 
 import msgspec
 
+from swarmpy.client import Client
 from swarmpy.model.service import Service
+from swarmpy.model.spec import TaskSpec
+from swarmpy.model.task import Task
 
 MOST: Final = 5000
 """How many are kept, each of some kilobytes."""
@@ -41,3 +44,22 @@ class ServiceDocuments:
         while len(self._kept) > MOST:
             self._kept.popitem(last=False)
         return found[1]
+
+
+class TaskSpecs:
+    """A cache of the specs of tasks from earlier service versions, each of which costs a call to a manager."""
+
+    def __init__(self) -> None:
+        self._by_task: OrderedDict[str, TaskSpec] = OrderedDict()
+
+    async def get(self, client: Client, task: Task) -> TaskSpec:
+        """Return the spec that a task was created from.
+
+        Raises:
+            SwarmError: NOT_FOUND, the task has been deleted.
+        """
+        spec = self._by_task.pop(task.id, None) or (await client.tasks.get(task.id))[1].task
+        self._by_task[task.id] = spec
+        if len(self._by_task) > MOST:
+            self._by_task.popitem(last=False)
+        return spec

@@ -17,7 +17,7 @@ from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.call import Call, answer
 from swarmpy.engine_api.errors import saying
 from swarmpy.engine_api.handlers.services import send_logs
-from swarmpy.errors import Code
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.network import Network
 from swarmpy.model.service import Service
 from swarmpy.model.states import Runtime, TaskState, word
@@ -37,17 +37,22 @@ async def listed(call: Call) -> web.Response:
     is_narrowed = bool(filters["service"] or filters["label"])
     tasks = await call.client.tasks.list(TaskFilter(service_ids=tuple(services)) if is_narrowed else EVERY_TASK)
     networks = {network.id: network for network in await call.client.networks.list()}
-    templates = {service.id: template_document(service) for service in services.values()}
     waits = any(map(queries.switch, filters["_up-to-date"]))
-    return answer(
-        [
-            shown(_from_zero(task) if waits else task, services[task.service_id], templates[task.service_id], networks)
-            for task in tasks
-            if task.service_id in services
-            and (not on or task.node_id in on)
-            and _passes(task, services[task.service_id], filters)
-        ]
-    )
+    templates: dict[str, dict[str, Any]] = {}
+    rows = []
+    for task in tasks:
+        service = services.get(task.service_id)
+        if service is None or (on and task.node_id not in on) or not _passes(task, service, filters):
+            continue
+        if task.service_version_id not in templates:
+            try:
+                templates[task.service_version_id] = await _template(call, task, service)
+            except SwarmError as error:
+                if error.code is not Code.NOT_FOUND:
+                    raise
+                continue  # the task was deleted after it was listed
+        rows.append(shown(_from_zero(task) if waits else task, service, templates[task.service_version_id], networks))
+    return answer(rows)
 
 
 def _from_zero(task: Task) -> Task:
@@ -81,13 +86,16 @@ def _passes(task: Task, service: Service, filters: queries.Filters) -> bool:
     return all(not filters[key] or any(map(test, filters[key])) for key, test in tests.items())
 
 
-def template_document(service: Service) -> dict[str, Any]:
-    """Return what a service gives each of its tasks, as clients look for it there."""
-    return {"Spec": for_docker(spec_document(service.spec))["TaskTemplate"], "Labels": dict(service.spec.labels)}
+async def _template(call: Call, task: Task, service: Service) -> dict[str, Any]:
+    """Return the `Spec` and `Labels` of a task. Its spec is that of the service version that it was created from."""
+    spec = service.spec
+    if task.spec_version != service.spec_version:
+        spec = replace(spec, task=await call.engine.task_specs.get(call.client, task))
+    return {"Spec": for_docker(spec_document(spec))["TaskTemplate"], "Labels": dict(spec.labels)}
 
 
 def shown(task: Task, service: Service, template: Mapping[str, Any], networks: Mapping[str, Network]) -> dict[str, Any]:
-    """Return a task with its service's template, its container, and its networks by name."""
+    """Return a task with its template, its container, and its networks by name."""
     document = task_document(task)
     ports = port_status(task, service.endpoint.ports)
     status = {"Message": "", **document["Status"], "PortStatus": ports, "ContainerStatus": None}
@@ -112,7 +120,7 @@ async def inspect(call: Call) -> web.Response:
     task = await _task(call)
     service = (await call.client.services.get(task.service_id)).service
     networks = {network.id: network for network in await call.client.networks.list()}
-    return answer(shown(task, service, template_document(service), networks))
+    return answer(shown(task, service, await _template(call, task, service), networks))
 
 
 async def logs(call: Call) -> web.StreamResponse:

@@ -298,6 +298,19 @@ async def test_a_task_says_which_ports_of_its_node_lead_to_it(api: Api, cluster:
     assert shown["Status"]["PortStatus"] == {}
 
 
+async def test_a_task_keeps_the_image_of_its_own_version(api: Api, cluster: FakeCluster) -> None:
+    await make_web(api)
+    old = cluster.run_task(cluster.find(cluster.services, "web", "service"), 1)
+    version = (await api("GET /services/web"))[1]["Version"]["Index"]
+    await api(
+        f"POST /services/web/update?version={version}", Name="web", TaskTemplate={"ContainerSpec": {"Image": "web:2"}}
+    )
+    new = cluster.run_task(cluster.find(cluster.services, "web", "service"), 2)
+    images = {task["ID"]: task["Spec"]["ContainerSpec"]["Image"] for task in (await api("GET /tasks"))[1]}
+    assert (images[old.id], images[new.id]) == ("web:1", "web:2")
+    assert (await api(f"GET /tasks/{old.id}"))[1]["Spec"]["ContainerSpec"]["Image"] == "web:1"
+
+
 async def test_a_task_says_what_it_waits_for(api: Api, cluster: FakeCluster) -> None:
     """`docker service ps` shows it, and who waits for `docker service create` reads it there."""
     await make_web(api)
