@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -15,14 +16,15 @@ from swarmpy.docker.optional_fields import Named
 from swarmpy.docker.parts import Document
 from swarmpy.docker_names import task_host
 from swarmpy.model.container import Container, ContainerNetwork, ContainerStatus, PortBinding
+from swarmpy.model.endpoints import Transport
 from swarmpy.model.network import BRIDGE, CONTAINER, PREDEFINED, mac_of
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.states import word
 from swarmpy.notation.port_numbers import parse_port_range
-from swarmpy.units import is_whole_number
 
 _EVERY: Final = "0.0.0.0"
 _DEFAULT: Final = "default"
+_PORT: Final = re.compile(r"([1-9][0-9]{0,4})/(tcp|udp)")
 _UP: Final = (ContainerStatus.RUNNING, ContainerStatus.PAUSED)
 
 
@@ -54,6 +56,12 @@ def network_names(one: Container) -> list[str]:
     """Return the names of the networks that a container is on."""
     names = {network.id: network.name for network in one.networks}
     return [names.get(joined.target, joined.target) for joined in one.config.task.networks] or [BRIDGE]
+
+
+def is_on_network(one: Container, ref: str) -> bool:
+    """Return whether a container is on the network with this name, id or id prefix."""
+    ids = (joined.target for joined in one.config.task.networks)
+    return ref in network_names(one) or (bool(ref) and any(network_id.startswith(ref) for network_id in ids))
 
 
 def network_mode(one: Container) -> str:
@@ -137,9 +145,16 @@ def mac_address(one: Container, network: ContainerNetwork) -> str:
     return chosen or (mac_of(ipaddress.IPv4Address(network.address)) if network.address and network.gateway else "")
 
 
-def _exposed(one: Container) -> list[str]:
-    asked = (f"{binding.target}/{word(binding.transport)}" for binding in one.config.ports)
-    return sorted({*map(with_protocol, one.inherited.ports), *asked})
+def exposed_ports(one: Container) -> list[PortBinding]:
+    """Return the ports that the image or the client exposes, and the published ones, without their host side.
+
+    Entries that are not a single valid port are left out: Go clients fail to decode a whole response that has one.
+    """
+    texts = (*one.inherited.ports, *given_fields(one).named("ExposedPorts"))
+    matches = (_PORT.fullmatch(with_protocol(text).lower()) for text in texts)
+    ports = {(int(match[1]), Transport[match[2].upper()]) for match in matches if match and int(match[1]) <= 65_535}
+    ports |= {(binding.target, binding.transport) for binding in (*one.config.ports, *one.ports)}
+    return [PortBinding(target, transport=transport) for target, transport in sorted(ports)]
 
 
 def with_protocol(port: str) -> str:
@@ -151,7 +166,7 @@ def _ports(one: Container) -> Mapping[str, Any]:
     """Return where each port is published, null for one that is exposed alone; nothing of a container that is down."""
     if one.state.status not in _UP:
         return Named()
-    return Named({**dict.fromkeys(_exposed(one)), **bindings_document(one.ports)})
+    return Named({**dict.fromkeys(bindings_document(exposed_ports(one))), **bindings_document(one.ports)})
 
 
 def bindings_document(bindings: Iterable[PortBinding]) -> dict[str, list[dict[str, str]]]:
@@ -176,10 +191,8 @@ def port_rows(one: Container) -> list[Document]:
         for binding in one.ports
     ]
     taken = {(row["PrivatePort"], row["Type"]) for row in published}
-    exposed = [port.partition("/") for port in (_exposed(one) if one.state.status in _UP else ())]
-    rest = [
-        {"PrivatePort": int(number), "Type": kind or "tcp"} for number, _, kind in exposed if is_whole_number(number)
-    ]
+    exposed = exposed_ports(one) if one.state.status in _UP else ()
+    rest = [{"PrivatePort": port.target, "Type": word(port.transport)} for port in exposed]
     return [*published, *(row for row in rest if (row["PrivatePort"], row["Type"]) not in taken)]
 
 

@@ -15,7 +15,7 @@ from swarmpy.docker.limits_request import limit_warnings, with_limits
 from swarmpy.docker.mount_request import asked_mounts
 from swarmpy.docker.network_request import asked_attachment, asked_links, attachment_warnings
 from swarmpy.docker.shared_memory import SHAREABLE, SHM
-from swarmpy.errors import invalid, not_supported
+from swarmpy.errors import invalid
 from swarmpy.model import network
 from swarmpy.model.container import ContainerConfig, Fitting, PortBinding, RestartRule
 from swarmpy.model.kernel import DOMAIN_NAME
@@ -40,20 +40,30 @@ from swarmpy.notation.pairs import host_entry
 from swarmpy.notation.privileges import device_mapping, parse_security_option
 
 _NO_LOG: Final = "none"
+_TERMINAL_CELLS: Final = range(65_536)
 _UNSET: Final[tuple[object, ...]] = (None, 0, -1, "", False, {}, [])
 _ON_IPV4: Final = {"::": "", "::1": "127.0.0.1"}
 """Which addresses of the node are as open as those of IPv6."""
 NO_ENTRYPOINT: Final = ("",)
 _DEFAULT_NETWORKS: Final = frozenset({"", "default", network.BRIDGE})
 _WITHOUT_EFFECT: Final[Mapping[str, str]] = {
+    "Annotations": "an annotation for the runtime",
     "BlkioDeviceReadBps": "a limit of a device",
     "BlkioDeviceReadIOps": "a limit of a device",
     "BlkioDeviceWriteBps": "a limit of a device",
     "BlkioDeviceWriteIOps": "a limit of a device",
     "BlkioWeightDevice": "a weight of a device",
+    "Cgroup": "the cgroup of another container",
     "CgroupParent": "a parent of the control group",
+    "CpuCount": "a CPU limit for Windows",
+    "CpuPercent": "a CPU limit for Windows",
     "CpuRealtimePeriod": "a share of real time",
     "CpuRealtimeRuntime": "a share of real time",
+    "IOMaximumBandwidth": "an I/O limit for Windows",
+    "IOMaximumIOps": "an I/O limit for Windows",
+    "KernelMemory": "a kernel memory limit",
+    "KernelMemoryTCP": "a kernel memory limit",
+    "StorageOpt": "a storage driver option",
     "UsernsMode": "a user namespace",
 }
 """What is kept and given back, and does nothing: the answer says so, as Docker's does of what its kernel lacks."""
@@ -93,7 +103,7 @@ def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool 
         networks=_networks(body, host, is_old=is_old),
         log_driver=asked_log(log.text("Type"), log.pairs("Config")),
     )
-    _refuse(host)
+    _check_host(host)
     restart = asked_restart(host.fields("RestartPolicy"))
     if host.flag("AutoRemove") and restart != RestartRule():
         raise invalid("can't create 'AutoRemove' container with restart policy")
@@ -130,6 +140,8 @@ def _warnings(body: Fields, host: Fields, lacking: Container[str]) -> tuple[str,
     if any(option.startswith(_LABELS) and option[6:] != "disable" for option in host.texts("SecurityOpt")):
         found.append("labels of SELinux (HostConfig.SecurityOpt) have no effect here")
     on_bridge = body if host.text("NetworkMode") in _DEFAULT_NETWORKS else endpoints.get(network.BRIDGE, Fields({}))
+    if endpoints.get(network.BRIDGE, Fields({})).fields("IPAMConfig").text("IPv4Address"):
+        found.append("a fixed address (IPAMConfig) has no effect on the network bridge: create a network for it")
     if on_bridge.text("MacAddress"):
         found.append("a link-layer address (MacAddress) has no effect on the network bridge: use one of your own")
     bindings = host.fields("PortBindings")
@@ -151,10 +163,32 @@ def log_warnings(name: str, options: Mapping[str, str]) -> list[str]:
     return [f"the log's option {option} {sentence}" for option, sentence in without_idle(options)[1].items()]
 
 
-def _refuse(host: Fields) -> None:
-    """Refuse what a container would do something else without."""
-    if host.raw("StorageOpt"):
-        raise not_supported("a size of a container's own files (--storage-opt)")
+def _check_host(host: Fields) -> None:
+    """Validate the fields of `HostConfig` that are only stored: a malformed one would break `inspect` in clients."""
+    host.pairs("StorageOpt")
+    if "" in host.pairs("Annotations"):
+        raise invalid("HostConfig.Annotations: an annotation needs a name")
+    if (isolation := host.text("Isolation")).casefold() not in ("", "default"):
+        raise invalid(f"HostConfig.Isolation: {isolation!r} is not available on Linux: leave it out")
+
+
+def asked_terminal_size(fields: Fields) -> tuple[int, int] | None:
+    """Return `ConsoleSize`, which is [height, width], as (width, height); None if it is unset."""
+    size = fields.items("ConsoleSize") or [0, 0]
+    if len(size) != 2:
+        raise invalid("ConsoleSize must be [height, width]")
+    return terminal_size(size[1], size[0]) if any(size) else None
+
+
+def terminal_size(width: object, height: object) -> tuple[int, int]:
+    """Return (width, height) if a terminal can have that size.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT.
+    """
+    if isinstance(width, int) and isinstance(height, int) and width in _TERMINAL_CELLS and height in _TERMINAL_CELLS:
+        return width, height
+    raise invalid(f"invalid terminal size: height and width must be whole numbers from 0 to {_TERMINAL_CELLS[-1]}")
 
 
 def _shared_memory(host: Fields, mounts: Iterable[Mount]) -> tuple[Mount, ...]:

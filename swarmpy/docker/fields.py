@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 
 from swarmpy.errors import invalid
 
 _NANO: Final = 1_000_000_000
+_INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
+_MAX_NUMBER: Final = 2**64
 
 
 class Fields:
@@ -54,17 +57,17 @@ class Fields:
         value = self.raw(name)
         if value is None:
             return default
-        if isinstance(value, str) and value.lstrip("-").isdecimal():
-            return int(value)
-        if isinstance(value, bool) or not isinstance(value, int | float) or value != int(value):
-            raise self._wrong(name, "a whole number")
+        if isinstance(value, str) and _INTEGER.fullmatch(value):
+            value = int(value)
+        if not _is_number(value) or value != int(value):
+            raise self._wrong(name, "a whole number of at most 64 bits")
         return int(value)
 
     def number(self, name: str, default: float = 0.0) -> float:
         value = self.raw(name)
         if value is None:
             return default
-        if isinstance(value, bool) or not isinstance(value, int | float):
+        if not _is_number(value):
             raise self._wrong(name, "a number")
         return float(value)
 
@@ -129,3 +132,8 @@ class Fields:
 
     def _wrong(self, name: str, kind: str) -> Exception:
         return invalid(f"{self._at(name)} is not {kind}")
+
+
+def _is_number(value: object) -> bool:
+    """Return whether `value` is a number that fits in 64 bits; Python's JSON also parses NaN and Infinity."""
+    return isinstance(value, int | float) and not isinstance(value, bool) and abs(value) <= _MAX_NUMBER

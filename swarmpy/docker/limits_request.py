@@ -72,7 +72,7 @@ def with_limits(config: ContainerConfig, asked: Fields) -> ContainerConfig:
 def _check(limits: Resources, reserved: int, fitting: Fitting) -> None:
     """Refuse what Docker's engine refuses, in its words."""
     memory, swap = limits.memory_bytes, fitting.swap_bytes
-    if 0 < memory < _LEAST_MEMORY:
+    if memory and memory < _LEAST_MEMORY:
         raise invalid("Minimum memory limit allowed is 6MB")
     if memory and reserved > memory:
         raise invalid("Minimum memory limit can not be less than memory reservation limit, see usage")
@@ -80,6 +80,8 @@ def _check(limits: Resources, reserved: int, fitting: Fitting) -> None:
         raise invalid("You should always set the Memory limit when using Memoryswap limit, see usage")
     if 0 < swap < memory:
         raise invalid("Minimum memoryswap limit should be larger than memory limit, see usage")
+    if fitting.cpu_shares < 0:
+        raise invalid(f"invalid CPU shares ({fitting.cpu_shares}): the value must be a positive integer")
     if 0 < fitting.cpu_quota_us < _LEAST_QUOTA_US:
         raise invalid("CPU cfs quota can not be less than 1ms (i.e. 1000)")
     if fitting.cpu_period_us and fitting.cpu_period_us not in _PERIODS_US:

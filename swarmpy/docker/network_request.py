@@ -99,6 +99,10 @@ def is_local(body: Fields) -> bool:
 def network_warnings(body: Fields) -> list[str]:
     """Return a sentence for each thing that is asked of a network and has no effect."""
     found = []
+    if not body.flag("EnableIPv4", default=True):
+        found.append("IPv4 cannot be disabled: the network has IPv4 addresses")
+    if (driver := body.fields("IPAM").text("Driver")) not in ("", "default"):
+        found.append(f"the IPAM driver {driver} has no effect here: the built-in one assigns the addresses")
     if body.flag("EnableIPv6") or any(map(_is_ipv6, _ranges(body))):
         found.append("there are no IPv6 addresses here: the network has IPv4 alone")
     if not is_local(body) and (left_out := without_dockers(body.pairs("Options"))[1]):

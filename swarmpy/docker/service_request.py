@@ -101,6 +101,7 @@ def service_warnings(body: Fields) -> list[str]:
         if _is_sctp(row)
     ]
     found += _memory_warnings(template.fields("Resources"))
+    found += _ignored_resources(template.fields("Resources"))
     found += health_warnings(template.fields("ContainerSpec").fields("Healthcheck"))
     return found + [f"{name} has no effect here" for name in without_effect(template.fields("ContainerSpec"))]
 
@@ -208,6 +209,20 @@ def _memory_warnings(resources: Fields) -> list[str]:
         return []
     amounts = f"{human_bytes(reserved)} of memory is reserved, the limit, and not {human_bytes(asked)}"
     return [f"{amounts}: no task gets more"]
+
+
+def _ignored_resources(resources: Fields) -> list[str]:
+    """Return warnings for swap settings, and for reservations of a particular device."""
+    named = (row.fields("NamedResourceSpec") for row in resources.fields("Reservations").rows("GenericResources"))
+    return [
+        *(
+            f"{one.text('Kind')}={one.text('Value')} reserves any one {one.text('Kind')}: "
+            "a service cannot choose a resource by name; use a placement constraint"
+            for one in named
+            if one
+        ),
+        *(f"Resources.{name} has no effect here" for name in ("SwapBytes", "MemorySwappiness") if resources.has(name)),
+    ]
 
 
 def _generic(fields: Fields) -> dict[str, int]:

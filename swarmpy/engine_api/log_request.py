@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 
 from swarmpy.client.log_lines import LogLine
@@ -38,7 +39,7 @@ class AskedLogs:
             follow=call.switch("follow"),
             timestamps=call.switch("timestamps"),
             details=call.switch("details"),
-            tail=int(tail) if is_whole_number(tail) else None,
+            tail=min(int(tail), sys.maxsize) if is_whole_number(tail) else None,
             since=call.moment("since"),
             until=call.moment("until"),
         )

@@ -24,8 +24,8 @@ def _code(word: str) -> int:
     if name == word and len(word) == 1 and word.isascii():
         return ord(word)
     if name != word and len(name) == 1:
-        if name.isascii() and name.isalpha():
-            return ord(name.lower()) - ord("a") + 1
+        if name.isascii() and name.islower():
+            return ord(name) - ord("a") + 1
         if name in _CONTROL:
             return _CONTROL[name]
     raise invalid(f'unknown key "{word}": use characters and ctrl-a to ctrl-z, separated by commas')

@@ -79,8 +79,6 @@ class Command:
         try:
             await self._tasks.exec(self._id, self.id, process, terminal=asked.tty, **paths)
             try:
-                if asked.size is not None and asked.tty:
-                    await self._tasks.resize(self._id, *asked.size, exec_id=self.id)
                 self.pid = await self._tasks.start(self._id, self.id)
             except BaseException:
                 await asyncio.shield(self._forget())
@@ -225,7 +223,7 @@ async def _process(api: ContainerApi, container: Container, asked: Executing) ->
     if spec is None:
         raise precondition(f"container {asked.ref} has lost its runtime spec; start it again")
     capabilities = api.containers.preparation.capabilities() if asked.privileged else None
-    process = exec_process(spec, asked.command, terminal=asked.tty, capabilities=capabilities)
+    process = exec_process(spec, asked.command, terminal=asked.tty, capabilities=capabilities, size=asked.size)
     home = ""
     if asked.user:
         accounts = await api.containers.rootfs.accounts_of(container.state.pid)

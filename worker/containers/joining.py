@@ -12,7 +12,7 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock
-from swarmpy.errors import SwarmError, invalid, not_found, precondition
+from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.worker.assignments import Assignment, OnNetwork
@@ -263,7 +263,13 @@ class Joining:
             others = (other for other in self._keeper.records.values() if other.id != wanted.id)
             if not (anew or starts or wanted.is_live) and networks.has_predecessor(rest, others):
                 return self._write(wanted)  # which will be gone when this one starts
-            given = await self._ask(rest)
+            try:
+                given = await self._ask(rest)
+            except SwarmError as error:
+                # Names take precedence over id prefixes, and only the managers know the cluster's names.
+                if error.code is not Code.NOT_FOUND or (expanded := self._local.with_full_ids(wanted)) == wanted:
+                    raise
+                return await self._join(expanded, starts=starts, anew=anew)
         return self._write(networks.joined(wanted, own, given))
 
     async def _ask(self, asked: Record) -> tuple[OnNetwork, ...]:

@@ -150,7 +150,11 @@ def joined(record: Record, own: Mapping[str, OnNetwork], given: Iterable[OnNetwo
             places.append(own[one.target] if one.target in own else next(rest))
             one = msgspec.structs.replace(one, target=places[-1].row.id)
         networks.append(one)
-    return msgspec.structs.replace(_to_be_on(record, tuple(networks)), networks=tuple(places))
+    # Clients may refer to one network twice: by id as the network mode, and by name with the endpoint's settings.
+    distinct = tuple({one.target: one for one in networks}.values())
+    return msgspec.structs.replace(
+        _to_be_on(record, distinct), networks=tuple({one.row.id: one for one in places}.values())
+    )
 
 
 def of_cluster(record: Record, own: Container[str]) -> Record:
@@ -213,7 +217,9 @@ def _networks(record: Record) -> Networks:
 
 def _id_of(record: Record, name: str) -> str:
     """Return the id of a network that a container is on; of any other what it was called."""
-    return next((one.row.id for one in record.networks if name in (one.row.name, one.row.id)), name)
+    return next(
+        (one.row.id for one in record.networks if name in (one.row.name, one.row.id, short_id(one.row.id))), name
+    )
 
 
 def _to_be_on(record: Record, networks: Networks) -> Record:

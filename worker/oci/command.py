@@ -32,7 +32,7 @@ def program(container: ContainerSpec, image: ImageDefaults) -> tuple[str, ...]:
     entrypoint = container.command or image.entrypoint or ()
     arguments = container.args or (() if container.command else image.cmd or ())
     words = (*(() if entrypoint == _NO_ENTRYPOINT else entrypoint), *arguments)
-    if not words or not words[0]:
+    if not words:
         raise invalid("neither the image nor the service says what to run: give a command")
     return words
 

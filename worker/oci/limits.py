@@ -19,6 +19,8 @@ _FEWEST_SHARES: Final = 2
 _UNLIMITED: Final = 2**64 - 1
 USUAL_OPEN_FILES: Final = 1024
 _NANO: Final = 10**9
+_MAX_SHARES: Final = 262_144
+_MAX_BYTES: Final = 2**63 - 1
 # zero, null, urandom, random, the controlling terminal and the console: harmless, and nothing runs without them.
 _CHARACTER_DEVICES: Final = ((1, 5), (1, 3), (1, 9), (1, 8), (5, 0), (5, 1))
 DEFAULT_SYSCTLS: Final[Mapping[str, str]] = MappingProxyType(
@@ -62,7 +64,7 @@ def _cpu(task: TaskSpec, fitting: Fitting) -> dict[str, Any]:
     chosen = {
         "period": fitting.cpu_period_us,
         "quota": fitting.cpu_quota_us,
-        "shares": fitting.cpu_shares,
+        "shares": fitting.cpu_shares and min(max(fitting.cpu_shares, _FEWEST_SHARES), _MAX_SHARES),
         "cpus": fitting.cpus,
         "mems": fitting.memory_nodes,
     }
@@ -72,13 +74,13 @@ def _cpu(task: TaskSpec, fitting: Fitting) -> dict[str, Any]:
 def _memory(task: TaskSpec, fitting: Fitting, abilities: Abilities) -> dict[str, Any]:
     """Return the limits of memory. A reservation is what is not taken back first.
 
-    Swap is limited along with memory unless more is asked for: a limit that swaps is none.
+    By default a container may use as much swap as memory, as in Docker: a peak that survives there survives here.
     """
     memory: dict[str, Any] = {}
     if task.limits.memory_bytes:
         memory["limit"] = task.limits.memory_bytes
         if abilities.swap_limit:
-            memory["swap"] = fitting.swap_bytes or task.limits.memory_bytes
+            memory["swap"] = fitting.swap_bytes or min(2 * task.limits.memory_bytes, _MAX_BYTES)
     if task.reservations.memory_bytes:
         memory["reservation"] = task.reservations.memory_bytes
     if fitting.swappiness is not None:

@@ -48,14 +48,19 @@ def exec_process(
     *,
     terminal: bool = False,
     capabilities: frozenset[str] | None = None,
+    size: tuple[int, int] | None = None,
 ) -> dict[str, Any]:
     """Return the process of a command run in a container beside its own: as its own, but for what it runs.
 
     Args:
         spec: the container's spec.
         capabilities: those of a command that is to be less confined than the container.
+        size: the initial width and height of its terminal.
     """
     process = {**spec["process"], "args": list(command), "terminal": terminal}
+    process.pop("consoleSize", None)
+    if terminal and size is not None:
+        process["consoleSize"] = {"width": size[0], "height": size[1]}
     if capabilities is not None:
         process["capabilities"] = {kind: list(ordered(capabilities)) for kind in ("bounding", "effective", "permitted")}
         process.pop("apparmorProfile", None)

@@ -12,7 +12,7 @@ from swarmpy.cli.output.filters import filter_option, matches_name, parse_filter
 from swarmpy.cli.output.lists import list_options, show_list
 from swarmpy.cli.output.table import shorten
 from swarmpy.cli.session import Session
-from swarmpy.docker.container_network import has_port, network_names, ports_text
+from swarmpy.docker.container_network import exposed_ports, has_port, is_on_network, network_names, ports_text
 from swarmpy.docker.container_summary import container_summary, labels_of
 from swarmpy.docker.text import ago, timestamp
 from swarmpy.errors import invalid
@@ -140,13 +140,13 @@ def matches(one: Container, wanted: Mapping[str, Sequence[str]], times: Mapping[
         "ancestor": lambda value: _is_of(one, value),
         "before": lambda value: one.created_at < times[value],
         "since": lambda value: one.created_at > times[value],
-        "expose": lambda value: has_port(value, one.ports, exposed=True),
+        "expose": lambda value: has_port(value, exposed_ports(one), exposed=True),
         "exited": lambda value: one.state.status is ContainerStatus.EXITED and str(one.state.exit_code) == value,
         "health": lambda value: one.state.health.name.lower() == value,
         "id": one.id.startswith,
         "is-task": lambda value: bool(one.service_id) is parse_switch(value),
         "name": lambda value: matches_name(one.name, (value,)) or matches_name(f"/{one.name}", (value,)),
-        "network": lambda value: value in (*network_names(one), *(net.target for net in one.config.task.networks)),
+        "network": lambda value: is_on_network(one, value),
         "publish": lambda value: has_port(value, one.ports),
         "status": lambda value: one.state.status.name.lower() == value,
         "volume": lambda value: any(value in (mount.source, mount.target) for mount in one.mounts),

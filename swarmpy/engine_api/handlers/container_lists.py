@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from swarmpy.docker.container_network import has_port, network_names
+from swarmpy.docker.container_network import exposed_ports, has_port, is_on_network
 from swarmpy.docker.container_summary import labels_of
 from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.call import Call, answer
@@ -81,14 +81,14 @@ def chosen(found: Sequence[Container], filters: queries.Filters) -> list[Contain
             "exited": lambda value: (
                 one.state.status is ContainerStatus.EXITED and str(one.state.exit_code or 0) == value
             ),
-            "expose": lambda value: has_port(value, one.ports, exposed=True),
+            "expose": lambda value: has_port(value, exposed_ports(one), exposed=True),
             "publish": lambda value: has_port(value, one.ports),
             "health": lambda value: one.state.health.name.lower() == value,
             "id": lambda value: container_ids.to_docker(one.id).startswith(value) or one.id.startswith(value),
             "is-task": lambda value: bool(one.service_id) is queries.switch(value),
             "name": lambda value: queries.fits("name", (value,), one.name, f"/{one.name}"),
             "isolation": lambda _: True,  # that of other systems
-            "network": lambda value: any(value in (n.id, n.name) for n in one.networks) or value in network_names(one),
+            "network": lambda value: is_on_network(one, value),
             "status": lambda value: one.state.status.name.lower() == value,
             "volume": lambda value: any(value in (mount.source, mount.target) for mount in one.mounts),
         }

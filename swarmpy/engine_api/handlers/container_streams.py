@@ -13,6 +13,7 @@ from aiohttp import web
 
 from swarmpy.client.containers import WaitFor
 from swarmpy.client.sessions import ContainerSession, Ended, Output, Ready
+from swarmpy.docker.container_request import terminal_size
 from swarmpy.docker.container_summary import labels_of
 from swarmpy.docker.figures import Look, figures_document
 from swarmpy.engine_api import container_ids
@@ -77,6 +78,7 @@ async def _attach(
     one = await call.client.containers.get(ref)
     tty = one.config.task.container.tty
     stream = call.switch("stream")
+    keys = parse_keys(call.query("detachKeys") or DEFAULT)  # before the connection stops being HTTP
     opening = await call.client.containers.attach(
         ref,
         awaits=True,
@@ -98,8 +100,7 @@ async def _attach(
                         data = line.data
                         await connection.write(data if raw else frame(STDERR if line.stderr else STDOUT, data))
             if stream:
-                keys = parse_keys(call.query("detachKeys") or DEFAULT) if tty else b""
-                await converse(connection, session, events, raw=raw, keys=keys)
+                await converse(connection, session, events, raw=raw, keys=keys if tty else b"")
     return await connection.close()
 
 
@@ -157,9 +158,7 @@ async def converse(
 
 async def resize(call: Call) -> web.Response:
     """Give the container's terminal another size, by whoever is at it."""
-    height, width = call.number("h"), call.number("w")
-    if height is None or width is None:
-        raise ApiError(400, "a terminal's size is needed: h, its lines, and w, its columns")
+    width, height = terminal_size(call.number("w"), call.number("h"))
     ref = await call.container()
     if not (await call.client.containers.get(ref)).state.pid:
         raise ApiError(409, f"container {call.part('id')} is not running")

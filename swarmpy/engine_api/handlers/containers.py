@@ -23,6 +23,7 @@ from swarmpy.docker.container_request import Asked, asked_container, asked_resta
 from swarmpy.docker.fields import Fields
 from swarmpy.docker.limits_request import limit_warnings, with_limits
 from swarmpy.docker.network_request import CHOSEN_MACS
+from swarmpy.docker_names import task_host
 from swarmpy.engine_api import container_ids
 from swarmpy.engine_api.call import Call, answer, done
 from swarmpy.engine_api.errors import ApiError, saying, start_words
@@ -40,6 +41,8 @@ from swarmpy.notation.images import named, with_tag
 from swarmpy.registry.platforms import Platform, parse_platform, rank
 
 _KINDS: Final = {"A": 1, "C": 0, "D": 2}
+_PLAIN_ALIASES: Final = (1, 45)
+"""Before this API version a container's `Aliases` on a user-defined network include its short id."""
 
 
 async def inspect(call: Call) -> web.Response:
@@ -53,6 +56,10 @@ async def inspect(call: Call) -> web.Response:
     document = shown(container_document(one, volumes), one)
     if not one.config.task.container.hostname and network_mode(one) == HOST:
         document["Config"]["Hostname"] = socket.gethostname()
+    if call.version < _PLAIN_ALIASES:
+        for endpoint in document["NetworkSettings"]["Networks"].values():
+            if endpoint["DNSNames"]:
+                endpoint["Aliases"] = list(dict.fromkeys((*endpoint["Aliases"], task_host(one.id))))
     document["ExecIDs"] = call.engine.execs.of(one.id) or None
     return answer((await sized(call, [document]))[0])
 

@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from aiohttp import web
 
 from swarmpy.client.sessions import Ended, Output, Ready, SessionEvent
+from swarmpy.docker.container_request import asked_terminal_size, terminal_size
 from swarmpy.engine_api import container_ids
 from swarmpy.engine_api.call import Call, answer, done
 from swarmpy.engine_api.errors import ApiError, start_words
@@ -32,14 +33,17 @@ async def create(call: Call) -> web.Response:
     command = body.texts("Cmd")
     if not command:
         raise ApiError(400, "No exec command specified")
-    privileged, size = body.flag("Privileged"), body.raw("ConsoleSize")
+    parse_keys(body.text("DetachKeys"))  # now, as the start can no longer respond with an error
+    if (workdir := body.text("WorkingDir")) and not workdir.startswith("/"):
+        raise ApiError(400, f"the working directory {workdir!r} is invalid: it must be an absolute path")
+    privileged = body.flag("Privileged")
     if privileged and call.project is not None:
         raise ApiError(403, "privileged commands are not allowed on this socket: its profile is project")
     made = Exec(
         one.id,
         command,
         env=body.texts("Env"),
-        workdir=body.text("WorkingDir"),
+        workdir=workdir,
         user=body.text("User"),
         tty=body.flag("Tty"),
         stdin=body.flag("AttachStdin"),
@@ -47,7 +51,7 @@ async def create(call: Call) -> web.Response:
         stderr=body.flag("AttachStderr"),
         privileged=privileged,
         detach_keys=body.text("DetachKeys"),
-        size=(size[1], size[0]) if size else None,
+        size=asked_terminal_size(body),
     )
     return answer({"Id": call.engine.execs.add(made)}, 201)
 
@@ -58,7 +62,8 @@ async def start(call: Call) -> web.StreamResponse:
     one = call.engine.execs.get(call.part("id"))
     if one.started:
         raise ApiError(409, f"exec {one.id} has been started already")
-    tty, size = body.flag("Tty"), body.raw("ConsoleSize")
+    tty = body.flag("Tty")
+    one.size = asked_terminal_size(body) or one.size
     if body.flag("Detach"):
         await call.engine.in_background(_run_alone(call, one))
         return done(200)
@@ -70,7 +75,7 @@ async def start(call: Call) -> web.StreamResponse:
         user=one.user,
         tty=one.tty,
         stdin=one.stdin,
-        size=(size[1], size[0]) if size else one.size,
+        size=one.size,
         exec_id=one.id,
         lend_pipes=True,
         privileged=one.privileged,
@@ -127,6 +132,7 @@ async def _run_alone(call: Call, one: Exec) -> AsyncGenerator[None]:
         workdir=one.workdir,
         user=one.user,
         tty=one.tty,
+        size=one.size,
         exec_id=one.id,
         privileged=one.privileged,
     )
@@ -144,7 +150,10 @@ async def _run_alone(call: Call, one: Exec) -> AsyncGenerator[None]:
 
 async def resize(call: Call) -> web.Response:
     one = call.engine.execs.get(call.part("id"))
-    one.size = (call.number("w") or 0, call.number("h") or 0)
+    size = terminal_size(call.number("w"), call.number("h"))
+    if one.exit_code is not None:
+        raise ApiError(409, f"exec {one.id} has already exited")
+    one.size = size
     if one.session is not None:
         await one.session.resize(*one.size)
     return done(200)

@@ -17,8 +17,10 @@ from swarmpy.client.known_networks import (
     remove_network,
     with_addresses,
 )
+from swarmpy.client.selection import TaskFilter
 from swarmpy.docker.container_network import mac_address, network_names
 from swarmpy.docker.network import Listed, as_asked, network_document
+from swarmpy.docker.network_members import members_document
 from swarmpy.docker.network_request import (
     CHOSEN_MACS,
     asked_attachment,
@@ -104,7 +106,23 @@ async def inspect(call: Call) -> web.Response:
         for joined in container.networks
         if joined.id == one.id and call.sees(container.config.task.container.labels)
     }
+    if call.switch("verbose") and one.scope == "swarm" and call.project is None:
+        document |= await _members(call, one.id)
     return answer(document)
+
+
+async def _members(call: Call, network_id: str) -> dict[str, Any]:
+    """Return `Services` and `Peers`; nothing on a worker that may not read the cluster."""
+    try:
+        listed = await call.client.services.list()
+    except SwarmError as error:
+        if error.code is not Code.FAILED_PRECONDITION:
+            raise
+        return {}
+    services = [one.service for one in listed if network_id in (on.target for on in one.service.spec.task.networks)]
+    ids = tuple(service.id for service in services)
+    tasks = await call.client.tasks.list(TaskFilter(service_ids=ids)) if ids else []
+    return members_document(network_id, services, tasks, await call.client.nodes.list())
 
 
 def _endpoint(container: Container, joined: ContainerNetwork) -> dict[str, Any]:

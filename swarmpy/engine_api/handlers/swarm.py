@@ -11,7 +11,7 @@ from swarmpy.client.results import NodeInfo
 from swarmpy.docker.cluster import asked_cluster, cluster_document
 from swarmpy.docker.fields import Fields
 from swarmpy.engine_api.call import Call, answer, done
-from swarmpy.engine_api.errors import NOT_IN_A_SWARM, ApiError, saying
+from swarmpy.engine_api.errors import NOT_IN_A_SWARM, ApiError, saying, translated
 from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.states import Availability, NodeRole, word
@@ -105,7 +105,12 @@ async def join(call: Call) -> web.Response:
 async def leave(call: Call) -> web.Response:
     if not (await call.client.node.info()).cluster_id:
         raise ApiError(503, "This node is not part of a swarm")
-    await call.client.node.leave(force=call.switch("force"))
+    try:
+        await call.client.node.leave(force=call.switch("force"))
+    except SwarmError as error:
+        if error.code is not Code.FAILED_PRECONDITION:
+            raise
+        raise ApiError(503, translated(error).message) from error
     return done(200)
 
 

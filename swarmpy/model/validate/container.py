@@ -105,10 +105,9 @@ def _entry(path: str, entry: str) -> Iterator[Problem]:
 
 
 def _user(path: str, container: ContainerSpec) -> Iterator[Problem]:
-    if container.user:
-        user, colon, group = container.user.partition(":")
-        if _USER.fullmatch(user) is None or (colon and _USER.fullmatch(group) is None):
-            yield Problem(f"{path}.user", f"{container.user!r} is not a user: write name, uid, name:group or uid:gid")
+    # Either part may be empty, as in `$UID:$GID` with a variable unset: root, and the user's own group.
+    if any(part and _USER.fullmatch(part) is None for part in container.user.split(":", 1)):
+        yield Problem(f"{path}.user", f"{container.user!r} is not a user: write name, uid, name:group or uid:gid")
     for number, group in enumerate(container.groups):
         if _USER.fullmatch(group) is None:
             yield Problem(f"{path}.groups[{number}]", f"{group!r} is not a group: write its name or number")

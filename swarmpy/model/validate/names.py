@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem
-from swarmpy.model.network import INGRESS, PREDEFINED
+from swarmpy.model.network import CONTAINER, INGRESS, PREDEFINED
 
 MAX_NAME: Final = 63
 MAX_ALIAS: Final = 253
@@ -62,15 +62,20 @@ def data_name(path: str, name: str, noun: str) -> Iterator[Problem]:
 def network_name(path: str, name: str, *, local: bool = False) -> Iterator[Problem]:
     """A network's name is none of those that every node has.
 
-    One of a single node (`local`) may be longer: what runs pipelines puts all that it knows of a job into it.
+    As in Docker, one of a single node (`local`) is nearly free text: CI runners build it from job names.
     """
-    most = MAX_LOCAL_NETWORK if local else MAX_NAME
-    if not name:
+    if not name.strip():
         yield Problem(path, "is missing: give the network a name")
-    elif len(name) > most or _NODE.fullmatch(name) is None:
+    elif local and (len(name) > MAX_LOCAL_NETWORK or not name.isprintable() or "/" in name):
+        yield Problem(
+            path, f"{name!r} is not a network name: use at most {MAX_LOCAL_NETWORK} printable characters, without /"
+        )
+    elif name.startswith(CONTAINER):
+        yield Problem(path, f"{name!r} would be taken for the network of a container: choose another name")
+    elif not local and (len(name) > MAX_NAME or _NODE.fullmatch(name) is None):
         yield Problem(
             path,
-            f"{name!r} is not a network name: use at most {most} letters, digits, -, _ and .,"
+            f"{name!r} is not a network name: use at most {MAX_NAME} letters, digits, -, _ and .,"
             " with a letter or digit at both ends",
         )
     elif name.casefold() in (*PREDEFINED, INGRESS):

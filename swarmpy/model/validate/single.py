@@ -27,6 +27,8 @@ def _problems(config: ContainerConfig) -> Iterator[Problem]:
     container, rule = config.task.container, config.restart
     if config.auto_remove and rule.kind is not RestartKind.NO:
         yield Problem("", "a container cannot be removed by --rm when it ends and restarted by --restart: choose one")
+    if rule.most < 0:
+        yield Problem("", "invalid restart policy: maximum retry count cannot be negative")
     if rule.most and rule.kind is not RestartKind.ON_FAILURE:
         yield Problem("", "the number of restarts means something for --restart on-failure only")
     if not container.image:

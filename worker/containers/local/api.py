@@ -90,6 +90,11 @@ class NetworkApi:
     async def _subnet(self, spec: NetworkSpec) -> IPv4Network:
         if not spec.subnet:
             return await self._around.free_subnet()
+        if not spec.is_lan and (own := (await self._around.bridge()).network).overlaps(IPv4Network(spec.subnet)):
+            raise invalid(
+                f"the subnet {spec.subnet} overlaps with {own}, this node's own range: take another, "
+                "or move that range with address-pools in [network] of node.toml"
+            )
         # The node is on its LAN itself, as it should be.
         check_apart(spec, self._networks.rows.values(), () if spec.is_lan else await self._around.occupied())
         return IPv4Network(spec.subnet)

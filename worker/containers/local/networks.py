@@ -13,7 +13,8 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.files import make_directory, write_atomic
-from swarmpy.model.network import PARENT, Network
+from swarmpy.ids import SHORT_ID_LENGTH
+from swarmpy.model.network import PARENT, Network, is_mode
 from swarmpy.worker.assignments import OnNetwork
 from swarmpy.worker.containers.local.addresses import places
 from swarmpy.worker.containers.record import Record
@@ -53,9 +54,27 @@ class LocalNetworks:
         rows = [row for row in [*self._rows.values()] if row.gateway and not row.spec.is_lan]  # threads ask, too
         return tuple(IPv4Interface(f"{row.gateway}/{IPv4Network(row.subnet).prefixlen}") for row in rows)
 
-    def find(self, ref: str) -> Network | None:
-        """Return the network of an id or a name; None if there is none."""
-        return self._rows.get(ref) or next((row for row in self._rows.values() if row.name == ref), None)
+    def find(self, ref: str, min_prefix: int = SHORT_ID_LENGTH) -> Network | None:
+        """Return the network of an id, a name or a unique id prefix; None if there is none.
+
+        Args:
+            min_prefix: the shortest prefix that counts. A very short one may be the name of a cluster network.
+        """
+        exact = self._rows.get(ref) or next((row for row in self._rows.values() if row.name == ref), None)
+        prefixed = [row for row in self._rows.values() if len(ref) >= min_prefix and row.id.startswith(ref)]
+        return exact or (prefixed[0] if len(prefixed) == 1 else None)
+
+    def with_full_ids(self, record: Record) -> Record:
+        """Return a container in which every prefix of the id of one of these networks is replaced by the id."""
+        task = record.config.task
+        networks = tuple(
+            msgspec.structs.replace(joined, target=found.id)
+            if not is_mode(joined.target) and (found := self.find(joined.target, min_prefix=1))
+            else joined
+            for joined in task.networks
+        )
+        config = msgspec.structs.replace(record.config, task=msgspec.structs.replace(task, networks=networks))
+        return msgspec.structs.replace(record, config=config)
 
     def parent_of(self, configuration: str) -> str:
         """Return the link that a configuration of this node names for LANs; empty if there is none."""

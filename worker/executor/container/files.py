@@ -29,6 +29,7 @@ from swarmpy.worker.network.resolver import Resolver
 from swarmpy.worker.oci.facts import Bind
 
 _MODE: Final = 0o644
+_NODE_HOSTS: Final = Path("/etc/hosts")
 _IDENTITY: Final = ("name", "digest", "manifest_digest", "config_digest", "chain_id", "size_bytes")
 _MARK: Final = ".dockerenv"
 """By such a file at their root programs tell that they run in a container: Testcontainers finds its others by that."""
@@ -155,10 +156,11 @@ class ContainerFiles:
             SwarmError: FAILED_PRECONDITION, a line is about the node, which the container cannot reach.
         """
         own = ((address, _whole_and_short(hostname, domain)) for address in attachment.own)
-        rows = [*_LOCAL_NAMES, *own, *(_host_row(entry, attachment.node) for entry in hosts)]
+        inherited = "" if attachment.netns else _node_hosts()
+        rows = [*(() if inherited else _LOCAL_NAMES), *own, *(_host_row(entry, attachment.node) for entry in hosts)]
         texts = {
             "hostname": f"{hostname}\n",
-            "hosts": "".join(f"{address}\t{' '.join(names)}\n" for address, names in rows),
+            "hosts": inherited + "".join(f"{address}\t{' '.join(names)}\n" for address, names in rows),
             "resolv.conf": resolver_text(attachment.resolver),
             _MARK: "",
         }
@@ -231,6 +233,17 @@ def resolver_text(resolver: Resolver) -> str:
     if resolver.options:
         lines.append(f"options {' '.join(resolver.options)}")
     return "".join(f"{line}\n" for line in lines)
+
+
+def _node_hosts() -> str:
+    """Return the node's hosts file, which a container on the host network starts from; empty if there is none."""
+    try:
+        text = _NODE_HOSTS.read_text(errors="replace").rstrip()
+    except FileNotFoundError:
+        return ""
+    except OSError as error:
+        raise precondition(f"cannot read {_NODE_HOSTS} for a container on the host network: {error}") from error
+    return f"{text}\n" if text else ""
 
 
 def _whole_and_short(hostname: str, domain: str) -> tuple[str, ...]:

@@ -309,7 +309,7 @@ def test_a_port_without_a_protocol_is_tcps() -> None:
         DB, config=msgspec.structs.replace(DB.config, given=given), inherited=Inherited(ports=("5432", "9187"))
     )
     assert shown(one, "{{json .Config.ExposedPorts}}") == '{"5432/tcp":{},"81/tcp":{},"9187/tcp":{}}'
-    assert shown(one, "{{range $port, $_ := .NetworkSettings.Ports}}{{$port}} {{end}}") == "5432/tcp 9187/tcp "
+    assert shown(one, "{{range $port, $_ := .NetworkSettings.Ports}}{{$port}} {{end}}") == "5432/tcp 81/tcp 9187/tcp "
 
 
 def test_a_row_of_the_list() -> None:

@@ -373,7 +373,7 @@ def test_gpus_are_given_by_the_runtime_for_them() -> None:
             {"HostConfig": {"Mounts": [{"Type": "tmpfs", "Target": "/x", "TmpfsOptions": {"Options": 5}}]}},
             "TmpfsOptions.Options is not a list",
         ),
-        ({"HostConfig": {"StorageOpt": {"size": "1G"}}}, "--storage-opt"),
+        ({"HostConfig": {"StorageOpt": ["size"]}}, "StorageOpt is not an object"),
         (
             {"HostConfig": {"DeviceRequests": [{"Driver": "amd", "Count": 1, "Capabilities": [["gpu"]]}]}},
             "the device driver amd .* is not supported",

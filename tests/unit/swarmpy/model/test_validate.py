@@ -185,7 +185,7 @@ def test_services_and_tasks(found: dict[str, str], path: str, sentence: str) -> 
         (container(env=("A=1", "=x")), "env[1]", "has no name"),
         (container(env=("A={{.Task.Slo}}",)), "env[0]", "{{.Task.Slo}} is not known: use one of .Service.ID"),
         (container(user="a:b:c"), "user", "write name, uid"),
-        (container(user=":x"), "user", "write name, uid"),
+        (container(user=":x y"), "user", "write name, uid"),
         (container(groups=("a b",)), "groups[0]", "is not a group"),
         (container(stop_signal="SIGNOPE"), "stop_signal", "is not a signal"),
         (container(stop_signal="99"), "stop_signal", "is not a signal"),

@@ -20,8 +20,13 @@ def test_what_a_single_container_asks_for_comes_beside_what_services_can() -> No
     assert found["blockIO"] == {"weight": 300}
 
 
-def test_swap_is_limited_along_with_memory_unless_more_is_asked_for() -> None:
-    assert resources(TASK, Abilities(arch="amd64"))["memory"]["swap"] == 64 * MB
+def test_default_swap_equals_the_memory_limit_as_in_docker() -> None:
+    assert resources(TASK, Abilities(arch="amd64"))["memory"]["swap"] == 128 * MB
+
+
+def test_cpu_shares_are_clamped_to_the_range_of_the_kernel() -> None:
+    for asked, given in ((1, 2), (10**9, 262_144)):
+        assert resources(TASK, Abilities(arch="amd64"), (), Fitting(cpu_shares=asked))["cpu"]["shares"] == given
 
 
 def test_what_the_control_groups_do_not_have_is_left_out() -> None:

@@ -142,5 +142,6 @@ def test_a_command_beside_runs_as_the_container_does() -> None:
     assert process["user"] == spec["process"]["user"]
     assert process["capabilities"] == spec["process"]["capabilities"]
     assert spec["process"]["args"] == ["serve"]
+    assert exec_process(spec, ("true",), terminal=True, size=(80, 24))["consoleSize"] == {"width": 80, "height": 24}
     freed = exec_process(spec, ("true",), capabilities=frozenset({"CAP_SYS_ADMIN", "CAP_CHOWN"}))
     assert freed["capabilities"]["effective"] == ["CAP_CHOWN", "CAP_SYS_ADMIN"]

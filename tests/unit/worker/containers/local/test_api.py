@@ -96,6 +96,13 @@ async def test_two_that_are_made_at_once_get_different_subnets(tmp_path: Path) -
         assert len({one.subnet for one in made}) == 2
 
 
+async def test_a_name_is_free_text_as_in_docker(tmp_path: Path) -> None:
+    async with user_api(tmp_path) as node:
+        networks = api(node, tmp_path / "kept")
+        for name in ("a b", "_job_", "ci@7"):
+            assert await networks.create(spec(name)) == networks.get(name)
+
+
 async def test_what_cannot_be_made_is_refused(tmp_path: Path) -> None:
     async with user_api(tmp_path) as node:
         networks = api(node, tmp_path / "kept")
@@ -103,7 +110,8 @@ async def test_what_cannot_be_made_is_refused(tmp_path: Path) -> None:
         assert (await refused(networks.create(spec("front")))).code is Code.ALREADY_EXISTS
         assert "overlaps" in (await refused(networks.create(spec("back", subnet="10.5.0.0/25")))).message
         assert "needs a swarm" in (await refused(networks.create(spec("all", driver=NetworkDriver.OVERLAY)))).message
-        assert (await refused(networks.create(spec("no good")))).code is Code.INVALID_ARGUMENT
+        assert (await refused(networks.create(spec("no/good")))).code is Code.INVALID_ARGUMENT
+        assert "address-pools" in (await refused(networks.create(spec("own", subnet="172.18.0.0/16")))).message
         assert [one.name for one in networks.list()] == ["front"]
 
 

@@ -34,6 +34,16 @@ async def test_networks_of_this_node_need_no_managers(tmp_path: Path, member: bo
         assert at.managers.known == {}
 
 
+@pytest.mark.parametrize("member", [True, False])
+@pytest.mark.parametrize("refs", [["own-mine-and"], ["own-m"], ["own-mine-and-more", "mine-and-more"]])
+async def test_a_network_is_joined_once_by_name_id_or_prefix(tmp_path: Path, member: bool, refs: list[str]) -> None:
+    async with node(tmp_path, member=member) as at:
+        at.make_own("mine-and-more")
+        made = await at.create("db", *refs)
+        assert [one.target for one in made.config.task.networks] == ["own-mine-and-more"]
+        assert len(made.networks) == 1
+
+
 async def test_a_container_may_be_on_networks_of_both_kinds(tmp_path: Path) -> None:
     async with node(tmp_path) as at:
         at.make_own("mine")

@@ -43,6 +43,13 @@ def test_a_whole_name_is_found_as_such_and_in_short(tmp_path: Path, hostname: st
     assert (files.names / "hostname").read_text() == f"{hostname}\n"
 
 
+def test_host_network_starts_from_the_hosts_file_of_the_node(tmp_path: Path) -> None:
+    files = ContainerFiles(tmp_path)
+    files.make()
+    files.write_names("web", Attachment("", ""), ("db:10.0.0.7",))
+    assert (files.names / "hosts").read_text() == Path("/etc/hosts").read_text().rstrip() + "\n10.0.0.7\tdb\n"
+
+
 def test_programs_can_tell_that_they_run_in_a_container(tmp_path: Path) -> None:
     files = ContainerFiles(tmp_path)
     files.make()
