@@ -16,6 +16,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, Changes
@@ -36,6 +37,7 @@ from swarmpy.worker.timers import Timers
 
 RETRY_BASE_S: Final = 0.1
 RETRY_CAP_S: Final = 8.0
+PREDECESSOR_POLL_S: Final = 0.1
 _log = structlog.get_logger()
 
 
@@ -322,9 +324,26 @@ class TaskRunner:
             held.timer.cancel()
             held.timer = None
         following = step(held.facts(settled=self._draining.settled, busy=self._draining.busy), self._clock.monotonic())
+        if following.operation is Operation.START and self._must_wait_for_predecessor(held):
+            following = Step(Operation.WAIT, self._clock.monotonic() + PREDECESSOR_POLL_S)
         if following.operation is Operation.WAIT and following.until_s < NEVER:
             held.timer = self._timers.at(following.until_s, lambda: self._poke(held))
         return following
+
+    def _must_wait_for_predecessor(self, held: Held) -> bool:
+        """Return whether the task writes data while an earlier task of its slot is still stopping on this node.
+
+        Managers order the two, unless they had given the earlier one up: its node was down, and has just come back.
+        """
+        task = held.assignment
+        if task.local or held.status.state is not TaskState.READY or not writable_mounts(task.version.task):
+            return False
+        return any(
+            other.is_withdrawn
+            and other.process in (Process.RUNNING, Process.UNKNOWN)
+            and (other.assignment.version.name, other.assignment.place) == (task.version.name, task.place)
+            for other in self._held.values()
+        )
 
     async def _drive(self, held: Held) -> None:
         try:

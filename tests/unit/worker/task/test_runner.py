@@ -14,6 +14,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort
+from swarmpy.model.spec import Mount
 from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, Changes
@@ -366,3 +367,17 @@ async def test_a_malformed_check_costs_the_node_no_port(desk: Desk) -> None:
     assert (desk.status().state, desk.status().error) == (TaskState.REJECTED, refused.message)
     assert desk.executor.calls[-1] == "release a"
     assert desk.executor.ports == set()
+
+
+@pytest.mark.parametrize(("read_only", "state"), [(False, TaskState.READY), (True, TaskState.RUNNING)])
+async def test_a_task_that_writes_data_waits_for_its_stopping_predecessor(desk, read_only, state):
+    mounts = (Mount(source="/srv/db", target="/data", read_only=read_only),)
+    desk.executor.answers_signals = False
+    await desk.put(assignment("old", mounts=mounts))
+    await desk.want(TaskState.SHUTDOWN, "old")
+    await desk.put(assignment("new", mounts=mounts))
+    await desk.clock.advance(5)
+    assert desk.status("new").state is state
+    desk.executor.exit("old", 0)
+    await desk.clock.advance(1)
+    assert desk.status("new").state is TaskState.RUNNING
