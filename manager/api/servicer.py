@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Any, Protocol, cast
 
 from swarmpy.api.v1 import control_pb2 as pb
@@ -24,6 +25,7 @@ from swarmpy.manager.api.paging import fill_page
 from swarmpy.manager.api.services import Services
 from swarmpy.manager.api.snapshots import save_snapshot
 from swarmpy.manager.api.tasks import Tasks
+from swarmpy.manager.api.volume_claims import release
 from swarmpy.manager.api.watch import watch
 from swarmpy.manager.rebalance import Plan
 from swarmpy.manager.store.store import Store
@@ -166,6 +168,10 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         plan = self._placer().plan_moves
         service = await self._services.rebalance(request.ref, plan, _request_id(request))
         return pb.RebalanceServiceResponse(service=_service(service), note="" if service.moves else plan(service).note)
+
+    async def ReleaseService(self, request: pb.ReleaseServiceRequest, context: Any) -> pb.ReleaseServiceResponse:
+        change = partial(release, request.ref, request.slot)
+        return pb.ReleaseServiceResponse(slots=await self._store.update(change, request_id=_request_id(request)))
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> pb.ListServicesResponse:
         found = self._services.list(request.filter, request.page)

@@ -22,6 +22,7 @@ from swarmpy.manager.dispatcher.roll_call import RollCall
 from swarmpy.manager.dispatcher.session import WorkerSession, keys_of, place_of
 from swarmpy.manager.dispatcher.statuses import StatusWriter
 from swarmpy.manager.dispatcher.templates import Templates
+from swarmpy.manager.dispatcher.volume_claims import ClaimRecorder
 from swarmpy.manager.store.commit import Change, Commit
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
@@ -65,6 +66,7 @@ class Dispatcher:
         self.watermark = Watermark()
         self.templates = Templates()
         self.roll_call = RollCall(clock)
+        self.claims = ClaimRecorder(store)
         self._heartbeats = Heartbeats()
         self._pacing = Pacing(clock)
         self._sessions: dict[str, WorkerSession] = {}
@@ -84,6 +86,7 @@ class Dispatcher:
                 group.create_task(self._publish_endpoints())
                 group.create_task(self._mark_silent_nodes())
                 group.create_task(self._orphans.run())
+                group.create_task(self.claims.run())
         finally:
             self._watch = None
             self._end_all(self._refusal("this manager does not lead any more: try another one"))
@@ -129,6 +132,7 @@ class Dispatcher:
             older.make_way(session, node, self._clock.monotonic())
         self._sessions[session.node_id] = session
         self.roll_call.came(session.node_id)
+        self.claims.set_volumes(session.node_id, None)
         self.beat(session)
         return older
 
@@ -305,6 +309,7 @@ class Dispatcher:
 
     def _forget(self, node_id: str) -> None:
         self._heartbeats.forget(node_id)
+        self.claims.set_volumes(node_id, None)
         self.roll_call.give_up(node_id)
         self.leave_endpoints(node_id)
 

@@ -174,6 +174,9 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         elif kind == "unserved_ports":
             ports = tuple(from_proto(port, UnservedPort) for port in message.unserved_ports.ports)
             await self._dispatcher.note(session.node_id, features.UNSERVED_PORTS, unserved_ports=ports)
+        elif kind == "local_volumes":
+            volumes = message.local_volumes
+            self._dispatcher.claims.set_volumes(session.node_id, None if volumes.too_many else volumes.names)
         elif kind == "security":
             security = from_proto(message.security, NodeSecurity)
             await self._dispatcher.note(session.node_id, features.ROOT_ROTATION, security=security)

@@ -7,7 +7,7 @@ import re
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
@@ -20,14 +20,17 @@ from swarmpy.manager.rebalance import Plan
 from swarmpy.manager.scheduler.explain import verdicts
 from swarmpy.manager.scheduler.filters import Demand, accepts_tasks
 from swarmpy.manager.scheduler.moves import plan
+from swarmpy.manager.scheduler.near_data import place_near_data, predecessor_is_stopping
 from swarmpy.manager.scheduler.nodes import Fleet, Need, Seat, need_of
 from swarmpy.manager.scheduler.place import Dealer, Placement, place_pinned, succeed
 from swarmpy.manager.store.commit import Change, Commit
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import CompactedError, Watch
 from swarmpy.manager.update_policy import policy
+from swarmpy.manager.volume_affinity import Affinity, affinity_of, can_store_claims, has_affinity
+from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.states import NodeState, TaskState, UpdateOrder
@@ -79,7 +82,7 @@ class Scheduler:
     async def run(self) -> None:
         """Schedule until cancelled."""
         while True:
-            with self._store.watch(NODES, SERVICE_VERSIONS, TASKS) as watch:
+            with self._store.watch(NODES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS) as watch:
                 self._start_over()
                 try:
                     while True:
@@ -140,8 +143,7 @@ class Scheduler:
                 self._fleet.remove_node(node_change.id)
             else:
                 self._fleet.set_node(node_change.after)
-                if _may_help(node_change):
-                    self._room_appeared = True
+            self._room_appeared |= _may_help(node_change)
         for version_change in commit.of(SERVICE_VERSIONS):
             if version_change.after is None:
                 self._demands.pop(version_change.id, None)
@@ -149,6 +151,8 @@ class Scheduler:
                 self._fleet.forget_version(version_change.id)
         for task_change in commit.of(TASKS):
             self._take_task(task_change)
+        # A claim that was released, or whose volume is gone, no longer keeps a task waiting.
+        self._room_appeared |= any(change.before is not None for change in commit.of(VOLUME_CLAIMS))
 
     def _take_task(self, change: Change[Task]) -> None:
         before, after = change.before, change.after
@@ -189,26 +193,55 @@ class Scheduler:
             if not some or demand is None:
                 self._groups.pop(version_id, None)
                 return False
-            if some[0].pinned_to:
-                some = self._waiting(version_id)
-                placement = place_pinned(demand, {task.id: task.pinned_to for task in some}, self._fleet.nodes)
-            else:
-                placement = self._dealer(demand).deal([task.id for task in some])
-                if placement.waiting:
-                    # The tasks of a group are alike: where one finds no node, none of the others does.
-                    (reason,) = placement.waiting
-                    some = self._waiting(version_id)
-                    waiting = [task.id for task in some if task.id not in placement.nodes]
-                    placement = replace(placement, waiting={reason: waiting})
-            if some[0].pinned_to or placement.waiting:
-                self._look = None  # tasks go to nodes past the dealer
-            if placement.waiting and not demand.is_start_first:
-                placement = succeed(demand, placement, self._older(some, placement))
-            await self._assign(version_id, demand, placement)
+            if some[0].pinned_to or writable_mounts(demand.version.task):
+                some = self._waiting(version_id)  # each has its own reason to wait, so none may hide the others
+            view = self._store.view()
+            affinities = {task.id: affinity_of(view, task) for task in some} if has_affinity(demand.version) else {}
+            placement = self._choose_nodes(demand, some, affinities)
+            await self._assign(version_id, demand, placement, affinities if can_store_claims(view) else {})
             self._take_all(watch)
             if placement.waiting or version_id not in self._groups:
                 return False
         return True
+
+    def _choose_nodes(self, demand: Demand, tasks: Sequence[Task], affinities: Mapping[str, Affinity]) -> Placement:
+        """Return nodes for tasks of one version. Those that follow their data are placed before the others."""
+        is_exclusive = not demand.is_start_first and writable_mounts(demand.version.task)
+        if is_exclusive and predecessor_is_stopping(self._fleet, demand):
+            reason = f"waits for the tasks of the removed service {demand.version.name} to stop"
+            return Placement({}, {reason: [task.id for task in tasks]})
+        if not any(affinity.claims for affinity in affinities.values()):
+            return self._spread(demand, tasks, is_whole_group=bool(affinities))
+        near = place_near_data(self._store.view(), self._fleet, demand, tasks, affinities)
+        for task_id, node_id in near.nodes.items():
+            self._fleet.place(task_id, node_id, demand.need)
+        self._look = None
+        decided = {*near.nodes, *chain.from_iterable(near.waiting.values())}
+        others = [task for task in tasks if task.id not in decided]
+        spread = self._spread(demand, others, is_whole_group=True) if others else Placement({})
+        return Placement({**near.nodes, **spread.nodes}, {**near.waiting, **spread.waiting})
+
+    def _spread(self, demand: Demand, tasks: Sequence[Task], *, is_whole_group: bool) -> Placement:
+        """Return nodes for tasks by the service's strategy, or the own node of each task of a global service.
+
+        Args:
+            is_whole_group: no other tasks of the version are to get the reason for which these wait.
+        """
+        if tasks[0].pinned_to:
+            placement = place_pinned(demand, {task.id: task.pinned_to for task in tasks}, self._fleet.nodes)
+        else:
+            placement = self._dealer(demand).deal([task.id for task in tasks])
+            if placement.waiting and not is_whole_group:
+                # The tasks of a group are alike: where one finds no node, none of the others does.
+                (reason,) = placement.waiting
+                tasks = self._waiting(demand.version.id)
+                waiting = [task.id for task in tasks if task.id not in placement.nodes]
+                placement = replace(placement, waiting={reason: waiting})
+        if tasks[0].pinned_to or placement.waiting:
+            self._look = None  # tasks go to nodes past the dealer
+        if placement.waiting and not demand.is_start_first:
+            placement = succeed(demand, placement, self._older(tasks, placement))
+        return placement
 
     def _dealer(self, demand: Demand) -> Dealer:
         """Return what deals a group's next tasks: the one that dealt the last, if nothing else has happened since."""
@@ -258,7 +291,9 @@ class Scheduler:
         service = self._store.view().get(SERVICES, version.service_id)
         return service is not None and policy(service).order is UpdateOrder.START_FIRST
 
-    async def _assign(self, version_id: str, demand: Demand, placement: Placement) -> None:
+    async def _assign(
+        self, version_id: str, demand: Demand, placement: Placement, affinities: Mapping[str, Affinity]
+    ) -> None:
         group = self._groups[version_id]
         for task_id, node_id in placement.nodes.items():
             self._fleet.place(task_id, node_id, demand.need)
@@ -276,7 +311,7 @@ class Scheduler:
             for task_id in task_ids
             if self._reason_differs(task_id, reason, exact=exact)
         ]
-        changes = [_assigner(dict(some)) for some in _chunks(chosen)]
+        changes = [_assigner(dict(some), affinities) for some in _chunks(chosen)]
         changes += [_explainer(dict(some)) for some in _chunks(waiting)]
         skipped: list[str] = []
         for start in range(0, len(changes), WRITES_AT_ONCE):
@@ -312,16 +347,16 @@ def _chunks(items: Sequence[Item]) -> list[Sequence[Item]]:
 
 
 def _may_help(change: Change[Node]) -> bool:
-    """Whether a node's change can make room for a task that waits."""
+    """Whether a node's change can make room for a task that waits, or end the wait for that node's tasks to stop."""
     before, after = change.before, change.after
-    if after is None or after.state is not NodeState.READY:
-        return False
-    if before is None:
+    if before is None or after is None:
         return True
+    if after.state is not NodeState.READY:
+        return before.state is not after.state
     return (before.state, before.spec, before.description) != (after.state, after.spec, after.description)
 
 
-def _assigner(nodes: Mapping[str, str]) -> Callable[[Transaction], list[str]]:
+def _assigner(nodes: Mapping[str, str], affinities: Mapping[str, Affinity]) -> Callable[[Transaction], list[str]]:
     """Return a change that assigns tasks, and that returns those which do not fit the state any more."""
 
     def change(tx: Transaction) -> list[str]:
@@ -331,10 +366,11 @@ def _assigner(nodes: Mapping[str, str]) -> Callable[[Transaction], list[str]]:
             if task is None or not is_waiting(task) or node is None or not accepts_tasks(node):
                 skipped.append(task_id)
                 continue
-            tx.update(
-                TASKS,
-                msgspec.structs.replace(task, node_id=node_id, state=TaskState.ASSIGNED, pending_reason=""),
+            warning = affinities[task_id].warning(node_id) if task_id in affinities else ""
+            assigned = msgspec.structs.replace(
+                task, node_id=node_id, state=TaskState.ASSIGNED, pending_reason="", volume_warning=warning
             )
+            tx.update(TASKS, assigned)
         return skipped
 
     return change

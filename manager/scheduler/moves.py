@@ -17,7 +17,7 @@ from swarmpy.manager.store.view import View
 from swarmpy.model.kept import kept_on_node
 from swarmpy.model.node import Node
 from swarmpy.model.service import Move, Service
-from swarmpy.model.states import Availability, ModeKind, NodeState, PlacementStrategy, TaskState, word
+from swarmpy.model.states import Availability, ModeKind, NodeState, PlacementStrategy, TaskState, VolumeAffinity, word
 from swarmpy.model.task import Task
 
 MOST: Final = 1000
@@ -39,7 +39,7 @@ def plan(
         where = "has its tasks where they belong" if kind.is_global else "has tasks that end by themselves"
         return Plan(note=f"a {word(kind)} service {where}")
     kept = kept_on_node(service.spec.task)
-    if kept:
+    if kept and service.spec.task.placement.volume_affinity is not VolumeAffinity.NONE:
         return Plan(note=f"its tasks stay with their data, as each node has {kept} for itself")
     moves = moves_of(demand, expected(view, fleet), view.find(TASKS, "service_id", service.id), now_s, is_steady)
     if moves:

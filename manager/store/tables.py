@@ -16,6 +16,7 @@ from swarmpy.model.payloads import Payload
 from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import VolumeClaim, slot_key
 
 
 class Row(Protocol):
@@ -140,6 +141,19 @@ SECRETS: Final[Table[Secret]] = Table(
     (By("name", lambda secret: secret.name.casefold(), unique=True, normalize=str.casefold),),
 )
 PAYLOADS: Final[Table[Payload]] = Table(10, "payloads", "payload", Payload)
+VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
+    11,
+    "volume_claims",
+    "volume claim",
+    VolumeClaim,
+    (
+        By("slot", lambda claim: slot_key(claim.service, claim.slot)),
+        By("source", lambda claim: slot_key(claim.source, claim.slot)),
+        By("service", attrgetter("service")),
+        By("node_id", attrgetter("node_id")),
+    ),
+    shared_texts=("service", "source", "node_id", "node_name"),
+)
 
 TABLES: Final[tuple[Table[Any], ...]] = (
     CLUSTERS,
@@ -152,4 +166,5 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     ATTACHMENTS,
     SECRETS,
     PAYLOADS,
+    VOLUME_CLAIMS,
 )

@@ -156,7 +156,7 @@ class Convergence:
         reason = newest.error or newest.pending_reason or newest.not_ready_reason
         retrying = False
         if done:
-            reason = newest.port_warning
+            reason = newest.warning
         elif over:
             reason = reason or newest.desired_reason or newest.message
         elif not reason and not self._is_current(newest):

@@ -133,6 +133,18 @@ class Services:
         answer = await self._call(self._stub.RebalanceService, request, timeout_s)
         return Rebalanced(service=from_proto(answer.service, Service), note=answer.note)
 
+    async def release(self, ref: str, *, slot: int = 0, timeout_s: float | None = None) -> tuple[int, ...]:
+        """Let tasks that wait for the node with their volume start on another node; return their slots.
+
+        Args:
+            slot: the slot to release; 0 for all that wait.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if no such task waits.
+        """
+        request = pb.ReleaseServiceRequest(request_id=self._call.request_id(), ref=ref, slot=slot)
+        return tuple((await self._call(self._stub.ReleaseService, request, timeout_s)).slots)
+
     async def explain(self, ref: str) -> tuple[NodeVerdict, ...]:
         """Return what the scheduler says of each node for the next task of a service."""
         from swarmpy.model.verdict import NodeVerdict

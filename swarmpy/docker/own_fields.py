@@ -111,6 +111,8 @@ def with_own_fields(asked: ServiceSpec, before: ServiceSpec, body: Fields) -> Se
     placement = asked.task.placement
     if not body.fields("TaskTemplate").fields("Placement").has("Strategy"):
         placement = replace(placement, strategy=before.task.placement.strategy)
+    if not body.fields("TaskTemplate").fields("Placement").has("VolumeAffinity"):
+        placement = replace(placement, volume_affinity=before.task.placement.volume_affinity)
     mode = asked.mode
     if mode.kind is before.mode.kind and not body.fields("Mode").has("Schedule"):
         mode = replace(mode, schedule=before.mode.schedule)

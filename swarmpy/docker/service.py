@@ -148,6 +148,7 @@ def task_template(task: TaskSpec) -> Document:
                 MaxReplicas=task.placement.max_replicas,
                 Platforms=[_platform(one) for one in task.placement.platforms],
                 Strategy=word(task.placement.strategy) if task.placement.strategy else "",
+                VolumeAffinity=word(task.placement.volume_affinity) if task.placement.volume_affinity else "",
             ),
             "ForceUpdate": task.force_update,
         },

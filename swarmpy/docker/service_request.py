@@ -44,6 +44,7 @@ from swarmpy.model.states import (
     RestartCondition,
     Runtime,
     UpdateOrder,
+    VolumeAffinity,
     word,
 )
 from swarmpy.notation.ports import port_specs, without_doubles
@@ -251,6 +252,7 @@ def _placement(fields: Fields) -> Placement:
         max_replicas=fields.whole("MaxReplicas"),
         platforms=tuple(map(_platform, fields.rows("Platforms"))),
         strategy=_choice(fields, "Strategy", PlacementStrategy, PlacementStrategy.SPREAD),
+        volume_affinity=_choice(fields, "VolumeAffinity", VolumeAffinity, VolumeAffinity.DEFAULT),
     )
 
 

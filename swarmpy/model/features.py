@@ -92,6 +92,9 @@ AUTOLOCK: Final = 6
 CLOSED_PORTS: Final = 7
 """The level from which on tasks are stored with the target ports on which they do not listen."""
 
+VOLUME_AFFINITY: Final = 7
+"""The level from which on volume claims are stored, and services may choose their volume affinity."""
+
 VARIABLE: Final = "SWARMPY_FEATURE_LEVEL"
 """Has a node act as one of an older release would, so that an upgrade can be tried out."""
 

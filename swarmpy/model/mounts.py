@@ -9,7 +9,9 @@ from swarmpy.model.states import MountType
 from swarmpy.model.volume import LOCAL
 
 NETWORK_FILE_SYSTEMS: Final = frozenset(
-    {"9p", "afs", "beegfs", "ceph", "cifs", "gfs2", "glusterfs", "gpfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3"}
+    {"nfs", "nfs4", "cifs", "smb3", "9p", "virtiofs"}
+    | {"beegfs", "ceph", "ceph-fuse", "gfs2", "glusterfs", "gpfs", "lustre", "ocfs2"}
+    | {"juicefs", "rclone", "s3fs", "seaweedfs", "sshfs"}
 )
 """Types of file systems that several nodes can mount at once."""
 

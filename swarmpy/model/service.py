@@ -43,11 +43,25 @@ class Move(Model, frozen=True):
     node_id: str
 
 
+class DataLeftBehind(Model, frozen=True):
+    """A task that started on another node than the one with its slot's data. Nodes are given by name.
+
+    `source` is a volume's name or a bind mount's path.
+    """
+
+    task_id: str
+    slot: int
+    source: str
+    old_node: str
+    new_node: str
+
+
 class Service(Model, frozen=True):
     """Writers: the specs and `spec_version` the API, and the orchestrator where it rolls an update back; `endpoint` the
     allocator; `update_status` the orchestrator, and the API where it starts anew: empty for an update, ROLLBACK_STARTED
     for a rollback; `moves` (what is still to go to other nodes, and the update status with it) the API and the leader's
-    `rebalancer`, and the orchestrator where that is over.
+    `rebalancer`, and the orchestrator where that is over; `data_left_behind` (the latest case, which becomes an event)
+    the dispatcher.
 
     `version` is the store revision of the last change, `spec_revision` that of the last change of the spec: an
     update built on anything at or after it is in sequence. `spec_version` counts task templates from 1.
@@ -70,6 +84,7 @@ class Service(Model, frozen=True):
     runs: tuple[Run, ...] = ()
     timetable: Timetable = Timetable()
     moves: tuple[Move, ...] = ()
+    data_left_behind: DataLeftBehind | None = None
 
     @property
     def iteration(self) -> int:

@@ -19,6 +19,7 @@ from swarmpy.model.states import (
     RestartCondition,
     Runtime,
     UpdateOrder,
+    VolumeAffinity,
 )
 
 STACK_LABEL: Final = "com.docker.stack.namespace"
@@ -201,6 +202,7 @@ class Placement(Model, frozen=True):
     max_replicas: int = 0
     platforms: tuple[str, ...] = ()
     strategy: PlacementStrategy = PlacementStrategy.SPREAD
+    volume_affinity: VolumeAffinity = VolumeAffinity.DEFAULT
 
 
 class LogDriver(Model, frozen=True):

@@ -117,6 +117,19 @@ class PlacementStrategy(enum.IntEnum):
     BINPACK = 1
 
 
+class VolumeAffinity(enum.IntEnum):
+    """What a task does when the node with its slot's local volumes cannot take it.
+
+    PREFER starts it on another node and REQUIRE makes it wait. With NONE volumes play no part in placement. DEFAULT is
+    REQUIRE for volumes of which each slot has its own, and PREFER for others.
+    """
+
+    DEFAULT = 0
+    PREFER = 1
+    REQUIRE = 2
+    NONE = 3
+
+
 class UpdateState(enum.IntEnum):
     NONE = 0
     UPDATING = 1

@@ -83,6 +83,8 @@ class Task(Model, frozen=True):
     A task has a `slot`, numbered from 1 on, or is `pinned_to` the one node that it is for. `iteration` is the run
     of a job that it belongs to.
 
+    `volume_warning` is written by the scheduler when the slot has data on another node than the task's.
+
     `hold_until` is the wall time before which a restart delay keeps the task at desired READY. `restarts` counts
     restarts in a row, for the back-off; `attempts` those since `attempts_since`, for the policy's window.
     """
@@ -115,6 +117,7 @@ class Task(Model, frozen=True):
     pinned_to: str = ""
     iteration: int = 0
     closed_ports: tuple[TargetPort, ...] = ()
+    volume_warning: str = ""
 
     @property
     def status(self) -> TaskStatus:
@@ -199,6 +202,11 @@ class Task(Model, frozen=True):
         hidden = len(self.closed_ports) - _MAX_PORTS_SHOWN
         noun = "port" if len(self.closed_ports) == 1 else "ports"
         return f"warning: nothing listens on {noun} {shown}" + (f" and {hidden} more" if hidden > 0 else "")
+
+    @property
+    def warning(self) -> str:
+        """What a user should know about a task that is not failing; usually empty."""
+        return "; ".join(filter(None, (self.volume_warning, self.port_warning)))
 
     @property
     def occupies_node(self) -> bool:

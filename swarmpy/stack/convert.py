@@ -21,7 +21,15 @@ from swarmpy.model.spec import (
     TaskSpec,
     UpdateConfig,
 )
-from swarmpy.model.states import EndpointMode, FailureAction, PlacementStrategy, RestartCondition, Runtime, UpdateOrder
+from swarmpy.model.states import (
+    EndpointMode,
+    FailureAction,
+    PlacementStrategy,
+    RestartCondition,
+    Runtime,
+    UpdateOrder,
+    VolumeAffinity,
+)
 from swarmpy.model.validate import validate_service
 from swarmpy.stack import values
 from swarmpy.stack.data import KINDS, StackData, declared_data
@@ -261,6 +269,9 @@ def _task(node: Node, path: str, context: Context, written: dict[str, str], faul
             ),
             strategy=faults.read(
                 below(keys, "x-swarmpy"), "placement_strategy", f"{path}.x-swarmpy", values.choice(PlacementStrategy)
+            ),
+            volume_affinity=faults.read(
+                below(keys, "x-swarmpy"), "volume_affinity", f"{path}.x-swarmpy", values.choice(VolumeAffinity)
             ),
             preferences=_preferences(placement, f"{path}.deploy.placement", faults),
             max_replicas=_most_on_a_node(deploy, f"{path}.deploy", faults),

@@ -147,7 +147,9 @@ _SERVICE: Final[Keys] = {
     "secrets": Each(_FILE),
     "volumes": Each(_MOUNT),
     "x-swarmpy": {
-        **dict.fromkeys(("runtime", "drain_timeout", "max_concurrent", "schedule", "placement_strategy")),
+        **dict.fromkeys(
+            ("runtime", "drain_timeout", "max_concurrent", "schedule", "placement_strategy", "volume_affinity")
+        ),
         "readiness": _HEALTHCHECK,
     },
 }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final, cast
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
@@ -20,6 +20,9 @@ from swarmpy.worker.logs.following import Extent
 from swarmpy.worker.logs.subscriptions import Chunk, Subscription
 from swarmpy.worker.session.role import ToldRole
 from swarmpy.worker.session.security import WantedSecurity
+
+MAX_VOLUME_NAMES: Final = 10_000
+"""So many names of 255 characters fit in one message."""
 
 PROTOCOL_MIN: Final = 1
 PROTOCOL_MAX: Final = 1
@@ -124,6 +127,11 @@ def endpoints_applied(revision: int, busy: Iterable[str]) -> pb.WorkerMessage:
 def unserved_ports(ports: Iterable[UnservedPort]) -> pb.WorkerMessage:
     rows = [cast(types_pb2.UnservedPort, to_proto(port)) for port in ports]
     return pb.WorkerMessage(unserved_ports=pb.UnservedPorts(ports=rows))
+
+
+def local_volumes(names: Collection[str]) -> pb.WorkerMessage:
+    too_many = len(names) > MAX_VOLUME_NAMES
+    return pb.WorkerMessage(local_volumes=pb.LocalVolumeNames(names=() if too_many else names, too_many=too_many))
 
 
 def security(security: NodeSecurity) -> pb.WorkerMessage:

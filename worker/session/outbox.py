@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
@@ -34,6 +34,7 @@ class Outbox:
         self._goodbye = False
         self._applied: tuple[int, tuple[str, ...]] | None = None
         self._ports: tuple[UnservedPort, ...] | None = None
+        self._volumes: Collection[str] | None = None
         self._security: NodeSecurity | None = None
         self._chunks: asyncio.Queue[Chunk] = asyncio.Queue(MOST_CHUNKS)
         self._answers: deque[pb.WorkerMessage] = deque()
@@ -60,6 +61,11 @@ class Outbox:
     def unserved_ports(self, ports: tuple[UnservedPort, ...]) -> None:
         """Send which published ports the node cannot serve now."""
         self._ports = ports
+        self._wake.set()
+
+    def local_volumes(self, names: Collection[str]) -> None:
+        """Send the names of the node's local volumes."""
+        self._volumes = names
         self._wake.set()
 
     def security(self, security: NodeSecurity) -> None:
@@ -100,6 +106,9 @@ class Outbox:
                 self._wake.clear()
 
     def _next(self) -> pb.WorkerMessage | None:
+        if self._volumes is not None:  # first, so that the manager knows a volume before a task runs on it
+            names, self._volumes = self._volumes, None
+            return messages.local_volumes(names)
         batch = self._reports.take()
         if batch is not None:
             return messages.status_batch(*batch)

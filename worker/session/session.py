@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -104,6 +104,7 @@ class Session:
         self._known = Known(node_id=introduction.node_id)
         self._said_applied: tuple[int, tuple[str, ...]] = (0, ())
         self._outbox: Outbox | None = None
+        self._volumes: Collection[str] | None = None
         self._left = self._is_outdated = False
         self._ping_s = PING_S
         self._subscriptions: Subscriptions | None = None
@@ -155,6 +156,12 @@ class Session:
         """Have the manager know which certificate the node has now; without a session, the next one asks."""
         if self._outbox is not None:
             self._outbox.security(security)
+
+    def report_volumes(self, names: Collection[str]) -> None:
+        """Send the names of the node's local volumes to the manager, now and at the start of each later session."""
+        self._volumes = names
+        if self._outbox is not None:
+            self._outbox.local_volumes(names)
 
     def leave(self) -> None:
         """Tell the manager that this node has left its cluster; no session is opened after that."""
@@ -234,6 +241,8 @@ class Session:
         if self._endpoints.applied != self._said_applied:  # it went on while the session was being opened
             outbox.applied(*self._endpoints.applied)
         self._tell_ports()
+        if self._volumes is not None:
+            outbox.local_volumes(self._volumes)
         try:
             async with self._pulse(welcome.heartbeat_period_s), asyncio.TaskGroup() as group:
                 subscriptions = Subscriptions(self._logs, self._runner.is_live, outbox.put_chunk, group)

@@ -119,6 +119,11 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebalanceServiceRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebalanceServiceResponse.FromString,
                 _registered_method=True)
+        self.ReleaseService = channel.unary_unary(
+                '/swarmpy.api.v1.Control/ReleaseService',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceResponse.FromString,
+                _registered_method=True)
         self.ExplainService = channel.unary_unary(
                 '/swarmpy.api.v1.Control/ExplainService',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ExplainServiceRequest.SerializeToString,
@@ -333,6 +338,13 @@ class ControlServicer:
 
     def RebalanceService(self, request, context):
         """Has tasks go to other nodes, if that spreads them better, by the service's update policy.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReleaseService(self, request, context):
+        """Lets tasks that wait for the node with their volume start on another node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -563,6 +575,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RebalanceService,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebalanceServiceRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebalanceServiceResponse.SerializeToString,
+            ),
+            'ReleaseService': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReleaseService,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceResponse.SerializeToString,
             ),
             'ExplainService': grpc.unary_unary_rpc_method_handler(
                     servicer.ExplainService,
@@ -1134,6 +1151,33 @@ class Control:
             '/swarmpy.api.v1.Control/RebalanceService',
             swarmpy_dot_api_dot_v1_dot_control__pb2.RebalanceServiceRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.RebalanceServiceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReleaseService(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/ReleaseService',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceResponse.FromString,
             options,
             channel_credentials,
             insecure,

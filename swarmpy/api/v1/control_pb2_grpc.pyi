@@ -54,6 +54,8 @@ class ControlStub:
     RemoveService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceResponse]
     RebalanceService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RebalanceServiceRequest, _control_pb2.RebalanceServiceResponse]
     """Has tasks go to other nodes, if that spreads them better, by the service's update policy."""
+    ReleaseService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ReleaseServiceRequest, _control_pb2.ReleaseServiceResponse]
+    """Lets tasks that wait for the node with their volume start on another node."""
     ExplainService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]
     """Answered by the leader: its scheduler says why each node would or would not get the next task."""
     CreateConfig: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateConfigRequest, _control_pb2.CreateConfigResponse]
@@ -105,6 +107,8 @@ class ControlAsyncStub(ControlStub):
     RemoveService: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceResponse]  # type: ignore[assignment]
     RebalanceService: _aio.UnaryUnaryMultiCallable[_control_pb2.RebalanceServiceRequest, _control_pb2.RebalanceServiceResponse]  # type: ignore[assignment]
     """Has tasks go to other nodes, if that spreads them better, by the service's update policy."""
+    ReleaseService: _aio.UnaryUnaryMultiCallable[_control_pb2.ReleaseServiceRequest, _control_pb2.ReleaseServiceResponse]  # type: ignore[assignment]
+    """Lets tasks that wait for the node with their volume start on another node."""
     ExplainService: _aio.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]  # type: ignore[assignment]
     """Answered by the leader: its scheduler says why each node would or would not get the next task."""
     CreateConfig: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateConfigRequest, _control_pb2.CreateConfigResponse]  # type: ignore[assignment]
@@ -255,6 +259,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.RebalanceServiceResponse, _abc.Awaitable[_control_pb2.RebalanceServiceResponse]]:
         """Has tasks go to other nodes, if that spreads them better, by the service's update policy."""
+
+    @_abc_1.abstractmethod
+    def ReleaseService(
+        self,
+        request: _control_pb2.ReleaseServiceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.ReleaseServiceResponse, _abc.Awaitable[_control_pb2.ReleaseServiceResponse]]:
+        """Lets tasks that wait for the node with their volume start on another node."""
 
     @_abc_1.abstractmethod
     def ExplainService(

@@ -62,6 +62,7 @@ class WorkerMessage(_message.Message):
     UNSERVED_PORTS_FIELD_NUMBER: _builtins.int
     SECURITY_FIELD_NUMBER: _builtins.int
     NAME_ANSWER_FIELD_NUMBER: _builtins.int
+    LOCAL_VOLUMES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello:
         """first, once"""
@@ -86,6 +87,8 @@ class WorkerMessage(_message.Message):
 
     @_builtins.property
     def name_answer(self) -> Global___NameAnswer: ...
+    @_builtins.property
+    def local_volumes(self) -> Global___LocalVolumeNames: ...
     def __init__(
         self,
         *,
@@ -98,12 +101,13 @@ class WorkerMessage(_message.Message):
         unserved_ports: Global___UnservedPorts | None = ...,
         security: _types_pb2.NodeSecurity | None = ...,
         name_answer: Global___NameAnswer | None = ...,
+        local_volumes: Global___LocalVolumeNames | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "status", b"status", "unserved_ports", b"unserved_ports"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "status", b"status", "unserved_ports", b"unserved_ports"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "status", b"status", "unserved_ports", b"unserved_ports"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "status", b"status", "unserved_ports", b"unserved_ports"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer", "local_volumes"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -420,6 +424,32 @@ class Goodbye(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Goodbye: _TypeAlias = Goodbye  # noqa: Y015
+
+@_typing.final
+class LocalVolumeNames(_message.Message):
+    """The named volumes whose data is on the node: after the hello, and ahead of statuses whenever they change."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMES_FIELD_NUMBER: _builtins.int
+    TOO_MANY_FIELD_NUMBER: _builtins.int
+    too_many: _builtins.bool
+    """the names are left out"""
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        too_many: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names", "too_many", b"too_many"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LocalVolumeNames: _TypeAlias = LocalVolumeNames  # noqa: Y015
 
 @_typing.final
 class TaskReport(_message.Message):

@@ -231,6 +231,25 @@ UPDATE_ORDER_STOP_FIRST: UpdateOrder.ValueType  # 0
 UPDATE_ORDER_START_FIRST: UpdateOrder.ValueType  # 1
 Global___UpdateOrder: _TypeAlias = UpdateOrder  # noqa: Y015
 
+class _VolumeAffinity:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _VolumeAffinityEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VolumeAffinity.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    VOLUME_AFFINITY_DEFAULT: _VolumeAffinity.ValueType  # 0
+    VOLUME_AFFINITY_PREFER: _VolumeAffinity.ValueType  # 1
+    VOLUME_AFFINITY_REQUIRE: _VolumeAffinity.ValueType  # 2
+    VOLUME_AFFINITY_NONE: _VolumeAffinity.ValueType  # 3
+
+class VolumeAffinity(_VolumeAffinity, metaclass=_VolumeAffinityEnumTypeWrapper): ...
+
+VOLUME_AFFINITY_DEFAULT: VolumeAffinity.ValueType  # 0
+VOLUME_AFFINITY_PREFER: VolumeAffinity.ValueType  # 1
+VOLUME_AFFINITY_REQUIRE: VolumeAffinity.ValueType  # 2
+VOLUME_AFFINITY_NONE: VolumeAffinity.ValueType  # 3
+Global___VolumeAffinity: _TypeAlias = VolumeAffinity  # noqa: Y015
+
 class _PlacementStrategy:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -1113,8 +1132,10 @@ class Placement(_message.Message):
     MAX_REPLICAS_FIELD_NUMBER: _builtins.int
     PLATFORMS_FIELD_NUMBER: _builtins.int
     STRATEGY_FIELD_NUMBER: _builtins.int
+    VOLUME_AFFINITY_FIELD_NUMBER: _builtins.int
     max_replicas: _builtins.int
     strategy: Global___PlacementStrategy.ValueType
+    volume_affinity: Global___VolumeAffinity.ValueType
     @_builtins.property
     def constraints(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1129,10 +1150,11 @@ class Placement(_message.Message):
         max_replicas: _builtins.int = ...,
         platforms: _abc.Iterable[_builtins.str] | None = ...,
         strategy: Global___PlacementStrategy.ValueType = ...,
+        volume_affinity: Global___VolumeAffinity.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["constraints", b"constraints", "max_replicas", b"max_replicas", "platforms", b"platforms", "preferences", b"preferences", "strategy", b"strategy"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["constraints", b"constraints", "max_replicas", b"max_replicas", "platforms", b"platforms", "preferences", b"preferences", "strategy", b"strategy", "volume_affinity", b"volume_affinity"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1893,6 +1915,7 @@ class Service(_message.Message):
     RUNS_FIELD_NUMBER: _builtins.int
     TIMETABLE_FIELD_NUMBER: _builtins.int
     MOVES_FIELD_NUMBER: _builtins.int
+    DATA_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -1918,6 +1941,8 @@ class Service(_message.Message):
     def moves(self) -> _containers.RepeatedCompositeFieldContainer[Global___Move]:
         """tasks that are to go to other nodes"""
 
+    @_builtins.property
+    def data_left_behind(self) -> Global___DataLeftBehind: ...
     def __init__(
         self,
         *,
@@ -1936,16 +1961,48 @@ class Service(_message.Message):
         runs: _abc.Iterable[Global___Run] | None = ...,
         timetable: Global___Timetable | None = ...,
         moves: _abc.Iterable[Global___Move] | None = ...,
+        data_left_behind: Global___DataLeftBehind | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "endpoint", b"endpoint", "previous_spec", b"previous_spec", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "previous_spec", b"previous_spec", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "created_at", b"created_at", "endpoint", b"endpoint", "id", b"id", "moves", b"moves", "previous_spec", b"previous_spec", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "id", b"id", "moves", b"moves", "previous_spec", b"previous_spec", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__spec_version) -> _WhichOneofReturnType__spec_version | None: ...
 
 Global___Service: _TypeAlias = Service  # noqa: Y015
+
+@_typing.final
+class DataLeftBehind(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    OLD_NODE_FIELD_NUMBER: _builtins.int
+    NEW_NODE_FIELD_NUMBER: _builtins.int
+    task_id: _builtins.str
+    slot: _builtins.int
+    source: _builtins.str
+    old_node: _builtins.str
+    new_node: _builtins.str
+    def __init__(
+        self,
+        *,
+        task_id: _builtins.str = ...,
+        slot: _builtins.int = ...,
+        source: _builtins.str = ...,
+        old_node: _builtins.str = ...,
+        new_node: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["new_node", b"new_node", "old_node", b"old_node", "slot", b"slot", "source", b"source", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DataLeftBehind: _TypeAlias = DataLeftBehind  # noqa: Y015
 
 @_typing.final
 class Move(_message.Message):
@@ -2229,6 +2286,7 @@ class Task(_message.Message):
     PINNED_TO_FIELD_NUMBER: _builtins.int
     ITERATION_FIELD_NUMBER: _builtins.int
     CLOSED_PORTS_FIELD_NUMBER: _builtins.int
+    VOLUME_WARNING_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -2254,6 +2312,7 @@ class Task(_message.Message):
     not_ready_reason: _builtins.str
     pinned_to: _builtins.str
     iteration: _builtins.int
+    volume_warning: _builtins.str
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -2291,10 +2350,11 @@ class Task(_message.Message):
         pinned_to: _builtins.str = ...,
         iteration: _builtins.int = ...,
         closed_ports: _abc.Iterable[Global___TargetPort] | None = ...,
+        volume_warning: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "hold_until", b"hold_until", "host_ports", b"host_ports", "id", b"id", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "hold_until", b"hold_until", "host_ports", b"host_ports", "id", b"id", "iteration", b"iteration", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015

@@ -83,6 +83,10 @@ def host_ports(task: Task, service: Service | None) -> str:
 
 def why(task: Task) -> str:
     """Return the reason that a person looks for: of a failure, of waiting, of not being ready, of being stopped."""
+    return "; ".join(filter(None, (task.volume_warning, _state_reason(task))))
+
+
+def _state_reason(task: Task) -> str:
     if task.error:
         return task.error
     if task.state <= TaskState.PENDING and task.pending_reason:

@@ -58,6 +58,11 @@ SCALARS: Final = (
     Flag("quiet", "", "Show no progress", short="q"),
     Flag("read-only", "", "The image's files cannot be changed"),
     Flag("placement-strategy", "spread|binpack", "Which node gets a task: the emptiest or the fullest"),
+    Flag(
+        "volume-affinity",
+        "prefer|require|none",
+        "Keep tasks on the node with their local volumes (default: require for per-slot volumes, else prefer)",
+    ),
     Flag("replicas", "NUMBER", "Number of tasks; of a job, how many are to complete (1)"),
     Flag("replicas-max-per-node", "NUMBER", "Most tasks on one node, 0 for no limit"),
     Flag("reserve-cpu", "CPUS", "CPU time that a node must have free"),

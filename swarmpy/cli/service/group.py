@@ -17,6 +17,7 @@ COMMANDS: Final = {
     "ls": Entry("swarmpy.cli.service.ls:ls", "List services"),
     "ps": Entry("swarmpy.cli.service.ps:ps", "List the tasks of services"),
     "rebalance": Entry("swarmpy.cli.service.rebalance:rebalance", "Spread tasks anew over the nodes that are there"),
+    "release": Entry("swarmpy.cli.service.release:release", "Let waiting tasks start without their volume's data"),
     "rm": Entry("swarmpy.cli.service.change:rm", "Remove services"),
     "rollback": Entry("swarmpy.cli.service.change:rollback", "Put a service's previous spec back"),
     "scale": Entry("swarmpy.cli.service.change:scale", "Set the number of replicas of services"),

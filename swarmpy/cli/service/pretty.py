@@ -140,7 +140,15 @@ def _update_status(service: Service, now: float) -> Iterator[str]:
 
 def _placement(service: Service) -> Iterator[str]:
     placement = service.spec.task.placement
-    if placement.constraints or placement.preferences or placement.max_replicas or placement.strategy:
+    if any(
+        (
+            placement.constraints,
+            placement.preferences,
+            placement.max_replicas,
+            placement.strategy,
+            placement.volume_affinity,
+        )
+    ):
         yield "Placement:"
     if placement.constraints:
         yield _line("Constraints", ", ".join(placement.constraints), 1)
@@ -150,6 +158,8 @@ def _placement(service: Service) -> Iterator[str]:
         yield _line("Max per node", placement.max_replicas, 1)
     if placement.strategy:
         yield _line("Strategy", word(placement.strategy), 1)
+    if placement.volume_affinity:
+        yield _line("Volume affinity", word(placement.volume_affinity), 1)
 
 
 def _rollout(name: str, config: UpdateConfig) -> Iterator[str]:

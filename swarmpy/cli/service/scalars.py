@@ -22,7 +22,14 @@ from swarmpy.model.spec import (
     TaskSpec,
     UpdateConfig,
 )
-from swarmpy.model.states import EndpointMode, FailureAction, PlacementStrategy, RestartCondition, UpdateOrder
+from swarmpy.model.states import (
+    EndpointMode,
+    FailureAction,
+    PlacementStrategy,
+    RestartCondition,
+    UpdateOrder,
+    VolumeAffinity,
+)
 from swarmpy.notation.pairs import parse_labels
 from swarmpy.notation.probes import http_test, tcp_test
 
@@ -105,6 +112,7 @@ def _placement(placement: Placement, given: Given) -> Placement:
         placement,
         max_replicas=given.number("replicas-max-per-node"),
         strategy=given.choice("placement-strategy", PlacementStrategy),
+        volume_affinity=given.choice("volume-affinity", VolumeAffinity),
     )
 
 

@@ -75,10 +75,16 @@ async def wait(
     monitor_s = (service.spec.rollback if rollback else service.spec.update).monitor_s
     with display(session, quiet=quiet, monitor_s=monitor_s) as shown:
         await converge(client, service, monitor_s=monitor_s, show=shown.show, rollback=rollback)
-    await warn_of_ports(session, client, [service])
+    await print_warnings(session, client, [service])
 
 
-async def warn_of_ports(session: Session, client: Client, services: Sequence[Service]) -> None:
+async def print_warnings(session: Session, client: Client, services: Sequence[Service]) -> None:
+    """Print what is wrong with services although they have converged."""
+    await _warn_of_ports(session, client, services)
+    await _warn_of_data(session, client, services)
+
+
+async def _warn_of_ports(session: Session, client: Client, services: Sequence[Service]) -> None:
     """Say which published ports of services that run cannot be reached on some node."""
     if not any(service.spec.endpoint.ports for service in services):
         return
@@ -87,3 +93,15 @@ async def warn_of_ports(session: Session, client: Client, services: Sequence[Ser
         now = (await client.services.get(service.id)).service
         for problem in unserved(now, nodes).values():
             session.warn(f"Warning: {now.name}: {problem}")
+
+
+async def _warn_of_data(session: Session, client: Client, services: Sequence[Service]) -> None:
+    """Warn about each task that runs on another node than data of its slot."""
+    from swarmpy.client import TaskFilter
+    from swarmpy.model.mounts import local_mounts
+
+    names = {service.id: service.name for service in services if local_mounts(service.spec.task)}
+    tasks = await client.tasks.list(TaskFilter(service_ids=tuple(names))) if names else []
+    for task in sorted(tasks, key=lambda task: (names[task.service_id], task.slot)):
+        if task.is_wanted and task.volume_warning:
+            session.warn(f"Warning: {names[task.service_id]}.{task.slot}: {task.volume_warning}")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarmpy.cli.service.wait import warn_of_ports
+from swarmpy.cli.service.wait import print_warnings
 from swarmpy.cli.stack.data import data_of, make_data, present_data, remove_data, unused_data, with_payloads
 from swarmpy.cli.stack.networks import make_networks, networks_of, remove_networks, unused
 from swarmpy.cli.stack.permissions import permitted
@@ -87,7 +87,7 @@ def deploy_stack(
             session.out.flush()
             changed = [*outcome[Action.CREATE], *outcome[Action.UPDATE]]
             await _all_converged(session, client, changed, outcome[Action.KEEP], quiet=quiet)
-            await warn_of_ports(session, client, changed)
+            await print_warnings(session, client, changed)
 
     try:
         (session.ask if at_once else session.run)(work)

@@ -1,0 +1,46 @@
+"""The use case of `service release`: letting a task start without the data that it waits for."""
+
+from __future__ import annotations
+
+import msgspec
+
+from swarmpy.errors import precondition
+from swarmpy.manager.api.attachments import check_level
+from swarmpy.manager.api.resolve import find_service
+from swarmpy.manager.store.tables import TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.volume_affinity import affinity_of
+from swarmpy.model import features
+from swarmpy.model.states import TaskState
+
+
+def release(ref: str, slot: int, tx: Transaction) -> list[int]:
+    """Release the claims that keep tasks of a service waiting, as many as fit in the transaction; return their slots.
+
+    Args:
+        slot: the slot to release; 0 for all that wait.
+
+    Raises:
+        SwarmError: NOT_FOUND; FAILED_PRECONDITION if no such task waits, or a manager is of an earlier release.
+    """
+    service = find_service(tx, ref)
+    check_level(tx, "the release of a task from its volume", features.VOLUME_AFFINITY)
+    tasks = tx.find(TASKS, "service_id", service.id)
+    pending = [task for task in tasks if task.is_wanted and task.state is TaskState.PENDING and slot in (0, task.slot)]
+    released: list[int] = []
+    for task in sorted(pending, key=lambda task: task.slot):
+        if tx.is_full:
+            break
+        binding = affinity_of(tx, task).binding
+        for claim in binding:
+            stored = tx.get(VOLUME_CLAIMS, claim.id)
+            changed = msgspec.structs.replace(claim, is_released=True, version=stored.version if stored else 0)
+            (tx.update if stored else tx.create)(VOLUME_CLAIMS, changed)
+        if binding:
+            released.append(task.slot)
+    if not released:
+        name = f"{service.name}.{slot}" if slot else service.name
+        raise precondition(
+            f"no task of {name} waits for the node with its data: see `swarmpy service ps {service.name}`"
+        )
+    return released

@@ -1,0 +1,218 @@
+"""The control loop that records where slots write their data, and forgets it when the volumes are gone."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+import structlog
+
+from swarmpy.manager.store.commit import Commit
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import View
+from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.manager.volume_affinity import affinity_of, can_store_claims, implied_claims, is_orphaned
+from swarmpy.model.mounts import local_mounts
+from swarmpy.model.service import DataLeftBehind
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import VolumeClaim, slot_key
+
+MAX_ORPHANS_PER_NODE: Final = 1000
+"""How many claims of removed services are kept for one node. Those on directories go first, then the oldest."""
+
+_TASKS_PER_PASS: Final = 200
+
+_log = structlog.get_logger()
+
+
+class ClaimRecorder:
+    """Writes `VOLUME_CLAIMS` from the tasks that have run and the volumes that workers report.
+
+    A worker reports a new volume before the status of the task that uses it. Without a report, as from a node that is
+    down or of an earlier release, volumes are assumed to be local and to exist.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._volumes: dict[str, frozenset[str]] = {}
+        self._tasks: set[str] = set()
+        self._nodes: set[str] = set()
+        self._has_work = asyncio.Event()
+
+    def set_volumes(self, node_id: str, names: Collection[str] | None) -> None:
+        """Set the names of all local volumes of a node; None if they are unknown."""
+        if names is None:
+            self._volumes.pop(node_id, None)
+            return
+        self._volumes[node_id] = frozenset(names)
+        self._nodes.add(node_id)
+        self._has_work.set()
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._follow())
+                group.create_task(self._write())
+        finally:
+            self._volumes.clear()
+
+    async def _follow(self) -> None:
+        while True:
+            with self._store.watch(CLUSTERS, NODES, SERVICES, TASKS) as watch:
+                self._mark_everything()
+                try:
+                    await self._take_commits(watch)
+                except CompactedError as error:
+                    _log.info("claim_recorder_restarted", revision=error.revision)
+
+    async def _take_commits(self, watch: Watch) -> None:
+        while True:
+            self._take(await watch.next())
+            if self._tasks or self._nodes:
+                self._has_work.set()
+
+    def _mark_everything(self) -> None:
+        view = self._store.view()
+        services = {version.service_id for version in view.all(SERVICE_VERSIONS) if local_mounts(version.task)}
+        self._tasks.update(task.id for service_id in services for task in view.find(TASKS, "service_id", service_id))
+        self._nodes.update(claim.node_id for claim in view.all(VOLUME_CLAIMS))
+        self._has_work.set()
+
+    def _take(self, commit: Commit) -> None:
+        view = self._store.view()
+        for task_change in commit.of(TASKS):
+            before, task = task_change.before, task_change.after
+            if task is None:
+                if before is not None and _has_local_mounts(view, before):
+                    self._nodes.add(before.node_id)
+            elif task.state >= TaskState.STARTING and _has_local_mounts(view, task):
+                self._tasks.add(task.id)
+        self._nodes.update(change.id for change in commit.of(NODES) if change.after is None)
+        for service_change in commit.of(SERVICES):
+            if service_change.before is not None and service_change.after is None:
+                claims = view.find(VOLUME_CLAIMS, "service", service_change.before.name.casefold())
+                self._nodes.update(claim.node_id for claim in claims)
+        for change in commit.of(CLUSTERS):
+            if (
+                change.before is None
+                or change.after is None
+                or change.before.feature_level != change.after.feature_level
+            ):
+                self._mark_everything()
+
+    async def _write(self) -> None:
+        while True:
+            await self._has_work.wait()
+            self._has_work.clear()
+            if not can_store_claims(self._store.view()):
+                self._tasks.clear()
+                self._nodes.clear()
+            while self._tasks:
+                await self._record([self._tasks.pop() for _ in range(min(len(self._tasks), _TASKS_PER_PASS))])
+                await asyncio.sleep(0)
+            while self._nodes and not self._tasks:
+                await self._check_node(self._nodes.pop())
+                await asyncio.sleep(0)
+
+    async def _record(self, task_ids: Iterable[str]) -> None:
+        """Store the claims of tasks, and report each task that started without its slot's data."""
+        view = self._store.view()
+        claims: list[VolumeClaim] = []
+        moves: list[tuple[str, DataLeftBehind]] = []
+        tasks = (task for task_id in task_ids if (task := view.get(TASKS, task_id)) is not None)
+        for task in sorted(tasks, key=lambda task: task.created_at):
+            new = [claim for claim in implied_claims(view, task) if _is_newer(view, claim)]
+            claims += map(self._checked, new)
+            if new and task.volume_warning and (move := _move_of(view, task, new[0].node_name)):
+                moves.append((task.service_id, move))
+        await self._store.update_each(claims, _put_if_newer)
+        for service_id, move in moves:  # one transaction each, so that each is an event
+            _log.warning("data_left_behind", service=service_id, **msgspec.structs.asdict(move))
+            await self._store.update(partial(_report, service_id, move))
+        view = self._store.view()
+        for claim in claims:
+            self._nodes.update(
+                other.node_id for other in _siblings(view, claim) if view.get(NODES, other.node_id) is None
+            )
+
+    async def _check_node(self, node_id: str) -> None:
+        """Bring a node's claims in line with its volumes, and delete those that can be of no more use."""
+        view = self._store.view()
+        claims = view.find(VOLUME_CLAIMS, "node_id", node_id)
+        await self._store.update_each([claim for claim in claims if self._checked(claim) != claim], self._refresh)
+        await self._store.update_each(_obsolete(self._store.view(), node_id), _delete_if_unchanged)
+
+    def _checked(self, claim: VolumeClaim) -> VolumeClaim:
+        volumes = self._volumes.get(claim.node_id)
+        if volumes is None or claim.is_directory:
+            return claim
+        return msgspec.structs.replace(claim, is_void=claim.source not in volumes)
+
+    def _refresh(self, tx: Transaction, claim: VolumeClaim) -> None:
+        stored = tx.get(VOLUME_CLAIMS, claim.id)
+        if stored is not None:
+            tx.update(VOLUME_CLAIMS, self._checked(stored))
+
+
+def _has_local_mounts(view: View, task: Task) -> bool:
+    version = view.get(SERVICE_VERSIONS, task.service_version_id) if task.slot and task.node_id else None
+    return version is not None and bool(version.task.container.mounts) and bool(local_mounts(version.task))
+
+
+def _is_newer(view: View, claim: VolumeClaim) -> bool:
+    stored = view.get(VOLUME_CLAIMS, claim.id)
+    return stored is None or stored.used_at < claim.used_at
+
+
+def _siblings(view: View, claim: VolumeClaim) -> list[VolumeClaim]:
+    """Return the same slot's claims on the same source, on all nodes."""
+    claims = view.find(VOLUME_CLAIMS, "slot", slot_key(claim.service, claim.slot))
+    return [other for other in claims if other.source == claim.source]
+
+
+def _move_of(view: View, task: Task, node_name: str) -> DataLeftBehind | None:
+    left = affinity_of(view, task, as_of=task.created_at).left_behind(task.node_id)
+    if left is None:
+        return None
+    return DataLeftBehind(
+        task_id=task.id, slot=task.slot, source=left.source, old_node=left.node_name, new_node=node_name
+    )
+
+
+def _obsolete(view: View, node_id: str) -> Sequence[VolumeClaim]:
+    """Return the claims on a node that can be deleted; a claim stays while its task's row could imply it again."""
+    claims = view.find(VOLUME_CLAIMS, "node_id", node_id)
+    if view.get(NODES, node_id) is None:
+        return [c for c in claims if is_orphaned(view, c) or any(o.used_at > c.used_at for o in _siblings(view, c))]
+    void = [claim for claim in claims if claim.is_void and view.get(TASKS, claim.task_id) is None]
+    if len(claims) <= MAX_ORPHANS_PER_NODE:
+        return void
+    orphans = [claim for claim in claims if not claim.is_void and is_orphaned(view, claim)]
+    orphans.sort(key=lambda claim: (not claim.is_directory, claim.used_at))
+    return void + orphans[:-MAX_ORPHANS_PER_NODE]
+
+
+def _put_if_newer(tx: Transaction, claim: VolumeClaim) -> None:
+    stored = tx.get(VOLUME_CLAIMS, claim.id)
+    if stored is None:
+        tx.create(VOLUME_CLAIMS, claim)
+    elif stored.used_at < claim.used_at:
+        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(claim, version=stored.version))
+
+
+def _delete_if_unchanged(tx: Transaction, claim: VolumeClaim) -> None:
+    if tx.get(VOLUME_CLAIMS, claim.id) == claim:
+        tx.delete(VOLUME_CLAIMS, claim.id)
+
+
+def _report(service_id: str, move: DataLeftBehind, tx: Transaction) -> None:
+    service = tx.get(SERVICES, service_id)
+    if service is not None:
+        tx.update(SERVICES, msgspec.structs.replace(service, data_left_behind=move))

@@ -1,0 +1,120 @@
+"""Placement of tasks on the nodes that hold their slots' data. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+
+from swarmpy.manager.scheduler.filters import Demand, why_not
+from swarmpy.manager.scheduler.nodes import Fleet, Need, NodeInfo
+from swarmpy.manager.scheduler.place import Placement
+from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.view import View
+from swarmpy.manager.volume_affinity import Affinity
+from swarmpy.model.states import Availability, NodeState
+from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import VolumeClaim
+
+
+def place_near_data(
+    view: View, fleet: Fleet, demand: Demand, tasks: Iterable[Task], affinities: Mapping[str, Affinity]
+) -> Placement:
+    """Assign tasks to the nodes with their data, or make them wait for these. Tasks that are left out may go anywhere.
+
+    A task may use the capacity of the task that it replaces. It also waits for capacity that other tasks are about to
+    free: a lack that passes within seconds is no reason to leave data behind.
+    """
+    nodes = _Nodes(view, fleet, demand)
+    chosen: dict[str, str] = {}
+    waiting: defaultdict[str, list[str]] = defaultdict(list)
+    for task in tasks:
+        affinity, obstacle = affinities[task.id], ""
+        for node_id in affinity.node_ids:
+            obstacle = nodes.try_to_assign(task, node_id)
+            if not obstacle:
+                chosen[task.id] = node_id
+                break
+            if nodes.will_have_room(task, node_id):
+                claim = next(claim for claim in affinity.claims if claim.node_id == node_id)
+                waiting[f"{_waits_for(claim)}: other tasks there are stopping"].append(task.id)
+                break
+        else:
+            if affinity.binding:
+                release = f"to start without that data, run `swarmpy service release {demand.version.name}.{task.slot}`"
+                waiting[f"{_waits_for(affinity.binding[0])}: {obstacle}; {release}"].append(task.id)
+    return Placement(chosen, waiting)
+
+
+def predecessor_is_stopping(fleet: Fleet, demand: Demand) -> bool:
+    """Return whether a removed service of the same name still has tasks on nodes that are up."""
+    need = demand.need
+    return any(
+        info.of_name[need.service_name] > info.of_service[need.service_id] and info.node.state is not NodeState.DOWN
+        for info in fleet.nodes.values()
+    )
+
+
+def _waits_for(claim: VolumeClaim) -> str:
+    return f"waits for node {claim.node_name}, which has its data ({claim.label})"
+
+
+class _Nodes:
+    """The fleet's nodes as they are after the assignments made so far; the fleet itself is not changed."""
+
+    def __init__(self, view: View, fleet: Fleet, demand: Demand) -> None:
+        self._view, self._fleet, self._demand = view, fleet, demand
+        self._changed: dict[str, NodeInfo] = {}
+        self._discounted: set[str] = set()
+
+    def try_to_assign(self, task: Task, node_id: str) -> str:
+        """Count the task on the node and return an empty string, or return why the node does not take it."""
+        if node_id not in self._fleet.nodes:
+            return "the node was removed"
+        replaced = self._needs(self._predecessors(task), node_id)
+        info = self._without(node_id, replaced)
+        obstacle = why_not(self._demand, info)
+        if obstacle is not None:
+            return _state_of(info) or obstacle
+        info.count(self._demand.need, 1)
+        self._changed[node_id] = info
+        self._discounted.update(replaced)
+        return ""
+
+    def will_have_room(self, task: Task, node_id: str) -> bool:
+        """Return whether the node will take the task once the tasks that are on their way out have stopped."""
+        if node_id not in self._fleet.nodes or _state_of(self._fleet.nodes[node_id]):
+            return False
+        outgoing = filter(self._is_outgoing, self._view.find(TASKS, "node_id", node_id))
+        freed = self._needs((*self._predecessors(task), *outgoing), node_id)
+        return why_not(self._demand, self._without(node_id, freed)) is None
+
+    def _predecessors(self, task: Task) -> list[Task]:
+        return [other for other in self._view.find(TASKS, "place", task.place_key) if other.id != task.id]
+
+    def _is_outgoing(self, task: Task) -> bool:
+        """Return whether a task is stopping, or has a successor with a node."""
+        if not task.occupies_node:
+            return False
+        others = self._view.find(TASKS, "place", task.place_key)
+        return not task.is_wanted or any(
+            other.is_wanted and other.node_id and other.created_at > task.created_at for other in others
+        )
+
+    def _needs(self, tasks: Iterable[Task], node_id: str) -> dict[str, Need]:
+        """Return what these tasks still take up on the node, by task id."""
+        seats = ((task.id, self._fleet.seat(task.id)) for task in tasks if task.id not in self._discounted)
+        return {task_id: seat.need for task_id, seat in seats if seat is not None and seat.info.node.id == node_id}
+
+    def _without(self, node_id: str, needs: Mapping[str, Need]) -> NodeInfo:
+        info = self._changed.get(node_id, self._fleet.nodes[node_id]).copy()
+        for need in needs.values():
+            info.count(need, -1)
+        return info
+
+
+def _state_of(info: NodeInfo) -> str:
+    """Return why the node takes no tasks at all; empty if it takes some."""
+    if info.node.state is not NodeState.READY:
+        return "the node is down"
+    reasons = {Availability.DRAIN: "the node is drained", Availability.PAUSE: "the node is paused"}
+    return reasons.get(info.node.spec.availability, "")
