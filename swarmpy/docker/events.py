@@ -50,6 +50,11 @@ def cluster_event(change: Change, before: Service | Node | Network | None, now: 
     attributes = {"name": one.name}
     if isinstance(one, Service):
         attributes |= _service(one, before if isinstance(before, Service) else None)
+        left = one.data_left_behind
+        if left is not None and isinstance(before, Service) and left != before.data_left_behind:
+            action = "data-left-behind"
+            attributes |= {"slot": str(left.slot), "source": left.source, "task": left.task_id}
+            attributes |= {"node.old": left.old_node, "node.new": left.new_node}
     if isinstance(one, Node):
         attributes |= {"state.new": word(one.state), "availability.new": word(one.spec.availability)}
     return _document(_KINDS[type(one)], action, one.id, attributes, now, "swarm")
