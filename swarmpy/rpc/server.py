@@ -64,9 +64,19 @@ class Boundary(grpc.aio.ServerInterceptor):
         return call
 
     def _stream(self, method: str, inner: Any) -> Any:
-        """Serve both kinds of streaming handler: a generator of answers, and a coroutine that writes them itself."""
+        """Serve both kinds of streaming handler: a generator of answers, and a coroutine that writes them itself.
 
-        async def call(request: Any, context: Context) -> None:
+        The wrapper is a generator, because other interceptors, such as OpenTelemetry's, iterate over every streaming
+        handler. It writes the responses and yields none: gRPC does not close a generator when its call is cancelled,
+        so the handler's cleanup would wait for garbage collection.
+        """
+
+        async def call(request: Any, context: Context) -> AsyncIterator[None]:
+            await serve(request, context)
+            return
+            yield  # type: ignore[unreachable]  # makes this a generator
+
+        async def serve(request: Any, context: Context) -> None:
             try:
                 if self._authorize is not None:
                     self._authorize(method, context)

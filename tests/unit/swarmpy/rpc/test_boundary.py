@@ -40,9 +40,9 @@ class Failing(control_pb2_grpc.ControlServicer):
 
 @asynccontextmanager
 async def serving(
-    tmp_path: Path, error: Callable[[], Exception], authorize: Authorize | None = None
+    tmp_path: Path, error: Callable[[], Exception], authorize: Authorize | None = None, outer=()
 ) -> AsyncIterator[control_pb2_grpc.ControlAsyncStub]:
-    server = grpc.aio.server(interceptors=(Boundary(authorize),), options=COMMON)
+    server = grpc.aio.server(interceptors=(*outer, Boundary(authorize)), options=COMMON)
     control_pb2_grpc.add_ControlServicer_to_server(Failing(error), server)  # type: ignore[abstract]  # the rest is not served
     server.add_insecure_port(f"unix:{tmp_path}/s")
     await server.start()
@@ -152,3 +152,25 @@ async def test_who_does_not_lead_says_who_does_and_where_all_managers_are(tmp_pa
 
 def _same(error: Exception) -> Exception:
     return error
+
+
+class Tracing(grpc.aio.ServerInterceptor):
+    """Wraps a streaming handler as OpenTelemetry's instrumentation does: by iterating over it."""
+
+    async def intercept_service(self, continuation, details):
+        handler = await continuation(details)
+
+        async def traced(request, context):
+            async for response in handler.unary_stream(request, context):
+                yield response
+
+        return grpc.unary_stream_rpc_method_handler(traced, handler.request_deserializer, handler.response_serializer)
+
+
+async def test_a_stream_works_behind_an_interceptor_that_iterates_over_it(tmp_path):
+    async with serving(tmp_path, lambda: SwarmError(Code.COMPACTED, "gone"), outer=(Tracing(),)) as stub:
+        call = stub.Watch(pb.WatchRequest(), timeout=10)
+        assert (await call.read()).revision == 7
+        with pytest.raises(grpc.RpcError) as raised:
+            await call.read()
+    assert to_error(raised.value).code is Code.COMPACTED
