@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from swarmpy import late_dataclasses
+from swarmpy import late_dataclasses, syscalls
 from swarmpy.errors import Code, SwarmError
 
 MOST_REQUEST_BYTES: Final = 128 * 1024
@@ -95,7 +95,7 @@ class _Server:
                 _do(work, channel, given)
             finally:
                 os._exit(0)  # whatever happened: this is no server
-        ended = os.pidfd_open(pid)
+        ended = syscalls.pidfd_open(pid)
         self._ended[ended], self._channels[channel] = (pid, channel), pid
         self._poll.register(ended, select.POLLIN)
         self._poll.register(channel, 0)

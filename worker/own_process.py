@@ -11,6 +11,7 @@ from contextlib import aclosing, contextmanager
 from functools import partial
 from typing import IO, Any, Final, TypeVar
 
+from swarmpy import syscalls
 from swarmpy.daemon.client import ready
 from swarmpy.daemon.settings import APART
 from swarmpy.errors import Code, SwarmError
@@ -126,7 +127,7 @@ def _start() -> socket.socket:
         # This does not fork, which gRPC's threads would not survive.
         command = (*APART, "-m", "swarmpy.worker.fork_server")
         pid = os.posix_spawn(APART[0], command, os.environ, file_actions=[(os.POSIX_SPAWN_DUP2, theirs.fileno(), 0)])
-    loop, ended = asyncio.get_running_loop(), os.pidfd_open(pid)
+    loop, ended = asyncio.get_running_loop(), syscalls.pidfd_open(pid)
 
     def reap() -> None:
         loop.remove_reader(ended)

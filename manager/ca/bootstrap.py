@@ -13,6 +13,7 @@ from typing import Final
 
 import structlog
 
+from swarmpy import syscalls
 from swarmpy.addresses import Address
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
@@ -221,7 +222,7 @@ def server_context(identity: Identity) -> ssl.SSLContext:
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    with os.fdopen(os.memfd_create("identity"), "wb") as file:
+    with os.fdopen(syscalls.memfd_create("identity"), "wb") as file:
         file.write(identity.cert_pem + identity.key_pem)
         file.flush()
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from scripts.cluster import continuing, huge_pages
+from swarmpy import syscalls
 from swarmpy.daemon.enter import enter_network
 
 REQUEST_BYTES: Final = 1 << 20
@@ -46,7 +47,7 @@ def _serve(asked: socket.socket) -> None:
                     _become(request, streams)
                 for stream in streams:
                     os.close(stream)
-                process, asker = os.pidfd_open(pid), socket.socket(fileno=report)
+                process, asker = syscalls.pidfd_open(pid), socket.socket(fileno=report)
                 with contextlib.suppress(BrokenPipeError):  # it has left, and others still ask
                     asker.send(str(pid).encode())
                 selector.register(process, selectors.EVENT_READ, (pid, process, asker))
@@ -62,7 +63,7 @@ def _see_to(selector: selectors.BaseSelector, pid: int, process: int, asker: soc
     selector.unregister(process)
     if asker in there:
         selector.unregister(asker)
-    signal.pidfd_send_signal(process, signal.SIGKILL)  # it has ended, or nobody waits for it
+    syscalls.pidfd_send_signal(process, signal.SIGKILL)  # it has ended, or nobody waits for it
     status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     with contextlib.suppress(ConnectionError):
         asker.send(str(status).encode())

@@ -9,6 +9,7 @@ import json
 import os
 import signal
 
+from swarmpy import syscalls
 from swarmpy.daemon import proc
 from swarmpy.daemon.lines import say
 from swarmpy.daemon.loop import READ
@@ -268,7 +269,7 @@ class Child:
 
     def _signal(self, signum: int) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):
-            signal.pidfd_send_signal(self._pidfd, signum)
+            syscalls.pidfd_send_signal(self._pidfd, signum)
 
     def _cancel(self) -> None:
         if self._timer:

@@ -13,6 +13,8 @@ import os
 import signal
 import struct
 
+from swarmpy import syscalls
+
 BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 _PIDFD_GET_INFO = 0xC040FF0B  # _IOWR(0xFF, 11, struct pidfd_info of 64 bytes), Linux 6.13
 _PIDFD_INFO_EXIT = 1 << 3  # Linux 6.15
@@ -52,7 +54,7 @@ def read_stat(pid: int) -> Stat | None:
 def open_same(pid: int, start_time: int) -> int | None:
     """Return a pidfd of the process with this pid and start time (clock ticks), zombie or not; else None."""
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = syscalls.pidfd_open(pid)
     except (ProcessLookupError, OSError):
         return None
     # Asked after the pidfd is held: had the pid come round before, the start time tells.
@@ -111,7 +113,7 @@ def _may_inspect(pid: int) -> bool:
 def exists(pidfd: int) -> bool:
     """Return whether the process is still in the kernel's table, be it as a zombie."""
     try:
-        signal.pidfd_send_signal(pidfd, 0)
+        syscalls.pidfd_send_signal(pidfd, 0)
     except ProcessLookupError:
         return False
     except PermissionError:

@@ -16,6 +16,7 @@ import resource
 import signal
 import socket
 
+from swarmpy import syscalls
 from swarmpy.daemon.proc import read_stat
 
 TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
@@ -198,7 +199,7 @@ class Spawner:
         try:
             stat = read_stat(pid)
             assert stat is not None, "our own child, not yet reaped, is in /proc"
-            pidfd = os.pidfd_open(pid)
+            pidfd = syscalls.pidfd_open(pid)
         except OSError:
             os.kill(pid, signal.SIGKILL)
             os.waitpid(pid, 0)

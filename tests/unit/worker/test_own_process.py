@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from swarmpy import syscalls
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.worker.oci.facts import Memory
 from swarmpy.worker.own_process import OwnProcesses
@@ -116,7 +117,7 @@ def parent_of(pid: int) -> int:
 
 async def test_it_ends_when_nothing_is_asked_of_it() -> None:
     processes = OwnProcesses(idle_s=0.0)
-    server = os.pidfd_open(await processes.run(os.getppid))
+    server = syscalls.pidfd_open(await processes.run(os.getppid))
     gone = asyncio.Event()
     asyncio.get_running_loop().add_reader(server, gone.set)
     await gone.wait()

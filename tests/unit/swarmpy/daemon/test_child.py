@@ -11,6 +11,7 @@ from typing import cast
 
 import pytest
 
+from swarmpy import syscalls
 from swarmpy.daemon import proc
 from swarmpy.daemon.child import FAILED, FAILED_PAUSE_S, RUNNING, STOP_GRACE_S, STOPPED, Child
 from swarmpy.daemon.loop import Loop
@@ -24,7 +25,7 @@ class Started:
 
     def __init__(self, program: Program) -> None:
         self.pid = os.posix_spawn(program.argv[0], program.argv, dict(program.env), setsid=True)
-        self.pidfd = os.pidfd_open(self.pid)
+        self.pidfd = syscalls.pidfd_open(self.pid)
         stat = proc.read_stat(self.pid)
         assert stat is not None
         self.start_time = stat.start_time

@@ -1,0 +1,49 @@
+"""Linux system calls that some builds of Python lack.
+
+Python has a function only if the C library that it was built against declared it. conda-forge builds against an old
+one, so its Python has none of these although the kernel does. They are then called through ctypes.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+
+# Calls that were added since Linux 5.1 have the same number on all architectures but Alpha and MIPS.
+_SYS_PIDFD_SEND_SIGNAL = 424
+_SYS_PIDFD_OPEN = 434
+_MFD_CLOEXEC = 1
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that refers to the process. Raises ProcessLookupError if there is none."""
+    if hasattr(os, "pidfd_open"):
+        return os.pidfd_open(pid)
+    return _call_libc("syscall", _SYS_PIDFD_OPEN, pid, 0)
+
+
+def pidfd_send_signal(pidfd: int, signum: int) -> None:
+    """Send a signal to the process. Raises ProcessLookupError if it has been reaped."""
+    if hasattr(signal, "pidfd_send_signal"):
+        signal.pidfd_send_signal(pidfd, signum)
+    else:
+        _call_libc("syscall", _SYS_PIDFD_SEND_SIGNAL, pidfd, signum, 0, 0)
+
+
+def memfd_create(name: str) -> int:
+    """Return the descriptor of a new file that exists only in memory."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    return _call_libc("memfd_create", os.fsencode(name), _MFD_CLOEXEC)
+
+
+def _call_libc(function: str, *arguments: int | bytes) -> int:
+    import ctypes  # only here: the supervisor and the task host stay smaller without it
+
+    # `syscall` is variadic and reads each argument as a long; ctypes would pass an int.
+    widened = (ctypes.c_long(argument) if isinstance(argument, int) else argument for argument in arguments)
+    result: int = getattr(ctypes.CDLL(None, use_errno=True), function)(*widened)
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return result
