@@ -7,7 +7,7 @@ import errno
 import io
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn, TypeGuard
 
@@ -121,8 +121,19 @@ def _show_version(ctx: click.Context, _option: click.Parameter, asked: bool) -> 
 @click.pass_context
 def cli(ctx: click.Context, state_dir: Path | None, timeout_s: float | None, stale: bool, docker_config: str) -> None:
     session: Session = ctx.obj
+    if session.called == DOCKER and state_dir is None:
+        _refuse_remote_engine(session.environ)
     environ = {**session.environ, "DOCKER_CONFIG": docker_config} if docker_config else None
     ctx.obj = session.asking(state_dir=state_dir, timeout_s=timeout_s, stale=stale, environ=environ)
+
+
+def _refuse_remote_engine(environ: Mapping[str, str]) -> None:
+    """Stop a script that selects another engine: its `docker volume prune` must not run on this machine instead."""
+    host, context = environ.get("DOCKER_HOST", ""), environ.get("DOCKER_CONTEXT", "")
+    if host and not host.startswith("unix://"):
+        raise click.UsageError(f"DOCKER_HOST selects {host}, but this `docker` controls only the local node: unset it")
+    if not host and context not in ("", "default"):
+        raise click.UsageError(f"DOCKER_CONTEXT selects {context}, but `default` is the only context here: unset it")
 
 
 def main() -> NoReturn:
