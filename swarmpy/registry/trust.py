@@ -7,6 +7,7 @@ from pathlib import Path
 
 from swarmpy.errors import precondition
 from swarmpy.registry.settings import RegistrySettings, may_be_plain
+from swarmpy.tls_client import client_context
 
 
 class Trust:
@@ -29,12 +30,7 @@ class Trust:
 
     def _make(self, endpoint: str) -> ssl.SSLContext:
         authorities = self._files(endpoint, ".crt")
-        if may_be_plain(self._settings, endpoint) and not authorities:
-            context = _believing_anyone()
-        else:
-            context = ssl.create_default_context()
-            # Python 3.13 asks authorities for extensions that those of many companies do not have, and Docker not for.
-            context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context = client_context(verify=bool(authorities) or not may_be_plain(self._settings, endpoint))
         try:
             for authority in authorities:
                 context.load_verify_locations(authority)
@@ -49,11 +45,3 @@ class Trust:
         """Return the files for an endpoint in the directory of certificates, if there is one."""
         directory = self._settings.certificates
         return sorted(Path(directory, endpoint).glob(f"*{suffix}")) if directory else []
-
-
-def _believing_anyone() -> ssl.SSLContext:
-    """Return a context without the machine's authorities, whose loading takes tens of milliseconds."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    return context

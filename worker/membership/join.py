@@ -18,6 +18,7 @@ from swarmpy.model.states import Availability, NodeRole
 from swarmpy.rpc.bootstrap import read_frame, write_frame
 from swarmpy.security.names import role_name
 from swarmpy.security.tokens import JoinToken, parse_token, root_digest
+from swarmpy.tls_client import client_context
 
 CALL_DEADLINE_S: Final = 10.0
 _OUT_OF_TIME: Final = frozenset({9, 10})  # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and _HAS_EXPIRED
@@ -179,15 +180,12 @@ def _reason(error: OSError) -> str:
 
 def _unverified() -> ssl.SSLContext:
     """Return a context for the one call whose answer is checked by the token instead."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = client_context(verify=False)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
     return context
 
 
 def _verified(root_pem: bytes) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = client_context(ca_pem=root_pem.decode("ascii"))
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.load_verify_locations(cadata=root_pem.decode("ascii"))
     return context

@@ -17,6 +17,7 @@ import msgspec
 import structlog
 
 from swarmpy.errors import SwarmError, invalid
+from swarmpy.tls_client import client_context
 
 _KINDS: Final = (".sock", ".spec", ".json")
 _SCHEMES: Final = ("unix", "tcp", "http", "https")
@@ -37,12 +38,8 @@ class Certificates(msgspec.Struct, frozen=True, rename="pascal"):
 
     def context(self) -> ssl.SSLContext:
         """Return how to connect; raises OSError where a file cannot be read."""
-        context = ssl.create_default_context(cafile=self.ca_file or None)
-        if self.insecure_skip_verify:
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        if self.cert_file:
-            context.load_cert_chain(self.cert_file, self.key_file or None)
-        return context
+        verify = not self.insecure_skip_verify
+        return client_context(verify=verify, ca_file=self.ca_file, cert_file=self.cert_file, key_file=self.key_file)
 
 
 class Address(NamedTuple):
