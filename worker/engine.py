@@ -184,7 +184,7 @@ class Engine:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.timers.run())
                 group.create_task(self.runner.run())
-                group.create_task(self.logs.drivers.run())
+                group.create_task(self.logs.run())
                 if self.networks is not None:
                     group.create_task(self.names.run())
                     group.create_task(self.networks.run())

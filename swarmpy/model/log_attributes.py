@@ -2,45 +2,61 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Final
 
+from swarmpy.docker.optional_fields import Named
+from swarmpy.errors import SwarmError
 from swarmpy.model.pattern import parse_pattern
-from swarmpy.template.scan import substitute
+from swarmpy.template import Steps, parse
+from swarmpy.template.values import FUNCTIONS, Function, Value
 
-TAG_FIELDS: Final = ("ID", "FullID", "Name", "ImageID", "ImageFullID", "ImageName", "DaemonName")
+_TEXT_FIELDS: Final = (
+    *("ID", "FullID", "Name", "ImageID", "ImageFullID", "ImageName", "DaemonName", "Hostname", "Command"),
+    *("ContainerID", "ContainerName", "ContainerImageID", "ContainerImageName", "ContainerEntrypoint"),
+)
+_EMPTY_FIELDS: Final[Mapping[str, Value]] = {
+    **dict.fromkeys(_TEXT_FIELDS, ""),
+    "ContainerCreated": "1970-01-01T00:00:00Z",
+    "ContainerArgs": (),
+    "ContainerEnv": (),
+    "ContainerLabels": Named(),
+    "Config": Named(),
+}
 """Docker's fields of a tag's template."""
 CHOOSING: Final = frozenset({"labels", "labels-regex", "env", "env-regex"})
 """The options that choose what is told."""
 MAX_TAG_CHARACTERS: Final = 4096
-_LABEL: Final = re.compile(r"""index\s+\.ContainerLabels\s+["`]([^"`]*)["`]""")
+_MAX_TAG_STEPS: Final = 5000
 
 
-def fill_tag(template: str, fields: Mapping[str, str], labels: Mapping[str, str]) -> str:
-    """Return a tag with its placeholders filled in; a label that is not set becomes empty.
-
-    Args:
-        fields: by the names of TAG_FIELDS.
+def fill_tag(template: str, fields: Mapping[str, Value], functions: Mapping[str, Function] = FUNCTIONS) -> str:
+    """Render a tag, which is a Go template. Fields that are not given are empty.
 
     Raises:
-        ValueError: there is a placeholder that is not known, or the template is too long.
+        ValueError: the template is too long, or cannot be parsed or rendered.
     """
     if len(template) > MAX_TAG_CHARACTERS:
         raise ValueError(f"has {len(template)} characters: give at most {MAX_TAG_CHARACTERS}")
+    try:
+        parsed = parse(template, functions, with_escapes=False)
+        return parsed.render({**_EMPTY_FIELDS, **fields}, steps=Steps(_MAX_TAG_STEPS))[:MAX_TAG_CHARACTERS]
+    except SwarmError as error:
+        raise ValueError(f"has an invalid template: {error.message}") from error
 
-    def value(placeholder: str) -> str:
-        key = placeholder[2:-2].removeprefix("-").removesuffix("-").strip()
-        name = key.removeprefix(".")
-        if name != key and name in TAG_FIELDS:
-            return fields.get(name, "")
-        if indexed := _LABEL.fullmatch(key):
-            return labels.get(indexed[1], "")
-        known = ", ".join(f"{{{{.{name}}}}}" for name in TAG_FIELDS)
-        label = '{{index .ContainerLabels "NAME"}}'
-        raise ValueError(f"has {placeholder}, which is not known: there are {known} and {label}")
 
-    return substitute(template, value)[:MAX_TAG_CHARACTERS]
+def check_tag(template: str) -> None:
+    """Raise ValueError for a tag that is invalid for every container."""
+    fill_tag(template, {}, {**FUNCTIONS, "index": _any_element, "slice": _any_slice})
+
+
+def _any_element(*_arguments: Value) -> str:
+    """Stand in for `index`: whether an index is in range depends on the container."""
+    return ""
+
+
+def _any_slice(value: Value, *_bounds: Value) -> Value:
+    return value
 
 
 def chosen_attributes(

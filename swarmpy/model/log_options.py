@@ -11,7 +11,7 @@ from typing import Final
 
 from swarmpy import units
 from swarmpy.errors import SwarmError
-from swarmpy.model.log_attributes import fill_tag
+from swarmpy.model.log_attributes import check_tag
 from swarmpy.model.log_receivers import TCP, UDP, fluentd_receiver, gelf_receiver, syslog_receiver
 from swarmpy.model.loki_options import loki_address, loki_labels
 from swarmpy.model.pattern import parse_pattern
@@ -93,32 +93,16 @@ def one_of(*words: str) -> Callable[[str], str]:
     return read
 
 
-def _in_the_background(text: str) -> str:
-    if text != "non-blocking":
-        raise ValueError(f"{text!r} is not supported: no task waits for its log, as with non-blocking")
-    return text
-
-
-def _always(text: str) -> bool:
-    if not switch(text):
-        raise ValueError("cannot be off: lines are always sent in the background")
-    return True
-
-
-def _tag(text: str) -> str:
-    return fill_tag(text, {}, {})
-
-
-_BACKGROUND: Final = "lines are always kept and sent in the background"
 _IDLE: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
     "compress": (lambda text: True, "no files of logs are compressed"),
-    "mode": (lambda text: text == "blocking", _BACKGROUND),
-    "fluentd-async": (lambda text: text.lower() in ("false", "f", "0"), _BACKGROUND),
-    "fluentd-async-connect": (lambda text: text.lower() in ("false", "f", "0"), _BACKGROUND),
+    # Defaults, which nodes of earlier releases reject when they are spelled out.
+    "mode": (lambda text: text == "blocking", ""),
+    "fluentd-async": (lambda text: text.lower() in ("false", "f", "0"), ""),
+    "fluentd-async-connect": (lambda text: text.lower() in ("false", "f", "0"), ""),
     **dict.fromkeys(
         (
             *("fluentd-async-reconnect-interval", "fluentd-read-timeout", "fluentd-write-timeout", "fluentd-log-level"),
-            *("loki-batch-size", "loki-batch-wait", "loki-min-backoff", "loki-max-backoff", "loki-timeout"),
+            *("loki-batch-wait", "loki-min-backoff", "loki-max-backoff", "loki-timeout"),
         ),
         (lambda text: True, ""),  # the pace of sending, which comes out the same
     ),
@@ -157,12 +141,12 @@ def _is_tiny(text: str) -> bool:
 
 Readers = Mapping[str, Callable[[str], object]]
 _SHARED: Final[Readers] = {
-    "tag": _tag,
+    "tag": check_tag,
     "labels": str,
     "labels-regex": parse_pattern,
     "env": str,
     "env-regex": parse_pattern,
-    "mode": _in_the_background,
+    "mode": one_of("blocking", "non-blocking"),
     "max-buffer-size": size,
 }
 _FILE: Final[Readers] = {"max-size": file_size, "max-file": file_count}
@@ -194,8 +178,8 @@ _OPTIONS: Final[Mapping[str, Readers]] = {
     },
     "fluentd": {
         "fluentd-address": fluentd_receiver,
-        "fluentd-async": _always,
-        "fluentd-async-connect": _always,
+        "fluentd-async": switch,
+        "fluentd-async-connect": switch,
         "fluentd-buffer-limit": size,
         "fluentd-max-retries": count,
         "fluentd-request-ack": switch,
@@ -208,6 +192,7 @@ _OPTIONS: Final[Mapping[str, Readers]] = {
         "loki-url": loki_address,
         "loki-external-labels": loki_labels,
         "loki-tenant-id": str,
+        "loki-batch-size": count,
         "loki-retries": count,
         "loki-tls-ca-file": str,
         "loki-tls-cert-file": str,

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from swarmpy.model.log_attributes import fill_tag
+from swarmpy.model.log_attributes import check_tag
 
 LABELS: Final = "container_name={{.Name}}"
 """What a user who names no labels gets, as with Grafana's driver for Docker."""
@@ -62,6 +62,6 @@ def loki_labels(text: str) -> dict[str, str]:
         name, equals, template = pair.partition("=")
         if not equals or _NAME.fullmatch(name) is None:
             raise ValueError(f"has {pair!r}, which is no label: give some such as job=web,name={{{{.Name}}}}")
-        fill_tag(template, {}, {})
+        check_tag(template)
         found[name] = template
     return found

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from swarmpy.docker_names import to_docker
 from swarmpy.errors import SwarmError
+from swarmpy.model.states import Runtime
 from swarmpy.worker.assignments import Assignment, swarm_labels
 from swarmpy.worker.logs.sending.source import LogSource
 from swarmpy.worker.oci.command import argv
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def log_source(task: Assignment, image: Image | None = None, created_at: float = 0.0) -> LogSource:
-    """Return it.
+    """Return a task's log source. A container has the id that `docker ps` shows, as with Docker's drivers.
 
     Args:
         image: what a container is made from; None for a plain process.
@@ -32,11 +33,11 @@ def log_source(task: Assignment, image: Image | None = None, created_at: float =
     pairs = (*(inherited.env if inherited is not None else ()), *container.env)
     labels = dict(inherited.labels) if inherited is not None else {}
     return LogSource(
-        id=task.id,
+        id=to_docker(task.id) if task.version.task.runtime is Runtime.CONTAINER else task.id,
         name=task.name,
         image_id=image.config_digest if image is not None else "",
         image_name=container.image,
-        command=shlex.join(command),
+        argv=tuple(command),
         created_at=created_at,
         labels={**labels, **container.labels, **({} if task.local else swarm_labels(task))},
         variables=dict(pair.split("=", 1) for pair in pairs if "=" in pair),

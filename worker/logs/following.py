@@ -53,7 +53,9 @@ async def read_log(
     try:
         while True:
             # Asked before reading, so that what was written before the end is not missed.
-            live = extent.follow and is_live(task_id)
+            live = is_live(task_id)
+            if not live:
+                await store.wait_until_finished(task_id)
             listeners = store.listeners(task_id)
             if not any(listeners is known for known in heard):
                 listeners.append(changed.set)
@@ -74,7 +76,7 @@ async def read_log(
                         else:
                             for part in parts([LogLine(at, _STREAM[stream], data) for at, stream, data in value]):
                                 yield part
-            if not live or cursor.ended:
+            if not (live and extent.follow) or cursor.ended:
                 return
             await changed.wait()
             changed.clear()

@@ -15,13 +15,14 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
-from swarmpy.errors import SwarmError
+from swarmpy.clock import Clock, wait_at_most
+from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs.file import LogFile
 from swarmpy.worker.logs.format import LineSplitter, Stream
 from swarmpy.worker.logs.options import LogOptions, log_options
-from swarmpy.worker.logs.sending.drivers import COPYING, Copy, LogDrivers
+from swarmpy.worker.logs.sending.drivers import COPYING, LogDrivers
+from swarmpy.worker.logs.sending.sender import Sender
 from swarmpy.worker.logs.sending.source import LogSource
 from swarmpy.worker.logs.tap import Tap
 from swarmpy.worker.logs.turns import Turns
@@ -30,6 +31,7 @@ from swarmpy.worker.own_process import OwnProcesses
 # With 500 busy tasks one round of the loop takes 16 MiB, some 20 ms; one task alone still gets 300 MB/s.
 READ_BYTES: Final = 32 * 1024
 MOST_FIFO_BYTES: Final = 1024 * 1024
+FINISH_S: Final = 5.0
 _FIFO: Final = {Stream.STDOUT: "stdout", Stream.STDERR: "stderr"}
 _log = structlog.get_logger()
 
@@ -41,7 +43,7 @@ class TaskLog:
     """
 
     def __init__(
-        self, directory: Path, options: LogOptions, clock: Clock, copy: Copy | None, taps: Sequence[Tap]
+        self, directory: Path, options: LogOptions, clock: Clock, copy: Sender | None, taps: Sequence[Tap]
     ) -> None:
         """
         Args:
@@ -79,8 +81,8 @@ class TaskLog:
             loop.add_reader(descriptor, self._read, stream)
 
     def go_on(self) -> None:
-        """Read again, unless a tap is still full."""
-        if self._paused and (self._flows or not any(tap.is_full for tap in self._taps)):
+        """Read again, unless a tap or the log driver is still full."""
+        if self._paused and not self._must_wait():
             self._paused = False
             for stream, descriptor in self._descriptors.items():
                 asyncio.get_running_loop().add_reader(descriptor, self._read, stream)
@@ -89,6 +91,10 @@ class TaskLog:
         """Wait for nobody any more: the task has ended, and what is left of its output is no more than pipes hold."""
         self._flows = True
         self.go_on()
+
+    def _must_wait(self) -> bool:
+        is_full = any(tap.is_full for tap in self._taps) or (self._copy is not None and self._copy.is_full)
+        return is_full and not self._flows
 
     def _pause(self) -> None:
         self._paused = True
@@ -121,11 +127,6 @@ class TaskLog:
         if self._copy is not None:
             self._copy.close()
 
-    @property
-    def dropped_lines(self) -> int:
-        """Lines that found no space on the disk, or that the log driver's receiver did not take."""
-        return self.file.dropped_lines + (self._copy.dropped_lines if self._copy is not None else 0)
-
     def _read_rest(self, stream: Stream) -> None:
         """Read what a FIFO can hold at most: whoever escaped the task's end may be writing on and on."""
         for _ in range(MOST_FIFO_BYTES // READ_BYTES):
@@ -142,8 +143,8 @@ class TaskLog:
         self._keep(stream, self._splitters[stream].feed(data))
         for tap in self._taps:
             tap.feed(stream, data)
-            if tap.is_full and not self._paused and not self._flows:
-                self._pause()
+        if not self._paused and self._must_wait():
+            self._pause()
         return bool(data)
 
     def _keep(self, stream: Stream, pieces: Sequence[bytes]) -> None:
@@ -184,8 +185,12 @@ class LogStore:
     def totals(self) -> tuple[int, int]:
         """Bytes read from tasks, and lines dropped for want of space, since the worker started."""
         read = sum(log.read_bytes for log in self._open.values())
-        dropped = sum(log.dropped_lines for log in self._open.values())
+        dropped = sum(log.file.dropped_lines for log in self._open.values())
         return self._read_bytes + read, self._dropped_lines + dropped
+
+    async def run(self) -> None:
+        """Run the log drivers until cancelled; then close the logs, and send what is still queued."""
+        await self.drivers.run(self.close)
 
     def directory(self, task_id: str) -> Path:
         """Return where a task's log files are."""
@@ -223,6 +228,26 @@ class LogStore:
         if task_id in self._open:
             self._open[task_id].flow()
 
+    async def wait_until_finished(self, task_id: str) -> None:
+        """Wait, for `FINISH_S` at most, until the rest of an exited task's output is in its log.
+
+        A task's final state is reported before its pipes have been read to the end.
+        """
+        log = self._open.get(task_id)
+        if log is None:
+            return
+        closed = asyncio.Event()
+
+        def on_change() -> None:
+            if log.closed:
+                closed.set()
+
+        log.file.listeners.append(on_change)
+        try:
+            await wait_at_most(self._clock, FINISH_S, closed.wait())
+        finally:
+            log.file.listeners.remove(on_change)
+
     def is_unfinished(self, task_id: str) -> bool:
         """Whether a former worker has left a task's log without reading it to the end."""
         return task_id not in self._open and any((self._tasks / task_id / name).exists() for name in _FIFO.values())
@@ -249,8 +274,8 @@ class LogStore:
         log = self._open.get(task_id)
         if log is None:
             try:
-                options, copy = self._driven(driver, source or partial(LogSource, task_id, task_id), runs=runs)
-            except (SwarmError, ValueError) as error:
+                options, copy = self._driven(task_id, driver, source or partial(LogSource, task_id, task_id), runs=runs)
+            except SwarmError as error:
                 if not runs:
                     raise
                 _log.warning("a task's log stays on this node alone", task=task_id, error=str(error))
@@ -273,14 +298,18 @@ class LogStore:
         return log
 
     def _driven(
-        self, driver: LogDriver, source: Callable[[], LogSource], *, runs: bool
-    ) -> tuple[LogOptions, Copy | None]:
+        self, task_id: str, driver: LogDriver, source: Callable[[], LogSource], *, runs: bool
+    ) -> tuple[LogOptions, Sender | None]:
         """Return how a log is kept here, and who else is to have its lines."""
         options = log_options(driver)
         if not driver.options and driver.name not in COPYING:
             return options, None
-        about = source()
-        return replace(options, attributes=_attributes(driver, about)), self.drivers.open(driver, about, runs=runs)
+        try:
+            about = source()
+            options = replace(options, attributes=_attributes(driver, about))
+            return options, self.drivers.open(driver, about, partial(self._go_on, task_id), runs=runs)
+        except ValueError as error:
+            raise invalid(f"a log option {error}") from error
 
     def finish(self, task_id: str) -> None:
         """End a task's log, having read the rest of it; one that is not open is no error."""
@@ -294,7 +323,7 @@ class LogStore:
         if log is None:
             return
         self._read_bytes += log.read_bytes
-        self._dropped_lines += log.dropped_lines
+        self._dropped_lines += log.file.dropped_lines
         try:
             for stream in Stream:
                 log.fifo(stream).unlink(missing_ok=True)

@@ -54,6 +54,11 @@ class WorkerMetrics(Collector):
         yield CounterMetricFamily(
             "swarmpy_worker_log_dropped_lines", "Log lines dropped for want of disk space", dropped
         )
+        yield CounterMetricFamily(
+            "swarmpy_worker_log_driver_dropped_lines",
+            "Log lines that were not delivered to a log driver's receiver",
+            self._logs.drivers.totals.dropped_lines,
+        )
         yield CounterMetricFamily("swarmpy_worker_sessions", "Sessions opened", self._session.sessions)
         yield GaugeMetricFamily(
             "swarmpy_worker_connected",

@@ -20,7 +20,14 @@ if TYPE_CHECKING:
 
 CONNECT_WITHIN_S: Final = 10.0
 TAKE_WITHIN_S: Final = 30.0
+UDP_DATAGRAMS_PER_S: Final = 10_000
+"""UDP has no flow control, and an unpaced burst overflows the socket buffer of a healthy receiver."""
 _ANSWER_BYTES: Final = 4096
+_MAX_UNSENT_BYTES: Final = 64 * 1024
+
+
+class RejectedError(Exception):
+    """The receiver rejected a batch, and would reject it again."""
 
 
 class Link(Protocol):
@@ -30,6 +37,7 @@ class Link(Protocol):
         """
         Raises:
             OSError: the receiver does not take them.
+            RejectedError: it will never take them.
         """
 
 
@@ -42,6 +50,8 @@ class _Datagrams:
         async with asyncio.timeout(TAKE_WITHIN_S):
             for message in messages:
                 await loop.sock_sendall(self._sender, message)
+        if self._sender.family != socket.AF_UNIX:
+            await asyncio.sleep(len(messages) / UDP_DATAGRAMS_PER_S)
 
 
 class _Stream:
@@ -103,14 +113,25 @@ async def connect(
             context = await asyncio.to_thread(trust) if trust is not None else None
             reader, writer = await _stream(receiver, context)
     try:
+        _limit_buffers(writer, is_tcp=receiver.protocol != UNIX)
         yield _Stream(reader, writer, is_answered=is_answered)
-    finally:
         writer.close()
-        try:
-            async with asyncio.timeout(CONNECT_WITHIN_S):
+        with suppress(OSError):  # every line has been written
+            async with asyncio.timeout(TAKE_WITHIN_S):
                 await writer.wait_closed()
-        except OSError:
-            abort(writer.transport)
+    finally:
+        abort(writer.transport)
+
+
+def _limit_buffers(writer: asyncio.StreamWriter, *, is_tcp: bool) -> None:
+    """Make `drain` follow the receiver closely.
+
+    With default buffers, lines would count as sent while they are still in this process, and a slow receiver would
+    look hung while it works through megabytes in the kernel.
+    """
+    writer.transport.set_write_buffer_limits(high=1, low=0)
+    if is_tcp:
+        writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_UNSENT_BYTES)
 
 
 async def _stream(

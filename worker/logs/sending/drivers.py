@@ -6,17 +6,18 @@ import asyncio
 import os
 import random
 import socket
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, wait_at_most
 from swarmpy.model.log_options import SENDING, count, seconds, size, switch
 from swarmpy.model.log_receivers import (
     TLS,
+    UDP,
     UNIX,
     UNIXGRAM,
     LogReceiver,
@@ -26,13 +27,13 @@ from swarmpy.model.log_receivers import (
 )
 from swarmpy.model.loki_options import loki_address
 from swarmpy.model.spec import LogDriver
-from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.connection import Link, connect
 from swarmpy.worker.logs.sending.fluentd import fluentd_encoder
 from swarmpy.worker.logs.sending.gelf import gelf_encoder
 from swarmpy.worker.logs.sending.journald import SOCKET as JOURNAL
-from swarmpy.worker.logs.sending.journald import JournalSender
-from swarmpy.worker.logs.sending.sender import Patience, Sender
+from swarmpy.worker.logs.sending.journald import journal_encoder, require_journal
+from swarmpy.worker.logs.sending.line_queue import LineQueue, QueueLimits, Totals
+from swarmpy.worker.logs.sending.sender import Destination, Sender, SendPolicy
 from swarmpy.worker.logs.sending.source import LogSource
 from swarmpy.worker.logs.sending.syslog import syslog_encoder
 
@@ -42,6 +43,9 @@ if TYPE_CHECKING:
 LOCAL_SYSLOG: Final = "/dev/log"
 COPYING: Final = ("journald", *SENDING)
 """Drivers that give lines to others, while the log itself stays on the node."""
+FLUSH_S: Final = 5.0
+"""How long a stopping worker continues to send; swarmpyd kills it after twice that."""
+_DATAGRAM_BATCH_BYTES: Final = 4096
 Options = Mapping[str, str]
 
 
@@ -58,17 +62,8 @@ _SYSLOG_TLS: Final = _Tls("syslog-tls-ca-cert", "syslog-tls-cert", "syslog-tls-k
 _LOKI_TLS: Final = _Tls("loki-tls-ca-file", "loki-tls-cert-file", "loki-tls-key-file", "loki-tls-insecure-skip-verify")
 
 
-class Copy(Protocol):
-    """Takes a task's lines for somebody else; `dropped_lines` counts those that he did not take in time."""
-
-    dropped_lines: int
-
-    def append(self, stream: Stream, pieces: Sequence[bytes]) -> None: ...
-    def close(self) -> None: ...
-
-
 class LogDrivers:
-    """What sends the lines of this node's tasks. `run` does it, and goes on after a log's end until all is sent."""
+    """Runs the senders of this node's tasks. A sender outlives its task until it has sent all lines."""
 
     def __init__(
         self, clock: Clock, rng: random.Random, journal: Path = JOURNAL, local_syslog: str = LOCAL_SYSLOG
@@ -82,95 +77,140 @@ class LogDrivers:
         self._journal = journal
         self._local_syslog = local_syslog
         self._new: list[Sender] = []
-        self._wake = asyncio.Event()
+        self._running: set[Sender] = set()
+        self._opened = asyncio.Event()
+        self._progress = asyncio.Event()
+        self.totals = Totals()
 
-    def open(self, driver: LogDriver, source: LogSource, *, runs: bool = False) -> Copy | None:
-        """Return what takes a copy of a task's lines; None if its driver sends none.
+    def open(
+        self, driver: LogDriver, source: LogSource, on_room: Callable[[], None], *, runs: bool = False
+    ) -> Sender | None:
+        """Return the sender for a task's lines; None if its driver only writes files.
 
         Args:
-            runs: the task writes already: whoever is away now may come back.
+            on_room: called when the sender may no longer be full.
+            runs: the task writes already, so a missing journal is waited for.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, there is no journal on this node.
+            ValueError: an option cannot be read.
         """
-        if driver.name == "journald":
-            return JournalSender(source, driver.options, self._clock, self._journal, may_be_away=runs)
-        if driver.name not in SENDING:
+        if driver.name not in COPYING:
             return None
-        sender = make_sender(driver, source, self._clock, self._rng, self._local_syslog)
+        if driver.name == "journald" and not runs:
+            require_journal(self._journal)
+
+        def on_progress() -> None:
+            self._progress.set()
+            on_room()
+
+        queue = LineQueue(_queue_limits(driver.options), self.totals)
+        destination = self._destination(driver, source)
+        sender = Sender(destination, _send_policy(driver.options), queue, self._clock, self._rng, on_progress)
         self._new.append(sender)
-        self._wake.set()
+        self._opened.set()
         return sender
 
-    async def run(self) -> None:
+    async def run(self, stop_reading: Callable[[], None]) -> None:
+        """Send until cancelled; then give healthy receivers `FLUSH_S` to take the queued lines.
+
+        Args:
+            stop_reading: closes all senders.
+        """
         async with asyncio.TaskGroup() as group:
-            while True:
-                while self._new:
-                    group.create_task(self._new.pop().run())
-                self._wake.clear()
-                await self._wake.wait()
+            try:
+                while True:
+                    self._start_new(group)
+                    self._opened.clear()
+                    await self._opened.wait()
+            finally:
+                stop_reading()
+                await wait_at_most(self._clock, FLUSH_S, self._flush())
+
+    def _start_new(self, group: asyncio.TaskGroup) -> None:
+        while self._new:
+            sender = self._new.pop()
+            self._running.add(sender)
+            group.create_task(self._send(sender))
+
+    async def _send(self, sender: Sender) -> None:
+        try:
+            await sender.run()
+        finally:
+            self._running.remove(sender)
+            self._progress.set()
+
+    async def _flush(self) -> None:
+        while not all(sender.is_down for sender in self._running):
+            self._progress.clear()
+            await self._progress.wait()
+
+    def _destination(self, driver: LogDriver, source: LogSource) -> Destination:
+        options, hostname = driver.options, socket.gethostname()
+        trust = None
+        match driver.name:
+            case "journald":
+                receiver = LogReceiver(UNIXGRAM, path=str(self._journal))
+                encode = journal_encoder(source, options, random_bytes=os.urandom)
+            case "syslog":
+                remote = syslog_receiver(options.get("syslog-address", ""))
+                protocol = remote.protocol if remote is not None else ""
+                encode = syslog_encoder(source, options, hostname=hostname, pid=os.getpid(), protocol=protocol)
+                if remote is None:
+                    path = self._local_syslog
+                    return Destination(f"{source.name} to {path}", encode, partial(_local, path), _DATAGRAM_BATCH_BYTES)
+                receiver = remote
+                trust = partial(_trust, options, _SYSLOG_TLS) if protocol == TLS else None
+            case "gelf":
+                receiver = gelf_receiver(options["gelf-address"])
+                encode = gelf_encoder(
+                    source, options, hostname=hostname, random_bytes=os.urandom, protocol=receiver.protocol
+                )
+            case "loki":
+                return _loki_destination(source, options, hostname)
+            case _:
+                receiver = fluentd_receiver(options.get("fluentd-address", ""))
+                encode = fluentd_encoder(source, options, random_bytes=os.urandom)
+                trust = partial(_trust, {}, _SYSLOG_TLS) if receiver.protocol == TLS else None
+        is_answered = switch(options.get("fluentd-request-ack", "false"))
+        opener = partial(connect, receiver, trust, is_answered=is_answered)
+        destination = Destination(f"{source.name} to {receiver}", encode, opener)
+        if is_answered:  # one line at a time, so that no acknowledged line is sent again
+            return replace(destination, batch_bytes=1)
+        if receiver.protocol in (UDP, UNIXGRAM):
+            return replace(destination, batch_bytes=_DATAGRAM_BATCH_BYTES)
+        return destination
 
 
-def make_sender(
-    driver: LogDriver, source: LogSource, clock: Clock, rng: random.Random, local_syslog: str = LOCAL_SYSLOG
-) -> Sender:
-    """Return what sends the lines of a task to the receiver of its driver, one of SENDING.
-
-    Args:
-        local_syslog: the socket of the machine's own syslog.
-
-    Raises:
-        ValueError: an option cannot be read.
-    """
-    options, hostname = driver.options, socket.gethostname()
-    trust = None
-    match driver.name:
-        case "syslog":
-            receiver = syslog_receiver(options.get("syslog-address", ""))
-            protocol = receiver.protocol if receiver is not None else ""
-            encode = syslog_encoder(source, options, hostname=hostname, pid=os.getpid(), protocol=protocol)
-            if receiver is None:
-                about = f"{source.name} to {local_syslog}"
-                return Sender(encode, partial(_local, local_syslog), about, _patience(options), clock, rng)
-            trust = partial(_trust, options, _SYSLOG_TLS) if protocol == TLS else None
-        case "gelf":
-            receiver = gelf_receiver(options["gelf-address"])
-            encode = gelf_encoder(
-                source, options, hostname=hostname, random_bytes=os.urandom, protocol=receiver.protocol
-            )
-        case "loki":
-            return _loki_sender(source, options, hostname, clock, rng)
-        case _:
-            receiver = fluentd_receiver(options.get("fluentd-address", ""))
-            encode = fluentd_encoder(source, options, random_bytes=os.urandom)
-            trust = partial(_trust, {}, _SYSLOG_TLS) if receiver.protocol == TLS else None
-    is_answered = switch(options.get("fluentd-request-ack", "false"))
-    way = partial(connect, receiver, trust, is_answered=is_answered)
-    return Sender(encode, way, f"{source.name} to {receiver}", _patience(options), clock, rng)
-
-
-def _loki_sender(source: LogSource, options: Options, hostname: str, clock: Clock, rng: random.Random) -> Sender:
+def _loki_destination(source: LogSource, options: Options, hostname: str) -> Destination:
     # Loaded on first need: most nodes have no such task.
-    from swarmpy.worker.logs.sending.loki import loki_encoder, posting
+    from swarmpy.worker.logs.sending.loki import REQUEST_BYTES, loki_encoder, posting
 
     address = loki_address(options["loki-url"])
-    way = partial(posting, address, options.get("loki-tenant-id", ""), partial(_trust, options, _LOKI_TLS))
-    retries = count(options.get("loki-retries", "0"))
-    patience = replace(_patience(options), most_failures=retries or None)
+    opener = partial(posting, address, options.get("loki-tenant-id", ""), partial(_trust, options, _LOKI_TLS))
     encode = loki_encoder(source, options, hostname=hostname)
-    return Sender(encode, way, f"{source.name} to {address}", patience, clock, rng)
+    text_bytes = count(options.get("loki-batch-size", "0")) or REQUEST_BYTES
+    return Destination(f"{source.name} to {address}", encode, opener, REQUEST_BYTES, text_bytes)
 
 
-def _patience(options: Options) -> Patience:
-    usual = Patience()
-    buffer = options.get("max-buffer-size") or options.get("fluentd-buffer-limit")
-    retries = options.get("fluentd-max-retries") or options.get("gelf-tcp-max-reconnect")
-    first_s = usual.first_s
-    if "gelf-tcp-reconnect-delay" in options:
-        first_s = float(count(options["gelf-tcp-reconnect-delay"]))
-    elif "fluentd-retry-wait" in options:
-        first_s = seconds(options["fluentd-retry-wait"])
-    return Patience(size(buffer) if buffer else usual.most_bytes, first_s, count(retries) if retries else None)
+def _queue_limits(options: Options) -> QueueLimits:
+    max_bytes, max_lines = options.get("max-buffer-size"), options.get("fluentd-buffer-limit")
+    return QueueLimits(size(max_bytes) if max_bytes else None, size(max_lines) if max_lines else None)
+
+
+def _send_policy(options: Options) -> SendPolicy:
+    policy = SendPolicy(blocking=options.get("mode") != "non-blocking")
+    if any(switch(options.get(name, "false")) for name in ("fluentd-async", "fluentd-async-connect")):
+        policy = replace(policy, blocking=False)
+    if retries := options.get("fluentd-max-retries") or options.get("gelf-tcp-max-reconnect"):
+        policy = replace(policy, max_failures=count(retries))
+    if retries := options.get("loki-retries"):
+        policy = replace(policy, max_failures=count(retries) or None)
+    if delay := options.get("gelf-tcp-reconnect-delay"):
+        policy = replace(policy, first_retry_s=float(count(delay)))
+    if delay := options.get("fluentd-retry-wait"):
+        policy = replace(policy, first_retry_s=seconds(delay))
+    return policy
 
 
 @asynccontextmanager
@@ -190,12 +230,11 @@ def _trust(options: Options, named: _Tls) -> SSLContext:
     Args:
         named: the options that say it.
     """
-    import ssl
+    from swarmpy.tls_client import client_context  # loads OpenSSL, which most workers do not need for logs
 
-    context = ssl.create_default_context(cafile=options.get(named.authority) or None)
-    if switch(options.get(named.unchecked, "false")):
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    if certificate := options.get(named.certificate):
-        context.load_cert_chain(certificate, options.get(named.key) or None)
-    return context
+    return client_context(
+        verify=not switch(options.get(named.unchecked, "false")),
+        ca_file=options.get(named.authority, ""),
+        cert_file=options.get(named.certificate, ""),
+        key_file=options.get(named.key, ""),
+    )

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import gzip
+import shlex
 import zlib
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
@@ -37,9 +37,9 @@ def gelf_encoder(
         "_container_name": source.name,
         "_image_id": source.image_id,
         "_image_name": source.image_name,
-        "_command": source.command,
+        "_command": shlex.join(source.argv),
         "_tag": source.tag(options),
-        "_created": datetime.fromtimestamp(source.created_at, UTC).isoformat().replace("+00:00", "Z"),
+        "_created": source.created,
         **{key if key.startswith("_") else f"_{key}": value for key, value in attributes},
     }
     compress = _compressor(options)

@@ -2,29 +2,20 @@
 
 from __future__ import annotations
 
-import errno
-import os
 import re
 import socket
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-import structlog
-
-from swarmpy.clock import Clock
 from swarmpy.errors import precondition
 from swarmpy.ids import short_id
-from swarmpy.worker.logs.format import LogLine, Stream
+from swarmpy.worker.logs.format import LogLine
 from swarmpy.worker.logs.sending.parts import Part, PartCount
 from swarmpy.worker.logs.sending.source import SEVERITY, LogSource
 
 SOCKET: Final = Path("/run/systemd/journal/socket")
-_GONE: Final = (errno.ECONNREFUSED, errno.ENOTCONN)
-"""What a socket says first, and from then on, whose other end has been closed."""
-
-_log = structlog.get_logger()
 
 
 def entry(line: LogLine, part: Part | None, fields: Mapping[str, str]) -> bytes:
@@ -52,70 +43,30 @@ def _field(name: str, value: bytes) -> bytes:
     return name.encode() + b"\n" + struct.pack("<Q", len(value)) + value + b"\n"
 
 
-class JournalSender:
-    """Sends one task's lines. What the journal does not take at once is dropped, and counted."""
+def journal_encoder(
+    source: LogSource, options: Mapping[str, str], *, random_bytes: Callable[[int], bytes]
+) -> Callable[[LogLine], list[bytes]]:
+    """Return the encoder of a task's lines. Without a tag their `SYSLOG_IDENTIFIER` is the task's name."""
+    fields = {
+        "SYSLOG_IDENTIFIER": source.tag(options, "{{.Name}}"),
+        "CONTAINER_ID": short_id(source.id),
+        "CONTAINER_ID_FULL": source.id,
+        "CONTAINER_NAME": source.name,
+        "CONTAINER_TAG": source.tag(options),
+        "IMAGE_NAME": source.image_name,
+        **{field_name(name): value for name, value in source.attributes(options).items() if field_name(name)},
+    }
+    parts = PartCount(random_bytes)
+    return lambda line: [entry(line, parts.part(line), fields)]
 
-    def __init__(
-        self,
-        source: LogSource,
-        options: Mapping[str, str],
-        clock: Clock,
-        path: Path = SOCKET,
-        *,
-        may_be_away: bool = False,
-    ) -> None:
-        """
-        Args:
-            options: of the log driver. Without a tag the lines' `SYSLOG_IDENTIFIER` is the task's name.
-            may_be_away: lines go to the journal as soon as there is one, and are dropped until then.
 
-        Raises:
-            SwarmError: FAILED_PRECONDITION, there is no journal on this node.
-        """
-        self._fields = {
-            "SYSLOG_IDENTIFIER": source.tag(options, "{{.Name}}"),
-            "CONTAINER_ID": short_id(source.id),
-            "CONTAINER_ID_FULL": source.id,
-            "CONTAINER_NAME": source.name,
-            "CONTAINER_TAG": source.tag(options),
-            "IMAGE_NAME": source.image_name,
-            **{field_name(name): value for name, value in source.attributes(options).items() if field_name(name)},
-        }
-        self._clock = clock
-        self._path = str(path)
-        self._parts = PartCount(os.urandom)
-        self.dropped_lines = 0
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+def require_journal(path: Path) -> None:
+    """Raise FAILED_PRECONDITION unless a journal listens at `path`."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
         try:
-            self._socket.connect(self._path)
+            probe.connect(str(path))
         except OSError as error:
-            if may_be_away:
-                _log.warning("no journal: lines are dropped until there is one", log=source.name, error=str(error))
-                return
-            self._socket.close()
             raise precondition(
                 f"this node has no journal for the log driver journald ({path}: {error.strerror}): "
                 "use --log-driver json-file"
             ) from error
-
-    def append(self, stream: Stream, pieces: Sequence[bytes]) -> None:
-        at = self._clock.now()
-        for number, piece in enumerate(pieces):
-            line = LogLine(at, stream, piece)
-            try:
-                self._send(entry(line, self._parts.part(line), self._fields))
-            except OSError:
-                self.dropped_lines += len(pieces) - number
-                return
-
-    def _send(self, message: bytes) -> None:
-        try:
-            self._socket.send(message)
-        except OSError as error:
-            if error.errno not in _GONE:
-                raise
-            self._socket.connect(self._path)  # the journal may have been started anew
-            self._socket.send(message)
-
-    def close(self) -> None:
-        self._socket.close()

@@ -11,12 +11,11 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-import structlog
 
 from swarmpy.model.loki_options import LABELS, LokiAddress, loki_labels
 from swarmpy.own_thread import in_thread_of_its_own
 from swarmpy.worker.logs.format import LogLine
-from swarmpy.worker.logs.sending.connection import TAKE_WITHIN_S, Link
+from swarmpy.worker.logs.sending.connection import TAKE_WITHIN_S, Link, RejectedError
 from swarmpy.worker.logs.sending.source import LogSource
 
 if TYPE_CHECKING:
@@ -30,7 +29,8 @@ _OF_DOCKER: Final = {
 }
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9_]", re.ASCII)
 _ANSWER_BYTES: Final = 200
-_log = structlog.get_logger()
+REQUEST_BYTES: Final = 1024 * 1024
+"""The approximate limit of a request body, well below the 4 MB that Loki accepts by default."""
 
 
 def loki_encoder(source: LogSource, options: Mapping[str, str], *, hostname: str) -> Callable[[LogLine], list[bytes]]:
@@ -106,5 +106,5 @@ class _Posts:
             raise
         if answer.status == HTTPStatus.TOO_MANY_REQUESTS or answer.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             raise ConnectionError(f"Loki answers {answer.status}: {said}")
-        if answer.status >= HTTPStatus.MULTIPLE_CHOICES:  # it would say the same again
-            _log.warning("loki refuses lines", status=answer.status, reason=said)
+        if answer.status >= HTTPStatus.MULTIPLE_CHOICES:
+            raise RejectedError(f"Loki responded with status {answer.status}: {said}")

@@ -1,14 +1,13 @@
-"""Passes a task's lines on to a receiver, in the background and as fast as that takes them."""
+"""Sends one task's lines to its log receiver, with backpressure while the receiver is healthy."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import random
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from itertools import islice
 from typing import Final
 
 import structlog
@@ -16,132 +15,196 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.worker.backoff import full_jitter_s
 from swarmpy.worker.logs.format import LogLine, Stream
-from swarmpy.worker.logs.sending.connection import Link
+from swarmpy.worker.logs.sending.connection import Link, RejectedError
+from swarmpy.worker.logs.sending.line_queue import LineQueue
 
-LINE_BYTES: Final = 128
-"""What a line takes in memory beside its text."""
 LINGER_S: Final = 10.0
-"""How long after its task's end a log waits for a receiver that is away."""
-CALM_S: Final = 30.0
-"""A receiver that has taken lines for so long is back."""
-MOST_LINES: Final = 64
+"""How long after its task's exit a sender retries a receiver that is down."""
+RECOVERY_S: Final = 30.0
+"""A receiver that has not failed for this long is healthy again."""
 RETRY_CAP_S: Final = 30.0
+REPORT_INTERVAL_S: Final = 30.0
+"""The least time between two warnings about a running task's dropped lines."""
 _log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
-    """`most_bytes` of lines wait while the receiver is away; what comes then is dropped.
+class Destination:
+    """A log receiver and how to send to it.
 
-    The first retry comes after `first_s` at the latest, each further one later; after `most_failures` in a row what
-    waits is dropped, None is never.
+    Attributes:
+        name: the task and the receiver, for the node's log.
+        encode: returns the messages for a line; called once for each line, in order.
+        batch_bytes: a batch ends with the line that brings its messages to this size.
+        batch_text_bytes: a batch of several lines has at most this much text.
     """
 
-    most_bytes: int = 1024 * 1024
-    first_s: float = 1.0
-    most_failures: int | None = None
+    name: str
+    encode: Callable[[LogLine], Sequence[bytes]]
+    connect: Callable[[], AbstractAsyncContextManager[Link]]
+    batch_bytes: int = 64 * 1024
+    batch_text_bytes: float = math.inf
+
+
+@dataclass(frozen=True, slots=True)
+class SendPolicy:
+    """How a sender treats a receiver that is slow or down.
+
+    Attributes:
+        blocking: whether the task waits for a healthy receiver. It never waits for one that is down.
+        first_retry_s: the longest delay before the first retry; later ones back off.
+        max_failures: after this many failures in a row the queued lines are dropped; None is never.
+    """
+
+    blocking: bool = True
+    first_retry_s: float = 1.0
+    max_failures: int | None = None
 
 
 class Sender:
-    """The lines of one task on their way to a receiver. `run` ends once the log is closed and all are sent."""
+    """Queues and sends the lines of one task. `run` returns once it is closed and its queue is empty."""
 
     def __init__(
         self,
-        encode: Callable[[LogLine], Sequence[bytes]],
-        connect: Callable[[], AbstractAsyncContextManager[Link]],
-        about: str,
-        patience: Patience,
+        destination: Destination,
+        policy: SendPolicy,
+        queue: LineQueue,
         clock: Clock,
         rng: random.Random,
+        on_progress: Callable[[], None],
     ) -> None:
         """
         Args:
-            encode: returns the messages that a line is sent as.
-            about: names task and receiver in what is said of them.
+            on_progress: called after each attempt to send, when `is_full` or `is_down` may have changed.
         """
-        self._encode = encode
-        self._connect = connect
-        self._about = about
-        self._patience = patience
+        self._destination = destination
+        self._policy = policy
+        self._queue = queue
         self._clock = clock
         self._rng = rng
-        self._lines: deque[LogLine] = deque()
-        self._bytes = 0
-        self._taken = 0  # of the lines, the first that are under way, as `_messages`
-        self._messages: list[bytes] = []
+        self._on_progress = on_progress
+        self._batch_lines = 0  # the first lines of the queue, encoded as `_batch`
+        self._batch: list[bytes] = []
         self._wake = asyncio.Event()
         self._closed_s: float | None = None
         self._failures = 0
-        self._failed_s: float | None = None
-        self.dropped_lines = 0
+        self._failed_s: float | None = None  # None while the receiver is healthy
+        self._reported_lines = 0
+        self._next_report_s = -math.inf
+        self._drop_reason = ""
+
+    @property
+    def dropped_lines(self) -> int:
+        return self._queue.dropped_lines
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the task's output should not be read for now."""
+        return self._blocks and self._queue.is_full
+
+    @property
+    def is_down(self) -> bool:
+        """Whether the receiver is in an outage and has taken nothing since its last failure."""
+        return self._failed_s is not None and self._failures > 0
+
+    @property
+    def _blocks(self) -> bool:
+        return self._policy.blocking and self._failed_s is None
 
     def append(self, stream: Stream, pieces: Sequence[bytes]) -> None:
-        """Take lines, as far as there is room for them."""
-        at = self._clock.now()
-        for number, piece in enumerate(pieces):
-            if self._bytes and self._bytes + len(piece) + LINE_BYTES > self._patience.most_bytes:
-                self.dropped_lines += len(pieces) - number
-                break
-            self._lines.append(LogLine(at, stream, piece))
-            self._bytes += len(piece) + LINE_BYTES
+        """Queue lines, as far as they fit."""
+        dropped = self.dropped_lines
+        self._queue.append(self._clock.now(), stream, pieces, blocking=self._blocks)
+        if self.dropped_lines > dropped:
+            self._drop_reason = "the buffer is full"
+            self._report_drops()
         self._wake.set()
 
     def close(self) -> None:
-        """Nothing more comes."""
+        """Mark the end of the task's output."""
         self._closed_s = self._clock.monotonic()
         self._wake.set()
 
     async def run(self) -> None:
-        while await self._have_lines():
-            try:
-                async with self._connect() as link:
-                    while await self._have_lines():
-                        await self._send_some(link)
-            except (OSError, ValueError, RuntimeError) as error:  # the host's name cannot be one; no thread is left
-                self._fail(error)
-                if self._closed_s is not None and self._clock.monotonic() - self._closed_s > LINGER_S:
-                    self._drop()
-                wait_s = full_jitter_s(self._failures - 1, self._rng, base_s=self._patience.first_s, cap_s=RETRY_CAP_S)
-                await self._clock.sleep(wait_s)
+        try:
+            while await self._have_lines():
+                try:
+                    async with self._destination.connect() as link:
+                        while await self._have_lines():
+                            await self._send_batch(link)
+                except (OSError, ValueError, RuntimeError) as error:  # also an invalid host name, or no thread left
+                    await self._back_off(error)
+        finally:
+            self._drop(len(self._queue), "the node's worker is stopping")
+            self._report_drops(final=True)
 
     async def _have_lines(self) -> bool:
-        """Wait for lines; False if none will come."""
-        while not self._lines:
+        """Wait for lines; return False if none will come."""
+        while not self._queue:
             if self._closed_s is not None:
                 return False
             self._wake.clear()
             await self._wake.wait()
         return True
 
-    async def _send_some(self, link: Link) -> None:
-        if not self._taken:  # else these are of an attempt that failed
-            self._taken = min(MOST_LINES, len(self._lines))
-            self._messages = [message for line in islice(self._lines, self._taken) for message in self._encode(line)]
-        await link.send(self._messages)
-        for _ in range(self._taken):
-            self._bytes -= len(self._lines.popleft().data) + LINE_BYTES
-        self._taken, self._messages = 0, []
+    async def _send_batch(self, link: Link) -> None:
+        if not self._batch_lines:  # otherwise this is a retry
+            self._encode_batch()
+        try:
+            await link.send(self._batch)
+        except RejectedError as error:
+            self._drop(self._batch_lines, str(error))
+        else:
+            self._queue.remove(self._batch_lines)
+            self._batch_lines, self._batch = 0, []
         self._failures = 0
-        if self._failed_s is not None and self._clock.monotonic() - self._failed_s > CALM_S:
+        if self._failed_s is not None and self._clock.monotonic() - self._failed_s > RECOVERY_S:
             self._failed_s = None
-            _log.info("log receiver takes lines again", log=self._about, dropped_lines=self.dropped_lines)
-        await asyncio.sleep(0)  # a task that says much must not hold up the others
+            _log.info("log receiver takes lines again", log=self._destination.name, dropped_lines=self.dropped_lines)
+        self._report_drops()
+        self._on_progress()
+        await asyncio.sleep(0)  # one busy task must not starve the others
 
-    def _fail(self, error: Exception) -> None:
-        """Say that the receiver is away, once. That it has ended an idle connection means nothing yet."""
-        is_idle = isinstance(error, ConnectionResetError) and not self._failures
+    def _encode_batch(self) -> None:
+        destination = self._destination
+        size_bytes = text_bytes = 0
+        for line in self._queue:
+            text_bytes += len(line.data)
+            is_complete = size_bytes >= destination.batch_bytes or text_bytes > destination.batch_text_bytes
+            if self._batch_lines and is_complete:
+                return
+            messages = destination.encode(line)
+            size_bytes += sum(map(len, messages))
+            self._batch += messages
+            self._batch_lines += 1
+
+    async def _back_off(self, error: Exception) -> None:
+        """Record a failure and wait. A first connection reset is no outage: receivers close idle connections."""
+        reason, now_s = str(error) or repr(error), self._clock.monotonic()
+        is_idle_reset = isinstance(error, ConnectionResetError | BrokenPipeError) and not self._failures
         self._failures += 1
-        if is_idle:
-            return
-        if self._failed_s is None:
-            _log.warning("log receiver cannot be reached: lines wait", log=self._about, error=str(error) or repr(error))
-        self._failed_s = self._clock.monotonic()
-        most = self._patience.most_failures
-        if most is not None and self._failures > most:
-            self._drop()
+        if not is_idle_reset:
+            if self._failed_s is None:
+                _log.warning("log receiver cannot be reached: lines wait", log=self._destination.name, error=reason)
+            self._failed_s = now_s
+            is_exhausted = self._policy.max_failures is not None and self._failures > self._policy.max_failures
+            if is_exhausted or (self._closed_s is not None and now_s - self._closed_s > LINGER_S):
+                self._drop(len(self._queue), reason)
+                self._report_drops()
+        self._on_progress()
+        base_s = self._policy.first_retry_s
+        await self._clock.sleep(full_jitter_s(self._failures - 1, self._rng, base_s=base_s, cap_s=RETRY_CAP_S))
 
-    def _drop(self) -> None:
-        self.dropped_lines += len(self._lines)
-        self._lines.clear()
-        self._bytes = self._taken = 0
-        self._messages = []
+    def _drop(self, count: int, reason: str) -> None:
+        if count:
+            self._queue.drop(count)
+            self._batch_lines, self._batch = 0, []
+            self._drop_reason = reason
+
+    def _report_drops(self, *, final: bool = False) -> None:
+        now_s = self._clock.monotonic()
+        if self.dropped_lines > self._reported_lines and (final or now_s >= self._next_report_s):
+            self._reported_lines, self._next_report_s = self.dropped_lines, now_s + REPORT_INTERVAL_S
+            _log.warning(
+                "log_lines_dropped", log=self._destination.name, total=self.dropped_lines, reason=self._drop_reason
+            )

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Final
 
+from swarmpy.docker.optional_fields import Named
 from swarmpy.ids import short_id
 from swarmpy.model.log_attributes import chosen_attributes, fill_tag
 from swarmpy.worker.logs.format import Stream
@@ -23,13 +26,18 @@ class LogSource:
     name: str
     image_id: str = ""
     image_name: str = ""
-    command: str = ""
+    argv: tuple[str, ...] = ()
     created_at: float = 0.0
     labels: Mapping[str, str] = field(default_factory=dict)
     variables: Mapping[str, str] = field(default_factory=dict)
 
+    @property
+    def created(self) -> str:
+        """The creation time in RFC 3339."""
+        return datetime.fromtimestamp(self.created_at, UTC).isoformat().replace("+00:00", "Z")
+
     def tag(self, options: Mapping[str, str], default: str = "{{.ID}}") -> str:
-        """Return the tag that the option `tag` asks for; ValueError: it names a field that is not known."""
+        """Return the tag that the option `tag` asks for; ValueError: it cannot be rendered."""
         fields = {
             "ID": short_id(self.id),
             "FullID": self.id,
@@ -38,8 +46,20 @@ class LogSource:
             "ImageFullID": self.image_id,
             "ImageName": self.image_name,
             "DaemonName": _DAEMON,
+            "Hostname": socket.gethostname(),
+            "Command": " ".join(self.argv),
+            "ContainerID": self.id,
+            "ContainerName": f"/{self.name}",
+            "ContainerImageID": self.image_id,
+            "ContainerImageName": self.image_name,
+            "ContainerEntrypoint": next(iter(self.argv), ""),
+            "ContainerArgs": self.argv[1:],
+            "ContainerCreated": self.created,
+            "ContainerEnv": [f"{name}={value}" for name, value in self.variables.items()],
+            "ContainerLabels": Named(self.labels),
+            "Config": Named(options),
         }
-        return fill_tag(options.get("tag") or default, fields, self.labels)
+        return fill_tag(options.get("tag") or default, fields)
 
     def attributes(self, options: Mapping[str, str]) -> dict[str, str]:
         """Return the labels and variables that the options choose; ValueError: a pattern cannot be read."""

@@ -334,7 +334,6 @@ def test_options_of_logs_that_change_nothing_are_told_and_shown_as_they_came() -
     assert [warning.split(" is ")[0] for warning in asked.warnings] == [
         "the log's option max-size",
         "the log's option compress",
-        "the log's option mode",
     ]
     one = Container(id="a", name="b", config=asked.config)
     assert container_document(one, {})["HostConfig"]["LogConfig"] == {"Type": "local", "Config": options}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.log_attributes import chosen_attributes, fill_tag
+from swarmpy.model.log_attributes import chosen_attributes
 from swarmpy.model.log_options import faults, has_news, without_idle
 from swarmpy.model.log_receivers import LogReceiver, fluentd_receiver, gelf_receiver, syslog_receiver
 from swarmpy.model.loki_options import LokiAddress, loki_address
@@ -20,12 +20,14 @@ LOKI = {"loki-url": "https://me:secret@loki/loki/api/v1/push"}
         ("json-file", {"tag": "{{.ImageName}}/{{.Name}}/{{.ID}}", "labels": "a,b", "env-regex": "^(OS|APP)_"}),
         ("local", {"mode": "non-blocking", "max-buffer-size": "4m", "max-file": "2"}),
         ("syslog", {}),
+        ("syslog", {"mode": "blocking", "tag": '{{index (split .Name ".") 1}}-{{slice .FullID 0 8}}'}),
         ("syslog", {"syslog-address": "tcp+tls://logs:6514", "syslog-facility": "local3", "syslog-format": "rfc5424"}),
         ("gelf", {**GELF, "gelf-compression-type": "none", "gelf-compression-level": "-1"}),
         ("gelf", {"gelf-address": "tcp://graylog:12201", "gelf-tcp-max-reconnect": "3"}),
         ("fluentd", {"fluentd-address": "unix:///run/fluentd.sock", "fluentd-async": "true", "cache-disabled": "true"}),
         ("fluentd", {"fluentd-retry-wait": "2s", "fluentd-max-retries": "5", "fluentd-buffer-limit": "8m"}),
         ("loki", {**LOKI, "loki-external-labels": "job=docker,name={{.Name}}", "max-size": "10m", "no-file": "false"}),
+        ("loki", {**LOKI, "loki-batch-size": "400"}),
     ],
 )
 def test_what_docker_takes_is_taken(name: str, options: dict[str, str]) -> None:
@@ -36,9 +38,9 @@ def test_what_docker_takes_is_taken(name: str, options: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     ("name", "options", "option", "reason"),
     [
-        ("json-file", {"tag": "{{.Nope}}"}, "tag", "has {{.Nope}}, which is not known"),
+        ("json-file", {"tag": "{{.Nope}}"}, "tag", "there is no field .Nope"),
         ("json-file", {"labels-regex": "("}, "labels-regex", "closing parenthesis"),
-        ("json-file", {"mode": "blocking"}, "mode", "no task waits for its log"),
+        ("json-file", {"mode": "lazy"}, "mode", "is none of blocking, non-blocking"),
         ("json-file", {"gelf-address": "x"}, "gelf-address", "is not an option of json-file logs"),
         ("syslog", {"syslog-address": "logs:514"}, "syslog-address", "give one such as udp://10.0.0.5:514, by udp"),
         ("syslog", {"syslog-address": "unix://dev/log"}, "syslog-address", "write unix:///path"),
@@ -53,13 +55,13 @@ def test_what_docker_takes_is_taken(name: str, options: dict[str, str]) -> None:
             "gelf-tcp-reconnect-delay",
             "no effect on a receiver by udp",
         ),
-        ("fluentd", {"fluentd-async": "false"}, "fluentd-async", "always sent in the background"),
+        ("fluentd", {"fluentd-async": "no"}, "fluentd-async", "neither true nor false"),
         ("fluentd", {"fluentd-address": "udp://logs"}, "fluentd-address", "by tcp, tls, unix"),
         ("fluentd", {"fluentd-retry-wait": "1"}, "fluentd-retry-wait", "is not a duration"),
         ("loki", {}, "", "lack loki-url"),
         ("loki", {"loki-url": "loki:3100"}, "loki-url", "is not an address: give one such as http://"),
         ("loki", {**LOKI, "loki-external-labels": "job"}, "loki-external-labels", "has 'job', which is no label"),
-        ("loki", {**LOKI, "loki-external-labels": "a={{.Nope}}"}, "loki-external-labels", "{{.Nope}}, which is not"),
+        ("loki", {**LOKI, "loki-external-labels": "a={{.Nope}}"}, "loki-external-labels", "there is no field .Nope"),
         ("none", {"tag": "x"}, "", "have no effect"),
     ],
 )
@@ -85,14 +87,8 @@ def test_lokis_address_may_name_who_sends() -> None:
 
 
 def test_what_changes_nothing_is_left_out_and_told_if_it_matters() -> None:
-    kept, said = without_idle({**LOKI, "loki-batch-size": "400", "loki-pipeline-stages": "- docker: {}"})
+    kept, said = without_idle({**LOKI, "loki-batch-wait": "1s", "loki-pipeline-stages": "- docker: {}"})
     assert (kept, set(said)) == (LOKI, {"loki-pipeline-stages"})
-
-
-def test_a_tag_is_made_of_a_containers_facts() -> None:
-    fields = {"Name": "web", "ID": "abc"}
-    template = '{{.Name}}-{{ .ID }}/{{index .ContainerLabels "com.example.team"}}{{.ImageName}}'
-    assert fill_tag(template, fields, {"com.example.team": "blue"}) == "web-abc/blue"
 
 
 def test_labels_and_variables_are_chosen_by_name_and_by_pattern() -> None:

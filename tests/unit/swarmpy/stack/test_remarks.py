@@ -359,5 +359,5 @@ def test_the_plugin_for_loki_is_the_nodes_own_driver(name: str) -> None:
     options = "{loki-url: 'http://loki:3100/loki/api/v1/push', loki-batch-size: 400, loki-timeout: 1s}"
     found = read(f"logging: {{driver: '{name}', options: {options}}}")
     driver = found.services[0].spec.task.log_driver
-    assert driver == LogDriver("loki", {"loki-url": "http://loki:3100/loki/api/v1/push"})
+    assert driver == LogDriver("loki", {"loki-url": "http://loki:3100/loki/api/v1/push", "loki-batch-size": "400"})
     assert found.remarks == ()

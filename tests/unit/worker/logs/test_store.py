@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.model.spec import LogDriver
+from swarmpy.worker.logs.following import Extent, read_log
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.sending.source import LogSource
@@ -111,7 +112,7 @@ async def test_lines_go_to_the_receiver_of_the_log_driver_and_stay_here(tmp_path
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as receiver:
         receiver.bind(str(tmp_path / "syslog"))
         async with asyncio.TaskGroup() as group:
-            running = group.create_task(drivers.run())
+            running = group.create_task(store.run())
             log = store.open("task", LogDriver("syslog", {"tag": "{{.Name}}"}), None, lambda: LogSource("task", "web"))
             said = os.open(log.fifo(Stream.STDOUT), os.O_WRONLY)
             os.write(said, b"last words")
@@ -121,3 +122,18 @@ async def test_lines_go_to_the_receiver_of_the_log_driver_and_stay_here(tmp_path
             assert receiver.recv(4096).endswith(b"]: last words\n")
             running.cancel()
     assert texts(store.directory("task")) == ["last words"]
+
+
+@pytest.mark.parametrize("follow", [False, True])
+async def test_reading_an_exited_task_waits_for_its_last_line(store: LogStore, writer: int, follow: bool) -> None:
+    async def read() -> list[bytes]:
+        parts = read_log(store, "task", Extent(follow), lambda _: False, asyncio.Event())
+        return [line.data async for part in parts for line in part]
+
+    os.write(writer, b"no newline")
+    async with asyncio.TaskGroup() as group:
+        lines = group.create_task(read())
+        await settle()
+        assert not lines.done()
+        store.finish("task")
+    assert lines.result() == [b"no newline"]

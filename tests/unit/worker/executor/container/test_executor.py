@@ -63,6 +63,16 @@ async def test_what_a_worker_had_not_read_when_it_died_is_read_by_the_next(desk:
     os.close(held)
 
 
+async def next_entry(desk: Desk, journal: socket.socket) -> bytes:
+    """Run the log drivers until the journal has received an entry."""
+    journal.setblocking(False)
+    async with asyncio.timeout(20), asyncio.TaskGroup() as group:
+        sending = group.create_task(desk.logs.run())
+        entry = await asyncio.get_running_loop().sock_recv(journal, 4096)
+        sending.cancel()
+    return entry
+
+
 async def test_the_journal_has_the_names_of_containers(desk: Desk, tmp_path: Path) -> None:
     one = task("one")
     template = msgspec.structs.replace(one.version.task, log_driver=LogDriver(name="journald"))
@@ -74,7 +84,7 @@ async def test_the_journal_has_the_names_of_containers(desk: Desk, tmp_path: Pat
         os.write(said, b"hello\n")
         os.close(said)
         await desk.executor.release(one, ports)
-        assert f"CONTAINER_NAME={one.name}".encode() in journal.recv(4096).splitlines()
+        assert f"CONTAINER_NAME={one.name}".encode() in (await next_entry(desk, journal)).splitlines()
 
 
 async def test_a_log_driver_that_is_away_when_the_worker_begins_is_found_later(desk: Desk, tmp_path: Path) -> None:
@@ -97,7 +107,7 @@ async def test_a_log_driver_that_is_away_when_the_worker_begins_is_found_later(d
         os.write(said, b"hello\n")
         os.close(said)
         assert log.last_error_line() == "hello"
-        assert journal.recv(4096).startswith(b"MESSAGE=hello\n")
+        assert (await next_entry(later, journal)).startswith(b"MESSAGE=hello\n")
     later.logs.close()
 
 

@@ -21,7 +21,7 @@ from swarmpy.model.log_receivers import TLS, LogReceiver
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.connection import connect
-from swarmpy.worker.logs.sending.drivers import make_sender
+from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.sending.source import LogSource
 from tests.support.founding import found
 
@@ -47,7 +47,7 @@ async def listening(path: Path, answer: bytes = b"") -> AsyncIterator[list[bytes
 
 
 async def sent(driver: LogDriver, *lines: bytes, local_syslog: str = "") -> None:
-    sender = make_sender(driver, SOURCE, SystemClock(), random.Random(1), local_syslog)
+    sender = LogDrivers(SystemClock(), random.Random(1), local_syslog=local_syslog).open(driver, SOURCE, list)
     sender.append(Stream.STDOUT, lines)
     sender.close()
     async with asyncio.timeout(20):

@@ -21,7 +21,7 @@ from swarmpy.worker.logs.sending.syslog import syslog_encoder
 
 AT = 1_785_000_000.25
 ID = "3g2etuwz9vl38eyg46j3h6l9t"
-SOURCE = LogSource(ID, "web", "sha256:abc", "web:2", "httpd -f", AT, {"team": "blue"}, {"OS": "linux"})
+SOURCE = LogSource(ID, "web", "sha256:abc", "web:2", ("httpd", "-f"), AT, {"team": "blue"}, {"OS": "linux"})
 OUT = LogLine(AT, Stream.STDOUT, b"hello\n")
 ERR = LogLine(AT, Stream.STDERR, b"oh\n")
 
@@ -112,3 +112,16 @@ def test_fluentd_is_told_which_parts_are_one_line() -> None:
         line | {"partial_ordinal": "2", "partial_last": "true"},
         {},
     ]
+
+
+@pytest.mark.parametrize(
+    ("template", "expected"),
+    [
+        ('{{.Name}}-{{ .ID }}/{{index .ContainerLabels "team"}}{{index .ContainerLabels "no"}}', "Web.1-abc/blue"),
+        ("{{.ContainerName}} {{lower .Name}} {{.ContainerLabels.team}}", "/Web.1 web.1 blue"),
+        ('{{with split .ImageName ":"}}{{join . "_"}}{{end}}', "shop_2"),
+    ],
+)
+def test_a_tag_is_a_go_template(template: str, expected: str) -> None:
+    source = LogSource("abc", "Web.1", image_name="shop:2", labels={"team": "blue"})
+    assert source.tag({"tag": template}) == expected

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import random
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,8 +12,10 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.log_line import PART_BYTES
+from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs.format import LogLine, Stream
-from swarmpy.worker.logs.sending.journald import JournalSender, entry, field_name
+from swarmpy.worker.logs.sending.drivers import LogDrivers
+from swarmpy.worker.logs.sending.journald import entry, field_name
 from swarmpy.worker.logs.sending.source import LogSource
 from tests.support.clock import FakeClock
 
@@ -25,15 +29,19 @@ def journal(tmp_path: Path) -> Iterator[socket.socket]:
         yield made
 
 
-def sender(directory: Path, **options: str) -> JournalSender:
-    return JournalSender(SOURCE, options, FakeClock(), directory / "journal")
+async def send(directory: Path, stream: Stream, lines: list[bytes], **options: str) -> int:
+    """Send lines, and return how many were dropped."""
+    drivers = LogDrivers(FakeClock(), random.Random(1), directory / "journal")
+    sender = drivers.open(LogDriver("journald", options), SOURCE, list)
+    sender.append(stream, lines)
+    sender.close()
+    await sender.run()
+    return sender.dropped_lines
 
 
-def test_each_line_is_an_entry(journal: socket.socket, tmp_path: Path) -> None:
-    log = sender(tmp_path)
-    log.append(Stream.STDERR, [b"one\n", b"x" * PART_BYTES, b"end\n"])
+async def test_each_line_is_an_entry(journal: socket.socket, tmp_path: Path) -> None:
+    await send(tmp_path, Stream.STDERR, [b"one\n", b"x" * PART_BYTES, b"end\n"])
     first, second, third = (journal.recv(2 * PART_BYTES).splitlines() for _ in range(3))
-    log.close()
     assert first == [
         b"MESSAGE=one",
         b"PRIORITY=3",
@@ -50,10 +58,8 @@ def test_each_line_is_an_entry(journal: socket.socket, tmp_path: Path) -> None:
     assert third[2:5] == [second[2], b"CONTAINER_PARTIAL_ORDINAL=2", b"CONTAINER_PARTIAL_LAST=true"]
 
 
-def test_a_tag_and_labels_are_told(journal: socket.socket, tmp_path: Path) -> None:
-    log = sender(tmp_path, tag="{{.Name}}/{{.ImageName}}", labels="com.example/team")
-    log.append(Stream.STDOUT, [b"one\n"])
-    log.close()
+async def test_a_tag_and_labels_are_told(journal: socket.socket, tmp_path: Path) -> None:
+    await send(tmp_path, Stream.STDOUT, [b"one\n"], tag="{{.Name}}/{{.ImageName}}", labels="com.example/team")
     fields = journal.recv(4096).splitlines()
     assert {b"SYSLOG_IDENTIFIER=web.1/web:2", b"CONTAINER_TAG=web.1/web:2", b"COM_EXAMPLE_TEAM=blue"} <= {*fields}
     assert field_name("_é") == ""
@@ -64,28 +70,14 @@ def test_a_value_with_a_newline_has_its_length() -> None:
     assert entry(line, None, {"NAME": "x\ny"}).endswith(b"NAME\n\x03\0\0\0\0\0\0\0x\ny\n")
 
 
-def test_what_a_full_journal_does_not_take_is_counted(journal: socket.socket, tmp_path: Path) -> None:
-    log = sender(tmp_path)
-    log.append(Stream.STDOUT, [b"line\n"] * 100_000)
-    assert 0 < log.dropped_lines < 100_000
-    log.close()
+async def test_a_burst_waits_for_a_full_journal(journal: socket.socket, tmp_path: Path) -> None:
+    async with asyncio.timeout(20), asyncio.TaskGroup() as group:
+        dropped = group.create_task(send(tmp_path, Stream.STDOUT, [b"%d\n" % number for number in range(2000)]))
+        entries = [await asyncio.get_running_loop().sock_recv(journal, 4096) for _ in range(2000)]
+    assert dropped.result() == 0
+    assert [one.splitlines()[0] for one in entries] == [b"MESSAGE=%d" % number for number in range(2000)]
 
 
-def test_a_node_without_a_journal_says_so(tmp_path: Path) -> None:
+async def test_a_node_without_a_journal_says_so(tmp_path: Path) -> None:
     with pytest.raises(SwarmError, match="no journal for the log driver journald"):
-        sender(tmp_path / "none")
-
-
-def test_a_journal_that_is_back_takes_lines_again(journal: socket.socket, tmp_path: Path) -> None:
-    log = sender(tmp_path)
-    journal.close()
-    log.append(Stream.STDOUT, [b"lost\n"])
-    log.append(Stream.STDOUT, [b"lost\n"])
-    (tmp_path / "journal").unlink()
-    log.append(Stream.STDOUT, [b"lost\n"])
-    assert log.dropped_lines == 3
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as again:
-        again.bind(str(tmp_path / "journal"))
-        log.append(Stream.STDOUT, [b"heard\n"])
-        assert again.recv(4096).startswith(b"MESSAGE=heard\n")
-    log.close()
+        await send(tmp_path / "none", Stream.STDOUT, [])

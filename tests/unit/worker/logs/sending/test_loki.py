@@ -13,7 +13,7 @@ from typing import Any
 from swarmpy.clock import SystemClock
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs.format import LogLine, Stream
-from swarmpy.worker.logs.sending.drivers import make_sender
+from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.sending.loki import loki_encoder
 from swarmpy.worker.logs.sending.source import LogSource
 
@@ -65,7 +65,7 @@ def listening(*statuses: int) -> Iterator[Loki]:
 async def send(url: str, *lines: bytes, **options: str) -> int:
     """Send lines, and return how many were given up."""
     driver = LogDriver("loki", {"loki-url": url, **options})
-    sender = make_sender(driver, SOURCE, SystemClock(), random.Random(1))
+    sender = LogDrivers(SystemClock(), random.Random(1)).open(driver, SOURCE, list)
     sender.append(Stream.STDOUT, lines)
     sender.close()
     await sender.run()
@@ -105,6 +105,6 @@ async def test_lines_are_posted_together_with_who_sends_them() -> None:
 
 async def test_who_is_busy_is_asked_again_and_who_refuses_is_not() -> None:
     with listening(503, 429, 400) as loki:
-        assert await send(loki.url, b"one\n", **{"loki-retries": "5"}) == 0
+        assert await send(loki.url, b"one\n", **{"loki-retries": "5"}) == 1
     assert len(loki.bodies) == 3
     assert loki.bodies[0] == loki.bodies[2]

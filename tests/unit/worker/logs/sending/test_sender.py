@@ -7,11 +7,23 @@ import random
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+import pytest
 import structlog
 
-from swarmpy.worker.logs.format import LogLine, Stream
-from swarmpy.worker.logs.sending.sender import LINE_BYTES, LINGER_S, Patience, Sender
+from swarmpy.worker.logs.format import Stream
+from swarmpy.worker.logs.sending.line_queue import (
+    BASE_BYTES,
+    MIN_LINE_BYTES,
+    NODE_BYTES,
+    TASK_BYTES,
+    LineQueue,
+    QueueLimits,
+    Totals,
+)
+from swarmpy.worker.logs.sending.sender import LINGER_S, RECOVERY_S, Destination, Sender, SendPolicy
 from tests.support.clock import FakeClock, settle
+
+NON_BLOCKING = SendPolicy(blocking=False)
 
 
 class Receiver:
@@ -20,6 +32,7 @@ class Receiver:
     def __init__(self) -> None:
         self.away = self.hangs_up = False
         self.got: list[bytes] = []
+        self.batches: list[int] = []
         self.calls = 0
 
     @asynccontextmanager
@@ -36,16 +49,17 @@ class Receiver:
         if self.away:
             raise BrokenPipeError(32, "Broken pipe")
         self.got += messages
+        self.batches.append(len(messages))
 
 
 class Desk:
-    def __init__(self, patience: Patience = Patience()) -> None:  # noqa: B008  # it is frozen
+    def __init__(self, policy=SendPolicy(), limits=QueueLimits(), totals=None, **destination) -> None:  # noqa: B008  # frozen
         self.clock = FakeClock()
         self.receiver = Receiver()
-        self.sender = Sender(self.encode, self.receiver.connect, "web to x", patience, self.clock, random.Random(1))
-
-    def encode(self, line: LogLine) -> list[bytes]:
-        return [line.data]
+        self.totals = totals or Totals()
+        fields = {"name": "web to x", "encode": lambda line: [line.data], "connect": self.receiver.connect}
+        queue = LineQueue(limits, self.totals)
+        self.sender = Sender(Destination(**fields | destination), policy, queue, self.clock, random.Random(1), list)
 
     def say(self, *words: str) -> None:
         self.sender.append(Stream.STDOUT, [f"{word}\n".encode() for word in words])
@@ -74,7 +88,7 @@ async def test_lines_wait_for_a_receiver_that_is_away_and_it_is_said_once() -> N
 
 
 async def test_what_finds_no_room_is_dropped_and_counted() -> None:
-    desk = Desk(Patience(most_bytes=3 * (LINE_BYTES + 2)))
+    desk = Desk(NON_BLOCKING, QueueLimits(max_bytes=3 * MIN_LINE_BYTES))
     desk.say("a", "b", "c", "d", "e")
     assert desk.sender.dropped_lines == 2
     desk.sender.close()
@@ -83,7 +97,7 @@ async def test_what_finds_no_room_is_dropped_and_counted() -> None:
 
 
 async def test_a_line_that_is_larger_than_the_room_goes_alone() -> None:
-    desk = Desk(Patience(most_bytes=10))
+    desk = Desk(NON_BLOCKING, QueueLimits(max_bytes=10))
     desk.say("a" * 100)
     desk.sender.close()
     await desk.sender.run()
@@ -115,7 +129,7 @@ async def test_the_end_of_a_task_does_not_wait_for_ever() -> None:
 
 
 async def test_after_so_many_retries_what_waits_is_given_up() -> None:
-    desk = Desk(Patience(most_failures=2))
+    desk = Desk(SendPolicy(max_failures=2))
     desk.receiver.away = True
     async with asyncio.TaskGroup() as group:
         group.create_task(desk.sender.run())
@@ -130,16 +144,8 @@ async def test_after_so_many_retries_what_waits_is_given_up() -> None:
 
 async def test_a_line_is_made_a_message_once_however_often_it_is_sent() -> None:
     """What numbers the parts of long lines counts them as it makes them."""
-    desk = Desk()
     made: list[bytes] = []
-    desk.sender = Sender(
-        lambda line: made.append(line.data) or [line.data],  # type: ignore[func-returns-value]  # it appends
-        desk.receiver.connect,
-        "web to x",
-        Patience(),
-        desk.clock,
-        random.Random(1),
-    )
+    desk = Desk(encode=lambda line: made.append(line.data) or [line.data])
     desk.receiver.hangs_up = True
     async with asyncio.TaskGroup() as group:
         group.create_task(desk.sender.run())
@@ -152,7 +158,7 @@ async def test_a_line_is_made_a_message_once_however_often_it_is_sent() -> None:
 
 async def test_a_machine_without_threads_is_waited_for() -> None:
     """A receiver's name is looked up in one."""
-    receiver, clock = Receiver(), FakeClock()
+    receiver = Receiver()
     refusals = [RuntimeError("can't start new thread")] * 2
 
     @asynccontextmanager
@@ -161,10 +167,63 @@ async def test_a_machine_without_threads_is_waited_for() -> None:
             raise refusals.pop()
         yield receiver
 
-    sender = Sender(lambda line: [line.data], connect, "web.1 to graylog", Patience(), clock, random.Random(1))
+    desk = Desk(connect=connect)
+    sender, clock = desk.sender, desk.clock
     running = asyncio.create_task(sender.run())
     sender.append(Stream.STDOUT, [b"one\n"])
     await clock.advance(10.0)
     sender.close()
     await settle()
     assert (receiver.got, running.done(), running.exception()) == ([b"one\n"], True, None)
+
+
+async def test_a_task_waits_for_a_healthy_receiver_only() -> None:
+    desk = Desk(limits=QueueLimits(max_lines=2))
+    desk.say("a", "b", "c")
+    assert (desk.sender.is_full, desk.sender.dropped_lines) == (True, 0)
+    desk.receiver.away = True
+    async with asyncio.TaskGroup() as group:
+        group.create_task(desk.sender.run())
+        await settle()
+        desk.say("lost")
+        assert (desk.sender.is_full, desk.sender.dropped_lines) == (False, 1)
+        desk.receiver.away = False
+        await desk.clock.advance(2 * RECOVERY_S)
+        desk.say("d")
+        await settle()
+        desk.say("e", "f", "g")
+        assert desk.sender.is_full
+        desk.sender.close()
+    assert desk.heard == "a b c d e f g"
+
+
+async def test_drops_are_logged_at_once_and_summed_up_at_the_end() -> None:
+    desk = Desk(NON_BLOCKING, QueueLimits(max_lines=1))
+    with structlog.testing.capture_logs() as logs:
+        for word in "abcd":
+            desk.say(word)
+        assert not desk.sender.is_full
+        desk.sender.close()
+        await desk.sender.run()
+    assert [(entry["event"], entry["total"]) for entry in logs] == [("log_lines_dropped", 1), ("log_lines_dropped", 3)]
+    assert desk.totals == Totals(queued_bytes=0, dropped_lines=3)
+
+
+def test_default_buffers_are_bounded_for_each_task_and_for_the_node() -> None:
+    totals, sizes = Totals(), []
+    for _ in range(NODE_BYTES // TASK_BYTES + 1):
+        before_bytes = totals.queued_bytes
+        Desk(NON_BLOCKING, totals=totals).sender.append(Stream.STDOUT, [b"x" * 1024] * 10_000)
+        sizes.append(totals.queued_bytes - before_bytes)
+    assert sizes == [TASK_BYTES] * (NODE_BYTES // TASK_BYTES) + [BASE_BYTES]
+
+
+@pytest.mark.parametrize(
+    ("limit", "batches"), [({}, [5]), ({"batch_bytes": 5}, [3, 2]), ({"batch_text_bytes": 5}, [2, 2, 1])]
+)
+async def test_batches_are_limited_by_size(limit, batches) -> None:
+    desk = Desk(**limit)
+    desk.say(*"abcde")
+    desk.sender.close()
+    await desk.sender.run()
+    assert desk.receiver.batches == batches
