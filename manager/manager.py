@@ -38,6 +38,7 @@ from swarmpy.manager.api.containers_servicer import AttachmentsServicer
 from swarmpy.manager.api.payloads import Payloads
 from swarmpy.manager.api.payloads_servicer import PayloadsServicer
 from swarmpy.manager.api.relay import FORWARDED_KEY, LeaderCalls, Relay
+from swarmpy.manager.api.relay_checks import check_storable
 from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
 from swarmpy.manager.ca.authority import Authority
 from swarmpy.manager.ca.bootstrap import BootstrapServer, admit_node
@@ -371,7 +372,8 @@ class Manager:
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self._health), server)
 
     def _relay(self) -> Relay:
-        return Relay(self._calls, self._settings.identity.node_id, self._caller)
+        node_id = self._settings.identity.node_id
+        return Relay(self._calls, node_id, self._caller, lambda request: check_storable(self._store.view(), request))
 
     def _caller(self, context: Any) -> str:
         return caller_of(context, self._settings.identity.node_id)

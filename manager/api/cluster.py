@@ -13,8 +13,8 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import View
-from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
+from swarmpy.model.required_levels import Spec, required_levels
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate import validate_cluster_spec
 from swarmpy.security.tokens import new_token
@@ -37,6 +37,12 @@ def require_level(cluster: Cluster, what: str, needed: int) -> None:
             f"a manager of this cluster cannot store {what} yet (feature level {cluster.feature_level}, "
             f"{needed} is needed): upgrade all managers first"
         )
+
+
+def require_levels(cluster: Cluster, spec: Spec) -> None:
+    """Raise FAILED_PRECONDITION if the spec uses anything above the cluster's feature level."""
+    for what, needed in required_levels(spec):
+        require_level(cluster, what, needed)
 
 
 def locked_by_another(cluster: Cluster, unlock_key: str) -> Cluster:
@@ -85,8 +91,7 @@ class ClusterSettings:
 
         def change(tx: Transaction) -> str:
             cluster = the_cluster(tx)
-            if spec.rebalance_after_s and cluster.feature_level < features.MOVES:
-                raise precondition("a manager of this cluster cannot rebalance yet: upgrade all managers first")
+            require_levels(cluster, spec)
             port = cluster.spec.data_path_port
             if spec.data_path_port not in (0, port):
                 raise precondition(
@@ -95,8 +100,6 @@ class ClusterSettings:
                 )
             kept = msgspec.structs.replace(spec, data_path_port=port)
             changed = msgspec.structs.replace(cluster, version=version, spec=kept, updated_at=now_s)
-            if spec.autolock:
-                require_level(cluster, "what locks managers", features.AUTOLOCK)
             if spec.autolock != bool(cluster.unlock_key):
                 changed = locked_by_another(changed, fresh_key if spec.autolock else "")
             return tx.update(CLUSTERS, changed).id

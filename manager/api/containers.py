@@ -10,13 +10,13 @@ import msgspec
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.manager.api.attachments import check_level, with_ids
+from swarmpy.manager.api.attachments import with_ids
+from swarmpy.manager.api.cluster import require_levels, the_cluster
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import View
 from swarmpy.manager.store.watch import next_or_deadline
-from swarmpy.model import features
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.needs import needed_for
 from swarmpy.model.network import Network, NetworkRow, network_row
@@ -61,7 +61,7 @@ class Containers:
         now_s = self._clock.now()
 
         def change(tx: Transaction) -> str:
-            check_level(tx, "single containers on networks", features.ATTACHMENTS)
+            require_levels(the_cluster(tx), wanted)
             networks = with_ids(tx, wanted.networks)
             node = tx.get(NODES, node_id)
             if node is None:

@@ -11,7 +11,7 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError, precondition
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.manager.api.attachments import check_level
+from swarmpy.manager.api.cluster import require_levels, the_cluster
 from swarmpy.manager.api.paging import NamesFilter, Rows, named_by, read_page
 from swarmpy.manager.api.payloads import needs_any_of, sealed
 from swarmpy.manager.api.resolve import find_named
@@ -19,7 +19,6 @@ from swarmpy.manager.api.users import named, users_of
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model import features
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.secret import Secret, SecretSpec
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec
@@ -29,16 +28,15 @@ T = TypeVar("T", bound=Config | Secret)
 
 @dataclass(frozen=True)
 class Kind(Generic[T]):
-    """Configs, or secrets. `level` is the feature level that all managers need to store them."""
+    """Configs, or secrets."""
 
     table: Table[T]
     row: Callable[..., T]
     problems: Callable[[Any], list[Problem]]
-    level: int
 
 
-CONFIG: Final = Kind(CONFIGS, Config, validate_config_spec, features.CONFIGS)
-SECRET: Final = Kind(SECRETS, Secret, validate_secret_spec, features.SECRETS)
+CONFIG: Final = Kind(CONFIGS, Config, validate_config_spec)
+SECRET: Final = Kind(SECRETS, Secret, validate_secret_spec)
 
 
 class NamedData(Generic[T]):
@@ -63,9 +61,7 @@ class NamedData(Generic[T]):
         row = self._kind.row(id=new_id(self._random_bytes), spec=spec, created_at=now_s, updated_at=now_s)
 
         def change(tx: Transaction) -> str:
-            check_level(tx, f"{noun}s", self._kind.level)
-            if spec.template_driver:
-                check_level(tx, "templates", features.FILES)
+            require_levels(the_cluster(tx), spec)
             if tx.find(self._table, "name", spec.name):
                 raise SwarmError(Code.ALREADY_EXISTS, f"{noun} {spec.name} exists already: choose another name")
             return tx.create(self._table, sealed(tx, row, self._random_bytes)).id

@@ -10,7 +10,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.manager.api.attachments import check_level
+from swarmpy.manager.api.cluster import require_levels, the_cluster
 from swarmpy.manager.api.containers import on_network
 from swarmpy.manager.api.paging import Rows, named_by, read_page
 from swarmpy.manager.api.resolve import find_network
@@ -19,7 +19,6 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NETWORKS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import View
-from swarmpy.model import features
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.subnets import holds, overlap, span
@@ -48,15 +47,7 @@ class Networks:
         network = Network(id=new_id(self._random_bytes), spec=spec, created_at=now_s, updated_at=now_s)
 
         def change(tx: Transaction) -> Network:
-            check_level(tx, "networks")
-            if spec.is_encrypted:
-                check_level(tx, "encrypted networks", features.ENCRYPTION)
-            if spec.is_lan:
-                check_level(tx, "networks of the driver macvlan", features.MACVLAN)
-            if spec.aux_addresses:
-                check_level(tx, "addresses that are kept from tasks", features.MACVLAN)
-            if spec.given:
-                check_level(tx, "networks with IPv6 or such options", features.DRIVER_OPTIONS)
+            require_levels(the_cluster(tx), spec)
             if tx.find(NETWORKS, "name", spec.name):
                 raise SwarmError(
                     Code.ALREADY_EXISTS, f"network with name {spec.name} already exists: choose another name"

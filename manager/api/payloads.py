@@ -8,7 +8,6 @@ import msgspec
 
 from swarmpy.errors import not_found, precondition
 from swarmpy.ids import RandomBytes
-from swarmpy.manager.api.attachments import check_level
 from swarmpy.manager.api.cluster import the_cluster
 from swarmpy.manager.api.resolve import IN_SPECS, find_named
 from swarmpy.manager.sealing import KEY_BYTES, seal, unseal
@@ -16,7 +15,6 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import View
-from swarmpy.model import features
 from swarmpy.model.config import Config
 from swarmpy.model.payloads import files_of
 from swarmpy.model.secret import Secret
@@ -29,13 +27,11 @@ def with_payloads(view: View, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec with the version of each secret and config that tasks get: the newest, where it names none.
 
     Raises:
-        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a name; FAILED_PRECONDITION for a version that was removed, or
-            while a manager's release is too old.
+        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a name; FAILED_PRECONDITION for a version that was removed.
     """
     container = spec.task.container
     if not container.secrets and not container.configs:
         return spec
-    check_level(view, "services with secrets or configs", features.FILES)
     changed = msgspec.structs.replace(
         container,
         secrets=tuple(_resolved(view, SECRETS, one) for one in container.secrets),

@@ -2,36 +2,25 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 
-import msgspec
-
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.api.attachments import check_level
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import View
-from swarmpy.model import features
-from swarmpy.model.endpoints import PublishMode, ServicePort, Transport, services_clash
+from swarmpy.model.endpoints import PublishMode, ServicePort, services_clash
 from swarmpy.model.service import Service
-from swarmpy.model.spec import PortSpec, ServiceSpec
+from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import word
-from swarmpy.model.template import target_ports
 
 
 def check_ports(view: View, spec: ServiceSpec, service_id: str) -> None:
-    """Refuse a port that another service publishes, or was given, and what a manager could not read.
+    """Refuse a port that another service publishes, or was given.
 
     Two services may publish a port in mode host: their tasks are on different nodes then.
 
     Raises:
-        SwarmError: ALREADY_EXISTS; FAILED_PRECONDITION while a manager's release is too old.
+        SwarmError: ALREADY_EXISTS.
     """
-    if any(map(_is_new, spec.endpoint.ports)):
-        check_level(view, "services with such ports", features.PORTS)
-    on_host = Counter((port.target, port.transport) for port in target_ports(spec) if port.mode is PublishMode.HOST)
-    if any(count > 1 for count in on_host.values()):
-        check_level(view, "services with several ports in mode host for one target", features.HOST_PORTS)
     wanted = [port for port in spec.endpoint.ports if port.published]
     if not wanted:
         return
@@ -61,9 +50,3 @@ def _published(service: Service) -> Iterator[ServicePort]:
     yield from wanted
     undecided = {(port.target, port.transport) for port in wanted if port.publish and not port.published}
     yield from (port for port in service.endpoint.ports if (port.target, port.transport) in undecided)
-
-
-def _is_new(port: PortSpec) -> bool:
-    """Whether earlier releases refused such a port, and so would misread it."""
-    plain = msgspec.structs.replace(port, transport=Transport.TCP, mode=PublishMode.INGRESS, address="")
-    return port != plain or port.proxy_protocol != 0

@@ -18,8 +18,8 @@ import grpc.aio
 import tenacity
 
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, NotLeaderError, SwarmError
-from swarmpy.rpc.failures import STALE_KEY
+from swarmpy.errors import Code, NotLeaderError, SwarmError, precondition
+from swarmpy.rpc.failures import CODE_KEY, STALE_KEY
 from swarmpy.rpc.status import to_error
 
 T = TypeVar("T")
@@ -117,7 +117,7 @@ class LeaderCalls:
         except TimeoutError as error:
             raise SwarmError(Code.UNAVAILABLE, "the leader changed during the call: try again") from error
         except grpc.RpcError as error:
-            raise to_error(error) from error
+            raise _leader_error(error) from error
 
     def leader(self) -> grpc.aio.Channel:
         """Return a channel to the leader. UNAVAILABLE: there is none."""
@@ -139,10 +139,13 @@ class Relay(grpc.aio.ServerInterceptor):
     Args:
         node_id: this manager's node, told to the leader.
         caller: returns the node that makes a call, given its context.
+        check: raises SwarmError for a request that must not be relayed, judging by this manager's copy of the store.
     """
 
-    def __init__(self, calls: LeaderCalls, node_id: str, caller: Callable[[Any], str]) -> None:
-        self._calls, self._node_id, self._caller = calls, node_id, caller
+    def __init__(
+        self, calls: LeaderCalls, node_id: str, caller: Callable[[Any], str], check: Callable[[Any], None]
+    ) -> None:
+        self._calls, self._node_id, self._caller, self._check = calls, node_id, caller, check
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
         """Return the handler of `details.method`, wrapped if it is one that the leader may have to do."""
@@ -164,6 +167,7 @@ class Relay(grpc.aio.ServerInterceptor):
                 return await handler.unary_unary(request, context)
 
             async def there(channel: grpc.aio.Channel, left_s: float) -> Any:
+                await self._check_current(request)
                 send = channel.unary_unary(
                     method, request_serializer=type(request).SerializeToString, response_deserializer=bytes
                 )
@@ -191,6 +195,14 @@ class Relay(grpc.aio.ServerInterceptor):
 
         return call
 
+    async def _check_current(self, request: Any) -> None:
+        """Check a request; a refusal counts only on current state, since the feature level may just have risen."""
+        try:
+            self._check(request)
+        except SwarmError:
+            await self._calls.consensus.read_barrier()
+            self._check(request)
+
     async def _be_current(self, metadata: dict[str, Any]) -> None:
         if STALE_KEY in metadata:
             return
@@ -214,7 +226,7 @@ class Relay(grpc.aio.ServerInterceptor):
             async for answer in answers:
                 yield answer
         except grpc.RpcError as error:
-            raise to_error(error) from error
+            raise _leader_error(error) from error
         finally:
             answers.cancel()
 
@@ -225,6 +237,20 @@ class Relay(grpc.aio.ServerInterceptor):
 def _serializer(serialize: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     """Return a serializer that lets a relayed answer through as it came: it is bytes already."""
     return lambda answer: answer if isinstance(answer, bytes) else serialize(answer)
+
+
+def _leader_error(failure: grpc.RpcError) -> SwarmError:
+    """Translate the failure of a relayed call. Without our metadata, UNIMPLEMENTED means an unknown method."""
+    is_unknown = (
+        isinstance(failure, grpc.aio.AioRpcError)
+        and failure.code() is grpc.StatusCode.UNIMPLEMENTED
+        and all(key != CODE_KEY for key, _ in failure.trailing_metadata() or ())
+    )
+    if is_unknown:
+        return precondition(
+            "the leading manager runs an older release that cannot do this yet: upgrade all managers first"
+        )
+    return to_error(failure)
 
 
 def nobody_leads() -> SwarmError:

@@ -11,6 +11,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.attachments import check_level, with_network_ids
+from swarmpy.manager.api.cluster import require_levels, the_cluster
 from swarmpy.manager.api.credentials import check_credentials, inherited, renew
 from swarmpy.manager.api.jobs import with_run
 from swarmpy.manager.api.paging import Rows, named_by, read_page
@@ -26,11 +27,9 @@ from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.update_policy import is_proven
 from swarmpy.model import features
-from swarmpy.model.constraints import parse, spelled
-from swarmpy.model.log_options import has_news
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, UpdateStatus, version_id
-from swarmpy.model.spec import DEFAULT_ISOLATION, TMPFS_NUMBERS, TMPFS_SWITCHES, ServiceSpec
-from swarmpy.model.states import ModeKind, UpdateState, word
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import UpdateState
 from swarmpy.model.template import target_ports
 from swarmpy.model.validate import validate_service
 
@@ -68,7 +67,7 @@ class Services:
             _check_name(tx, spec)
             check_ports(tx, spec, service_id)
             check_credentials(tx, spec, auth)
-            _check_levels(tx, spec)
+            require_levels(the_cluster(tx), spec)
             wanted = with_payloads(tx, with_network_ids(tx, spec))
             tx.create(SERVICE_VERSIONS, _version(service_id, 1, wanted, auth, now_s))
             service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
@@ -103,7 +102,7 @@ class Services:
             check_in_sequence(f"service {service.name}", version, service.spec_revision)
             wanted = spec if spec is not None else _previous(service)
             check_credentials(tx, wanted, auth)
-            _check_levels(tx, wanted)
+            require_levels(the_cluster(tx), wanted)
             resolved = with_payloads(tx, with_network_ids(tx, wanted))
             replaced = _replace_spec(tx, service, resolved, auth, now_s)
             rolls = spec is None and not wanted.mode.kind.is_job
@@ -191,35 +190,6 @@ def _check_name(tx: Transaction, spec: ServiceSpec) -> None:
         raise SwarmError(
             Code.ALREADY_EXISTS, f"service {other.name} exists already: choose another name, or update that service"
         )
-
-
-def _check_levels(tx: Transaction, spec: ServiceSpec) -> None:
-    if spec.mode.kind is not ModeKind.REPLICATED:
-        check_level(tx, f"services of the mode {word(spec.mode.kind)}", features.MODES)
-    if spec.task.container.isolation != DEFAULT_ISOLATION:
-        check_level(tx, "services with devices, privileges or security options", features.ISOLATION)
-    if spec.task.container.isolation.runtime:
-        check_level(tx, "services with a runtime of their own", features.RUNTIMES)
-    if any(mount.driver_options for mount in spec.task.container.mounts):
-        check_level(tx, "services with options of volumes", features.VOLUME_OPTIONS)
-    if spec.task.placement.preferences:
-        check_level(tx, "services with placement preferences", features.PREFERENCES)
-    placement = spec.task.placement
-    if placement.strategy or not all(
-        parse(text).is_of_swarm and spelled(text) == text for text in placement.constraints
-    ):
-        check_level(tx, "services with such constraints, or a placement strategy", features.PLACEMENT)
-    if spec.task.reservations.generic:
-        check_level(tx, "services with generic resources", features.GENERIC_RESOURCES)
-    if spec.task.container.open_stdin:
-        check_level(tx, "services with an open standard input", features.OPEN_STDIN)
-    if any(network.driver_options for network in spec.task.networks):
-        check_level(tx, "services with options of their networks' drivers", features.DRIVER_OPTIONS)
-    if has_news(spec.task.log_driver):
-        check_level(tx, "services with this log driver or its options", features.LOGS)
-    newer = {*TMPFS_NUMBERS, *TMPFS_SWITCHES, "subpath"}
-    if any(mount.driver or newer & mount.options.keys() for mount in spec.task.container.mounts):
-        check_level(tx, "services with such options of mounts", features.MOUNTS)
 
 
 def _previous(service: Service) -> ServiceSpec:

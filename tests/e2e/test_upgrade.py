@@ -121,6 +121,36 @@ async def test_tasks_go_on_while_their_nodes_are_upgraded(release: Path, level: 
         await until(partial(_has_one_root, cluster), what="all nodes have followed another root certificate")
 
 
+NEWER_COMMANDS: Final = {
+    6: (
+        "swarm update --autolock",
+        "swarm ca --rotate --detach",
+        "service create --detach --no-resolve-image --name a --runtime crun alpine",
+        "service create --detach --name a --mode global --process sleep 9",
+        f"config create --template-driver golang a {__file__}",
+        f"secret create a {__file__}",
+    ),
+}
+"""Commands by the feature level that they need."""
+
+
+@pytest.mark.parametrize("level", RELEASES)
+async def test_an_upgraded_follower_refuses_what_its_leader_cannot_store(release: Path, level: int) -> None:
+    async with Cluster(spec=PATIENT, sources=release) as cluster:
+        follower = cluster.new_node()
+        follower.sources = ROOT
+        follower.start()
+        await follower.ready()
+        await cluster.join([follower], NodeRole.MANAGER)
+        assert await cluster.leader() is cluster.manager
+        for command in (one for needed, some in NEWER_COMMANDS.items() if needed > level for one in some):
+            output = await follower.cli(*command.split(), check=False)
+            assert output.status == 1, command
+            assert "upgrade all managers first" in output.err, command
+        await follower.cli("service", "create", "--detach", "--name", "a", "--process", "sleep", "9")
+        await follower.cli("swarm", "update", "--task-history-limit", "3")
+
+
 async def _has_one_root(cluster: Cluster) -> bool:
     root_ca = (await cluster.client.cluster.get()).cluster.root_ca
     has = {(row.security.issuer, row.security.trusted) for row in await cluster.rows() if row.security is not None}

@@ -75,6 +75,11 @@ class Manager(control_pb2_grpc.ControlServicer):
     refusals: list[SwarmError] = field(default_factory=list)
     called: asyncio.Event = field(default_factory=asyncio.Event)
     stuck: asyncio.Event | None = None
+    objections: list[SwarmError] = field(default_factory=list)
+
+    def check(self, request: Any) -> None:
+        if self.objections:
+            raise self.objections.pop(0)
 
     def _note(self, context: Any) -> None:
         self.calls.append(dict(context.invocation_metadata()))
@@ -129,7 +134,10 @@ async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
     @asynccontextmanager
     async def served(manager: Manager) -> AsyncIterator[None]:
         relay = Relay(
-            LeaderCalls(manager.consensus, channels.__getitem__, clock), f"node-{manager.name}", lambda _: "node-w1"
+            LeaderCalls(manager.consensus, channels.__getitem__, clock),
+            f"node-{manager.name}",
+            lambda _: "node-w1",
+            manager.check,
         )
         server = grpc.aio.server(interceptors=(Boundary(), relay))
         control_pb2_grpc.add_ControlServicer_to_server(manager, server)
@@ -162,6 +170,16 @@ async def test_another_manager_relays_a_write_once_and_says_who_relays(pair: Pai
     assert await pair.remove() == "web by m2"
     assert pair.m1.calls == []
     assert [(call[FORWARDED_KEY], call[CALLER_KEY]) for call in pair.m2.calls] == [("node-m1", "node-w1")]
+
+
+async def test_a_follower_refuses_only_on_current_state(pair: Pair) -> None:
+    pair.elect(pair.m2)
+    too_old = SwarmError(Code.FAILED_PRECONDITION, "upgrade all managers first")
+    pair.m1.objections = [too_old, too_old]
+    assert (await failure(pair.remove())).message == too_old.message
+    assert pair.m2.calls == []
+    pair.m1.objections = [too_old]  # the level has risen by the time the follower has caught up
+    assert await pair.remove() == "web by m2"
 
 
 async def test_an_election_is_a_delay_and_no_error(pair: Pair) -> None:

@@ -1,0 +1,111 @@
+"""The feature levels that a spec needs before it may be stored.
+
+The leader checks them in its transaction. A follower checks them before it relays a request, because a leader of an
+older release would silently drop the fields that it does not know.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+import msgspec
+
+from swarmpy.model import features
+from swarmpy.model.attachment import ContainerAttachment
+from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.config import ConfigSpec
+from swarmpy.model.constraints import parse, spelled
+from swarmpy.model.endpoints import PublishMode, Transport
+from swarmpy.model.log_options import has_news
+from swarmpy.model.network import NetworkSpec
+from swarmpy.model.secret import SecretSpec
+from swarmpy.model.spec import DEFAULT_ISOLATION, TMPFS_NUMBERS, TMPFS_SWITCHES, PortSpec, ServiceSpec, TaskSpec
+from swarmpy.model.states import ModeKind, word
+from swarmpy.model.template import target_ports
+
+Spec = ServiceSpec | NetworkSpec | ConfigSpec | SecretSpec | ClusterSpec | ContainerAttachment
+Requirement = tuple[str, int]
+"""What the spec uses, as it is named in the error message, and the level that this needs."""
+
+
+def required_levels(spec: Spec) -> Iterator[Requirement]:
+    """Yield the requirements of a valid spec."""
+    match spec:
+        case ServiceSpec():
+            yield from _service(spec)
+        case NetworkSpec():
+            yield from _network(spec)
+        case ConfigSpec() | SecretSpec():
+            yield ("configs", features.CONFIGS) if isinstance(spec, ConfigSpec) else ("secrets", features.SECRETS)
+            if spec.template_driver:
+                yield "templates", features.FILES
+        case ClusterSpec():
+            if spec.rebalance_after_s:
+                yield "a setting for automatic rebalancing", features.MOVES
+            if spec.autolock:
+                yield "what locks managers", features.AUTOLOCK
+        case ContainerAttachment():
+            yield "single containers on networks", features.ATTACHMENTS
+            if any(network.address for network in spec.networks):
+                yield "containers with a fixed address", features.MACVLAN
+
+
+def _service(spec: ServiceSpec) -> Iterator[Requirement]:
+    if any(map(_is_new_port, spec.endpoint.ports)):
+        yield "services with such ports", features.PORTS
+    on_host = Counter((port.target, port.transport) for port in target_ports(spec) if port.mode is PublishMode.HOST)
+    if any(count > 1 for count in on_host.values()):
+        yield "services with several ports in mode host for one target", features.HOST_PORTS
+    if spec.mode.kind is not ModeKind.REPLICATED:
+        yield f"services of the mode {word(spec.mode.kind)}", features.MODES
+    yield from _task(spec.task)
+
+
+def _task(task: TaskSpec) -> Iterator[Requirement]:
+    container, placement = task.container, task.placement
+    if container.isolation != DEFAULT_ISOLATION:
+        yield "services with devices, privileges or security options", features.ISOLATION
+    if container.isolation.runtime:
+        yield "services with a runtime of their own", features.RUNTIMES
+    if any(mount.driver_options for mount in container.mounts):
+        yield "services with options of volumes", features.VOLUME_OPTIONS
+    if placement.preferences:
+        yield "services with placement preferences", features.PREFERENCES
+    if placement.strategy or not all(
+        parse(text).is_of_swarm and spelled(text) == text for text in placement.constraints
+    ):
+        yield "services with such constraints, or a placement strategy", features.PLACEMENT
+    if task.reservations.generic:
+        yield "services with generic resources", features.GENERIC_RESOURCES
+    if container.open_stdin:
+        yield "services with an open standard input", features.OPEN_STDIN
+    if any(network.driver_options for network in task.networks):
+        yield "services with options of their networks' drivers", features.DRIVER_OPTIONS
+    if has_news(task.log_driver):
+        yield "services with this log driver or its options", features.LOGS
+    newer = {*TMPFS_NUMBERS, *TMPFS_SWITCHES, "subpath"}
+    if any(mount.driver or newer & mount.options.keys() for mount in container.mounts):
+        yield "services with such options of mounts", features.MOUNTS
+    if container.secrets or container.configs:
+        yield "services with secrets or configs", features.FILES
+
+
+def _is_new_port(port: PortSpec) -> bool:
+    """Return whether earlier releases refused such a port, and so would misread it."""
+    plain = msgspec.structs.replace(port, transport=Transport.TCP, mode=PublishMode.INGRESS, address="")
+    return port != plain or port.proxy_protocol != 0
+
+
+def _network(spec: NetworkSpec) -> Iterator[Requirement]:
+    yield "networks", features.NETWORKS
+    if spec.is_encrypted:
+        yield "encrypted networks", features.ENCRYPTION
+    if spec.is_lan:
+        yield "networks of the driver macvlan", features.MACVLAN
+    if spec.aux_addresses:
+        yield "addresses that are kept from tasks", features.MACVLAN
+    if spec.config_from:
+        yield "networks that take their configuration from another", features.MACVLAN
+    if spec.given:
+        yield "networks with IPv6 or such options", features.DRIVER_OPTIONS
