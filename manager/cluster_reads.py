@@ -1,14 +1,14 @@
-"""Answers to workers that read the cluster's state: values that may be secret are left out."""
+"""Responses to workers that read the cluster's state, reduced to an allow-list of fields."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, Final
 
 import grpc.aio
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.peers import peer_name
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.reads import READS
@@ -34,25 +34,70 @@ class Blanking(grpc.aio.ServerInterceptor):
         return grpc.unary_unary_rpc_method_handler(call, *codec)
 
 
+_VISIBLE: Final[Mapping[str, str]] = {
+    "ContainerAttachment": "id node_id name problem",
+    "ContainerSpec": "image workdir user groups hostname labels stop_signal hosts dns dns_search dns_options cap_add "
+    "cap_drop sysctls",
+    "DeviceMapping": "source target access",
+    "FileReference": "source target uid gid payload",
+    "HostPort": "address",
+    "Isolation": "device_rules seccomp apparmor runtime",
+    **{f"List{noun}sResponse": "next_page" for noun in ("Network", "Node", "Service", "Task")},
+    "LogDriver": "name",
+    "ManagerStatus": "addr",
+    "Mount": "source target options labels driver",
+    "Move": "task_id node_id",
+    "Network": "id subnet gateway problem",
+    "NetworkAddress": "network_id address",
+    "NetworkAttachment": "target aliases address links mac_address",
+    "NetworkSpec": "name labels subnet gateway ip_range aux_addresses config_from",
+    "Node": "id message addr data_addr boot_id",
+    "NodeDescription": "hostname engine_labels engine_version capabilities container_runtime storage_driver subnets",
+    "NodeSecurity": "issuer trusted",
+    "NodeSpec": "name labels",
+    "Placement": "constraints preferences platforms",
+    "Platform": "os arch",
+    "PortSpec": "name address",
+    "Resources": "generic",
+    "Schedule": "cron timezone",
+    "Service": "id allocation_problem",
+    "ServicePort": "name address",
+    "ServiceSpec": "name labels",
+    "ServiceVersion": "id service_id name labels",
+    "Task": "id service_id node_id pending_reason message pinned_to",
+    "Timetable": "message",
+    "Ulimit": "name",
+    "UnservedPort": "address reason",
+}
+"""The texts and maps that workers see, by message. Numbers, enums and booleans are always visible."""
+
+
 def without_values(answer: Message) -> Message:
-    """Return an answer without values of environment variables, and of options of volumes and log drivers."""
+    """Return a copy of a response with only the allowed texts; environment variables and options keep their names."""
     blanked = type(answer)()
     blanked.CopyFrom(answer)
+    blanked.DiscardUnknownFields()
     _blank(blanked)
     return blanked
 
 
 def _blank(message: Message) -> None:
-    match message:
-        case types_pb2.ContainerSpec():
-            message.env[:] = [f"{pair.partition('=')[0]}=" for pair in message.env]
-        case types_pb2.Mount():
-            message.driver_options.update(dict.fromkeys(message.driver_options, ""))
-        case types_pb2.LogDriver():
-            message.options.update(dict.fromkeys(message.options, ""))
+    visible = _VISIBLE.get(message.DESCRIPTOR.name, "").split()
     for field, value in message.ListFields():
-        kind = field.message_type
-        if field.type != FieldDescriptor.TYPE_MESSAGE or kind is None or kind.GetOptions().map_entry:
+        if field.name in visible:
             continue
-        for one in (value,) if isinstance(value, Message) else value:
-            _blank(one)
+        if field.message_type is None:
+            if field.name == "env":
+                value[:] = [f"{pair.partition('=')[0]}=" for pair in value]
+            elif field.name == "test":
+                del value[1:]  # the first word is the kind of the health check
+            elif field.type in (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES):
+                message.ClearField(field.name)
+        elif field.message_type.GetOptions().map_entry:
+            if field.message_type.fields_by_name["value"].type == FieldDescriptor.TYPE_STRING:
+                value.update(dict.fromkeys(value, ""))
+            else:
+                message.ClearField(field.name)
+        else:
+            for one in (value,) if isinstance(value, Message) else value:
+                _blank(one)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections import OrderedDict
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -35,6 +36,7 @@ class Exec:
     exit_code: int | None = None
     size: tuple[int, int] | None = None
     session: ContainerSession | None = None
+    container_labels: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def running(self) -> bool:
@@ -53,13 +55,14 @@ class Execs:
             self._known.popitem(last=False)
         return made.id
 
-    def get(self, exec_id: str) -> Exec:
-        """
+    def get(self, exec_id: str, sees: Callable[[Mapping[str, str]], bool] = lambda _: True) -> Exec:
+        """Return a command, if the caller `sees` its container, judging by the container's labels.
+
         Raises:
             ApiError: 404, there is none.
         """
         found = self._known.get(exec_id)
-        if found is None:
+        if found is None or not sees(found.container_labels):
             raise ApiError(404, f"No such exec instance: {exec_id}")
         return found
 

@@ -7,10 +7,10 @@ each with as much as its user needs.
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from swarmpy.engine_api.projects import ROUTES
+from swarmpy.engine_api.visible import NOTHING, SHARED_VIEWS, VIEWS, View
 
 
 class Access(enum.Enum):
@@ -31,7 +31,6 @@ class Profile(enum.StrEnum):
 
 
 UPDATE_SERVICE: Final = "/services/{id}/update"
-_HIDDEN: Final = "…"
 
 
 def allows(profile: Profile, access: Access, path: str) -> bool:
@@ -43,20 +42,8 @@ def allows(profile: Profile, access: Access, path: str) -> bool:
     return profile is Profile.SERVICES and path == UPDATE_SERVICE
 
 
-def without_values(document: Any) -> Any:
-    """Return a document without what may be secret in it: values of environment variables, and data of configs."""
-    if isinstance(document, list):
-        return [without_values(item) for item in document]
-    if not isinstance(document, Mapping):
-        return document
-    return {key: _shown(key, value) for key, value in document.items()}
-
-
-def _shown(key: str, value: Any) -> Any:
-    if key == "Env" and isinstance(value, list):
-        return [f"{str(pair).partition('=')[0]}={_HIDDEN}" for pair in value]
-    if key == "o" and isinstance(value, str):
-        return _HIDDEN  # options of a mount: a file server's password may be among them
-    if key == "Data" and isinstance(value, str):
-        return ""
-    return without_values(value)
+def view_of(profile: Profile, path: str) -> View | None:
+    """Return the view that the JSON responses of a route pass through; None if they are shown in full."""
+    if profile is Profile.FULL:
+        return None
+    return SHARED_VIEWS.get(path) if profile is Profile.PROJECT else VIEWS.get(path, NOTHING)

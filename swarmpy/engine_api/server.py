@@ -13,9 +13,10 @@ from aiohttp import web
 from swarmpy.docker.node_info import API_VERSION, ENGINE_VERSION, OLDEST_API_VERSION
 from swarmpy.engine_api.call import JSON, MOST_BODY_BYTES, Call, Engine, answer, message
 from swarmpy.engine_api.errors import ApiError, translated
-from swarmpy.engine_api.profiles import Access, Profile, allows, without_values
+from swarmpy.engine_api.profiles import Access, Profile, allows, view_of
 from swarmpy.engine_api.projects import Project
 from swarmpy.engine_api.routes import ROUTES, Route
+from swarmpy.engine_api.visible import View
 from swarmpy.errors import SwarmError
 
 log = structlog.get_logger()
@@ -68,6 +69,8 @@ def make_runner(app: web.Application, idle_s: float) -> web.AppRunner:
 def _handling(
     engine: Engine, route: Route, profile: Profile, project: Project | None
 ) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
+    view = view_of(profile, route.path)
+
     async def handle(request: web.Request) -> web.StreamResponse:
         version = _version(request)
         if not allows(profile, route.access, route.path):
@@ -81,17 +84,17 @@ def _handling(
             response = await route.handler(call)
         except SwarmError as error:
             raise call.refusal(error) from error
-        return response if profile in (Profile.FULL, Profile.PROJECT) else _blanked(response)
+        return response if view is None else _restricted(response, view)
 
     return handle
 
 
-def _blanked(response: web.StreamResponse) -> web.StreamResponse:
-    """Return an answer without what may be secret in it."""
+def _restricted(response: web.StreamResponse, view: View) -> web.StreamResponse:
+    """Return the visible part of a JSON response. Handlers that stream apply their views themselves."""
     if not isinstance(response, web.Response) or response.headers.get("Content-Type") != JSON:
         return response
     body = response.body if isinstance(response.body, bytes) else b"null"
-    return answer(without_values(json.loads(body)), response.status)
+    return answer(view(json.loads(body)), response.status)
 
 
 def _version(request: web.Request) -> tuple[int, int]:

@@ -2,29 +2,47 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec.structs import replace
 
 from swarmpy.docker.fields import Fields
 from swarmpy.docker.own_fields import with_own_fields
 from swarmpy.docker.service import spec_document
 from swarmpy.docker.service_request import asked_service
-from swarmpy.engine_api.profiles import without_values
+from swarmpy.engine_api.visible import SERVICE_SPEC
 from swarmpy.model.spec import ServiceSpec
 
 
 def narrow_update(body: Fields, before: ServiceSpec) -> ServiceSpec | None:
     """Return the spec that a client asks for, None if it changes more than it may.
 
-    Clients send back what they were shown: without the values, and as far as the types of Docker's API go.
+    Clients send back what they were shown: with masked values, and as far as the types of Docker's API go.
     """
     rest = {key: value for key, value in spec_document(before).items() if not body.has(key)}
     whole = Fields({**rest, **body.document})
     asked = with_own_fields(asked_service(whole), before, whole)
+    allowed = with_allowed_changes(before, asked)
+    real = spec_document(allowed)
+    return allowed if _is_unchanged(spec_document(asked), real, SERVICE_SPEC(real)) else None
+
+
+def with_allowed_changes(before: ServiceSpec, asked: ServiceSpec) -> ServiceSpec:
+    """Return `before` with the image, the replicas and `ForceUpdate` of `asked`."""
     container = replace(before.task.container, image=asked.task.container.image)
-    allowed = replace(
+    return replace(
         before,
         task=replace(before.task, container=container, force_update=asked.task.force_update),
         mode=replace(before.mode, replicas=asked.mode.replicas),
     )
-    shown, wanted = (without_values(spec_document(spec)) for spec in (allowed, asked))
-    return allowed if shown == wanted else None
+
+
+def _is_unchanged(asked: Any, real: Any, shown: Any) -> bool:
+    """Return whether every part of a document is either what is stored or what the socket shows for it."""
+    if isinstance(asked, dict) and isinstance(real, dict) and isinstance(shown, dict):
+        return asked.keys() == real.keys() and all(
+            _is_unchanged(asked[k], real[k], shown.get(k, real[k])) for k in real
+        )
+    if isinstance(asked, list) and isinstance(real, list) and isinstance(shown, list):
+        return len(asked) == len(real) and all(map(_is_unchanged, asked, real, shown))
+    return asked in (real, shown)

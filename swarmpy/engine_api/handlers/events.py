@@ -15,6 +15,8 @@ from swarmpy.docker.events import FILTERS, node_event, passes
 from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.call import JSON, Call, line
 from swarmpy.engine_api.errors import ApiError
+from swarmpy.engine_api.profiles import Profile
+from swarmpy.engine_api.visible import EVENT
 from swarmpy.model.event import NodeEvent
 
 _log = structlog.get_logger()
@@ -49,6 +51,8 @@ async def events(call: Call) -> web.StreamResponse:
         if not until or until > call.engine.now():
             sides.append(group.create_task(of_cluster()))
         while (document := await queue.get()) is not None:
+            if call.profile in (Profile.READ, Profile.SERVICES):
+                document = EVENT(document)  # first, or filters would reveal what is masked
             if passes(document, filters) and call.sees(document["Actor"]["Attributes"]):
                 await response.write(line(document))
         for side in sides:

@@ -50,6 +50,7 @@ async def create(call: Call) -> web.Response:
         stdout=body.flag("AttachStdout"),
         stderr=body.flag("AttachStderr"),
         privileged=privileged,
+        container_labels=one.config.task.container.labels,
         detach_keys=body.text("DetachKeys"),
         size=asked_terminal_size(body),
     )
@@ -59,7 +60,7 @@ async def create(call: Call) -> web.Response:
 async def start(call: Call) -> web.StreamResponse:
     """Run a command. Whether it has a terminal was said when it was made; now, whether its output comes in frames."""
     body = await call.body()
-    one = call.engine.execs.get(call.part("id"))
+    one = call.engine.execs.get(call.part("id"), call.sees)
     if one.started:
         raise ApiError(409, f"exec {one.id} has been started already")
     tty = body.flag("Tty")
@@ -149,7 +150,7 @@ async def _run_alone(call: Call, one: Exec) -> AsyncGenerator[None]:
 
 
 async def resize(call: Call) -> web.Response:
-    one = call.engine.execs.get(call.part("id"))
+    one = call.engine.execs.get(call.part("id"), call.sees)
     size = terminal_size(call.number("w"), call.number("h"))
     if one.exit_code is not None:
         raise ApiError(409, f"exec {one.id} has already exited")
@@ -160,7 +161,7 @@ async def resize(call: Call) -> web.Response:
 
 
 async def inspect(call: Call) -> web.Response:
-    one = call.engine.execs.get(call.part("id"))
+    one = call.engine.execs.get(call.part("id"), call.sees)
     return answer(
         {
             "ID": one.id,

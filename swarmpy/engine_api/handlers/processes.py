@@ -24,7 +24,7 @@ async def top(call: Call) -> web.Response:
     processes = await call.client.containers.top(await call.container())
     asked = call.query("ps_args")
     # By some options ps tells the environment of programs, too.
-    if asked in _USUAL or call.profile in (Profile.READ, Profile.SERVICES):
+    if asked in _USUAL or call.profile is not Profile.FULL:
         return answer({"Titles": TITLES, "Processes": [process_row(one) for one in processes]})
     pids = [str(one.pid) for one in processes]
     titles, *rows = await _ps(asked, pids)

@@ -25,13 +25,14 @@ from swarmpy.engine_api.handlers.images import AUTH_HEADER
 from swarmpy.engine_api.log_request import AskedLogs
 from swarmpy.engine_api.profiles import Profile
 from swarmpy.engine_api.registry_auth import image_auth
-from swarmpy.engine_api.service_changes import narrow_update
+from swarmpy.engine_api.service_changes import narrow_update, with_allowed_changes
 from swarmpy.errors import Code
 from swarmpy.model.service import Service
 from swarmpy.model.states import word
 from swarmpy.notation.names import service_name
 
 FILTERS: Final = ("id", "label", "mode", "name", "runtime")
+_ONLY_ALLOWED: Final = "only image, replicas and ForceUpdate of a service may be changed on this socket"
 _WORDS: Final = {"rollback": ("none", "previous"), "registryAuthFrom": ("spec", "previous-spec")}
 """What parameters of an update may say. Credentials are kept by registry, whichever spec they came with."""
 
@@ -115,6 +116,9 @@ async def update(call: Call) -> web.Response:
             raise ApiError(
                 400, f"rpc error: code = FailedPrecondition desc = {service.id} does not have a previous spec"
             )
+        previous = service.previous_spec
+        if call.profile is not Profile.FULL and with_allowed_changes(service.spec, previous) != previous:
+            raise ApiError(403, f"the previous spec differs in other fields: {_ONLY_ALLOWED}")
         written = await call.client.services.rollback(service)
         return answer({"Warnings": list(written.warnings) or None})
     body = await call.body()
@@ -123,7 +127,7 @@ async def update(call: Call) -> web.Response:
     elif (narrow := narrow_update(body, service.spec)) is not None:
         spec = narrow
     else:
-        raise ApiError(403, "only image, replicas and ForceUpdate of a service may be changed on this socket")
+        raise ApiError(403, _ONLY_ALLOWED)
     if spec.name != service.name:
         raise ApiError(501, "rpc error: code = Unimplemented desc = renaming services is not supported")
     if spec.mode.kind is not service.spec.mode.kind:

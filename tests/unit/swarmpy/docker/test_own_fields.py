@@ -13,8 +13,8 @@ from swarmpy.docker.optional_fields import with_zeros
 from swarmpy.docker.own_fields import for_docker, published, with_own_fields
 from swarmpy.docker.service import service_document, spec_document
 from swarmpy.docker.service_request import asked_service
-from swarmpy.engine_api.profiles import without_values
 from swarmpy.engine_api.service_changes import narrow_update
+from swarmpy.engine_api.visible import SERVICE_SPEC
 from swarmpy.model.endpoints import AppProtocol, PublishMode, ServicePort
 from swarmpy.model.service import Endpoint, Service, UpdateStatus
 from swarmpy.model.spec import (
@@ -81,7 +81,7 @@ def test_a_client_that_knows_only_dockers_fields_loses_none_of_ours(spec: Servic
 
 
 def test_who_may_update_services_changes_image_replicas_and_force_alone() -> None:
-    body = without_values(_as_docker_knows_it(spec_document(WHOLE)))
+    body = SERVICE_SPEC(_as_docker_knows_it(spec_document(WHOLE)))
     assert narrow_update(Fields(body), WHOLE) == WHOLE
     task = {**body["TaskTemplate"], "ForceUpdate": 9}
     task["ContainerSpec"] = {**task["ContainerSpec"], "Image": "web:2"}

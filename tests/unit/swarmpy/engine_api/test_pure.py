@@ -22,7 +22,6 @@ from swarmpy.engine_api.profiles import (
     Access,
     Profile,
     allows,
-    without_values,
 )
 from swarmpy.engine_api.registry_auth import registry_auth
 from swarmpy.errors import Code, SwarmError, precondition
@@ -171,10 +170,6 @@ def test_what_each_profile_allows() -> None:
         Profile.SERVICES: [True, False, True, False],
         Profile.PROJECT: [False, True, False, True],
     }
-
-
-def test_a_socket_for_looking_hides_values() -> None:
-    assert "x" not in without_values(SPEC)["TaskTemplate"]["ContainerSpec"]["Env"][0]
 
 
 def test_lines_of_a_service_end_and_say_whose_they_are() -> None:
