@@ -131,9 +131,9 @@ def _refuse_remote_engine(environ: Mapping[str, str]) -> None:
     """Stop a script that selects another engine: its `docker volume prune` must not run on this machine instead."""
     host, context = environ.get("DOCKER_HOST", ""), environ.get("DOCKER_CONTEXT", "")
     if host and not host.startswith("unix://"):
-        raise click.UsageError(f"DOCKER_HOST selects {host}, but this `docker` controls only the local node: unset it")
+        raise click.UsageError(f"this `docker` controls only the local node, not {host}: unset DOCKER_HOST")
     if not host and context not in ("", "default"):
-        raise click.UsageError(f"DOCKER_CONTEXT selects {context}, but `default` is the only context here: unset it")
+        raise click.UsageError(f"this `docker` controls only the local node, not {context}: unset DOCKER_CONTEXT")
 
 
 def main() -> NoReturn:
