@@ -51,13 +51,14 @@ def encode_json(at: float, stream: Stream, pieces: Sequence[bytes], attributes: 
     """Return lines, and parts of long ones without a newline, as Docker stores them."""
     moment = text.time_text(at)[:-1] + "000Z"  # nanoseconds, as its readers expect
     name = _NAME[stream]
+    # `encode_lines` gets lists: msgspec 0.22 never frees the iterator of any other iterable.
     if not attributes:
         try:
-            return _ENCODER.encode_lines(_Row(piece.decode(), name, moment) for piece in pieces)
+            return _ENCODER.encode_lines([_Row(piece.decode(), name, moment) for piece in pieces])
         except UnicodeDecodeError:
             pass
     given = dict(attributes)
-    return _ENCODER.encode_lines(_row_of_any(piece, name, moment, given) for piece in pieces)
+    return _ENCODER.encode_lines([_row_of_any(piece, name, moment, given) for piece in pieces])
 
 
 def _row_of_any(piece: bytes, name: str, moment: str, attributes: dict[str, str]) -> _Row:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 
 import pytest
 from hypothesis import given
@@ -57,3 +58,15 @@ def test_what_is_stored_is_read(layout: Layout, lines: list[bytes], unfinished: 
 def test_a_piece_of_a_long_line_stays_one() -> None:
     piece = b"x" * PART_BYTES
     assert decode_json(encode_json(AT, Stream.STDOUT, [piece])[:-1]) == LogLine(AT, Stream.STDOUT, piece)
+
+
+@pytest.mark.parametrize("attributes", [{}, {"tag": "web"}])
+def test_encoding_leaks_no_memory(attributes):
+    tracemalloc.start()
+    try:
+        for _ in range(2000):
+            encode_json(1.0, Stream.STDOUT, [b"line\n"], attributes)
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert kept_bytes < 50_000
