@@ -46,7 +46,7 @@ class NetworkView:
         """
         self._data_address = data_address
         self._table = EndpointTable()
-        self._vips: defaultdict[str, dict[IPv4Address, Vip]] = defaultdict(dict)
+        self._vips: dict[str, dict[IPv4Address, Vip]] = {}
         self._of_service: dict[str, dict[str, IPv4Address]] = {}
         self._beside: defaultdict[str, dict[str, tuple[str, str]]] = defaultdict(dict)  # addresses by network and task
         self._joined: dict[str, frozenset[str]] = {}
@@ -96,11 +96,11 @@ class NetworkView:
 
     def vip(self, network_id: str, address: IPv4Address) -> Vip | None:
         """Return who stands behind a VIP; None if there is no such VIP (any more)."""
-        return self._vips[network_id].get(address)
+        return self._vips.get(network_id, {}).get(address)
 
     def vips(self, networks: Iterable[str]) -> tuple[Vip, ...]:
         """Return all VIPs of some networks."""
-        return tuple(vip for network_id in networks for vip in self._vips[network_id].values())
+        return tuple(vip for network_id in networks for vip in self._vips.get(network_id, {}).values())
 
     def _move(self, task_ids: Iterable[str]) -> None:
         """Bring the places of some tasks to what the table says."""
@@ -132,13 +132,15 @@ class NetworkView:
         for service_id in service_ids:
             for network_id, address in self._of_service.pop(service_id, {}).items():
                 before[network_id, address] = self._vips[network_id].pop(address)
+                if not self._vips[network_id]:
+                    del self._vips[network_id]
         after: dict[tuple[str, IPv4Address], Vip] = {}
         for service_id in service_ids:
             if places := self._places(service_id):
                 self._of_service[service_id] = places
             for network_id, address in places.items():
                 vip = self._vip(address, service_id, network_id)
-                self._vips[network_id][address] = after[network_id, address] = vip
+                self._vips.setdefault(network_id, {})[address] = after[network_id, address] = vip
         for place in before.keys() | after.keys():
             had, has = before.get(place), after.get(place)
             if had != has:

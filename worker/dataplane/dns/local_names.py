@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection
 from ipaddress import IPv4Address, IPv4Network
+from typing import Any
 
 from swarmpy.worker.dataplane.dns.wire import is_name
 from swarmpy.worker.dataplane.protocol import LocalPlace, TaskNamespace
@@ -20,14 +21,14 @@ class LocalNames:
     def __init__(self) -> None:
         self._tasks: dict[str, TaskNamespace] = {}
         self._named: defaultdict[tuple[str, str], dict[str, str]] = defaultdict(dict)
-        self._networks: dict[str, LocalPlace] = {}
+        self._networks: dict[str, dict[str, LocalPlace]] = {}  # by network and task
 
     def put(self, namespace: TaskNamespace) -> None:
         """Know a task by what it says now."""
         self.drop(namespace.task_id)
         self._tasks[namespace.task_id] = namespace
         for place in namespace.places:
-            self._networks[place.network_id] = place
+            self._networks.setdefault(place.network_id, {})[namespace.task_id] = place
             for name in place.names:
                 self._named[place.network_id, name.lower()][namespace.task_id] = place.address
 
@@ -35,11 +36,9 @@ class LocalNames:
         """Forget a task; of an unknown one it is done already."""
         before = self._tasks.pop(task_id, None)
         for place in before.places if before is not None else ():
+            _discard(self._networks, place.network_id, task_id)
             for name in place.names:
-                there = self._named.get((place.network_id, name.lower()), {})
-                there.pop(task_id, None)
-                if not there:
-                    self._named.pop((place.network_id, name.lower()), None)
+                _discard(self._named, (place.network_id, name.lower()), task_id)
 
     def clear(self) -> None:
         """Forget all tasks."""
@@ -62,7 +61,7 @@ class LocalNames:
         base, _, network = name.rpartition(".")
         if found or not base:
             return found
-        there = (self._networks.get(network_id) for network_id in scope)
+        there = (next(iter(self._networks.get(network_id, {}).values()), None) for network_id in scope)
         return self._on([place.network_id for place in there if place and place.network.lower() == network], base)
 
     def _on(self, networks: Collection[str], name: str) -> tuple[str, ...]:
@@ -81,3 +80,11 @@ class LocalNames:
                 if is_name(labels):
                     return labels
         return () if any(address in IPv4Network(place.subnet) for place in places) else None
+
+
+def _discard(groups: dict[Any, dict[str, Any]], key: object, task_id: str) -> None:
+    """Remove a task from a group, and the group with its last task."""
+    group = groups.get(key, {})
+    group.pop(task_id, None)
+    if not group:
+        groups.pop(key, None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 from ipaddress import IPv4Address
 
 import msgspec
@@ -143,3 +144,15 @@ def test_a_vip_prefers_ready_tasks_and_skips_a_closed_port() -> None:
     assert vips({}, starting) == vips(closed, starting) == backends(1)
     (everyone,), (second,) = backends(1, 2), backends(2)
     assert vips(closed, {}) == (Vip(VIP, everyone.backends, (VipPort(port, second.backends),)),)
+
+
+def test_nothing_is_kept_of_removed_networks() -> None:
+    view, sizes = seen(EndpointsUpdate(revision=1, complete=True)), set()
+    for number in range(10, 15):
+        service = ServiceEndpoint("web", "web", networks=(ServiceNetwork(f"net{number}", str(VIP)),))
+        view.take(EndpointsUpdate(revision=2 * number, services=(service,)))
+        view.take(EndpointsUpdate(revision=2 * number + 1, removed_services=("web",)))
+        assert (view.vip(f"net{number}", VIP), view.vips([f"net{number}"])) == (None, ())
+        view.take_dirt()
+        sizes.add(len(pickle.dumps(view)))
+    assert len(sizes) == 1

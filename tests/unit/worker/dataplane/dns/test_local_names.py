@@ -95,3 +95,11 @@ def test_they_stand_beside_the_names_of_the_cluster(names: LocalNames) -> None:
     assert told(own.reply(question("example.org"))) == ["outside"]
     names.drop("t1")
     assert told(own.reply(question("db"))) == ["NXDOMAIN"], "no answer is kept"
+
+
+def test_a_network_is_forgotten_with_its_last_task(names: LocalNames) -> None:
+    names.drop("t1")
+    assert names.find(["id-mine"], "web.mine") == ("10.9.0.3", "10.9.0.4")
+    names.drop("t2")
+    names.drop("t3")
+    assert vars(names) == vars(LocalNames())
