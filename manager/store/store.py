@@ -170,8 +170,9 @@ class Store:
             self._settle(own)
         elif own is not None or commits:
             self._discard(SwarmError(Code.UNAVAILABLE, "another leader's write came first: try again"))
+        rows = sum(len(self._state.rows(table)) for table in TABLES)
         for commit in commits or ():
-            self._history.publish(commit)
+            self._history.publish(commit, rows)
         self._wake.set()
 
     def snapshot(self) -> Snapshot:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from swarmpy.clock import Clock, wait_at_most
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import Table
+
+MIN_HISTORY_CHANGES: Final = 5_000
+HISTORY_CHANGES_PER_ROW: Final = 10
 
 
 class CompactedError(SwarmError):
@@ -123,7 +126,8 @@ class Watch:
 class History:
     """The latest commits, as many as hold at most so many changes and bytes, and the watches that read them.
 
-    The bytes are those of rows that were replaced or removed: the others are in memory anyway.
+    The bytes are those of rows that were replaced or removed: the others are in memory anyway. A small store keeps
+    fewer changes: a watch that falls behind reads the state again, which is cheap there.
     """
 
     def __init__(self, most_changes: int, most_bytes: int) -> None:
@@ -147,14 +151,19 @@ class History:
     def close(self, watch: Watch) -> None:
         self._watches.pop(watch, None)
 
-    def publish(self, commit: Commit) -> None:
-        """Append the commit of the next revision and wake the watches that it concerns."""
+    def publish(self, commit: Commit, rows: int) -> None:
+        """Append the commit of the next revision and wake the watches that it concerns.
+
+        Args:
+            rows: how many the store has now.
+        """
         assert commit.revision == self.last + 1, "revisions have no gaps"
         self._commits.append(commit)
         self.last = commit.revision
         self._changes += 1 + len(commit.changes)
         self._replaced_bytes += commit.replaced_bytes
-        while self._changes > self._most_changes or self._replaced_bytes > self._most_bytes:
+        max_changes = min(self._most_changes, max(MIN_HISTORY_CHANGES, HISTORY_CHANGES_PER_ROW * rows))
+        while self._changes > max_changes or self._replaced_bytes > self._most_bytes:
             dropped = self._commits.popleft()
             self._changes -= 1 + len(dropped.changes)
             self._replaced_bytes -= dropped.replaced_bytes

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from functools import partial
 
 import pytest
@@ -11,7 +12,7 @@ from swarmpy.errors import Code
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.watch import CompactedError, next_or_deadline
+from swarmpy.manager.store.watch import MIN_HISTORY_CHANGES, CompactedError, next_or_deadline
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
@@ -215,3 +216,16 @@ async def test_next_or_deadline_tells_of_compaction() -> None:
             await store.restore(list(store.snapshot()))
             with pytest.raises(CompactedError):
                 await waiting
+
+
+@pytest.mark.parametrize(("rows", "is_kept"), [(10, False), (1000, True)])
+async def test_a_small_store_keeps_a_short_history(rows: int, is_kept: bool) -> None:
+    async with running_store() as store:
+        await put(store, TASKS, *(task(f"t{number}") for number in range(rows)))
+        since = store.revision
+        for _ in range(MIN_HISTORY_CHANGES // 10):
+            await put(store, TASKS, *(task(f"t{number}") for number in range(10)))
+        with contextlib.nullcontext() if is_kept else pytest.raises(CompactedError):
+            store.watch(since=since)
+        with store.watch(since=since + 100) as watch:
+            assert watch.drain()[-1].revision == store.revision
