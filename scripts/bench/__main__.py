@@ -43,6 +43,7 @@ PARTS: Final = frozenset(
 
 NEEDS: Final[Mapping[str, Mapping[str, str]]] = {
     "dns": {"dnsperf": "dnsperf", "dnsmasq": "dnsmasq-base"},
+    "growth": {"busybox": "busybox-static"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
     "overlay": {"wrk": "wrk", "nginx": "nginx-light", "curl": "curl"},
     "proxy": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
