@@ -26,6 +26,11 @@ _PIECE_BYTES: Final = 1024 * 1024
 _CREATE: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
+def means_contents(path: str) -> bool:
+    """Return whether a source of `cp` stands for a directory's contents, as `.`, `dir/.` and `dir/./` do."""
+    return path.rstrip("/").rpartition("/")[2] == "."
+
+
 def pack(path: Path, name: str, out: IO[bytes]) -> None:
     """Write `path`, a file or a directory with all in it, as an archive whose top entry is `name`.
 
@@ -176,14 +181,16 @@ def unpack(
     owners: bool = False,
     links: bool = False,
     replace: bool = False,
+    owner: tuple[int, int] | None = None,
 ) -> None:
     """Put the entries of an archive into the directory `target`, in the place of files that are there.
 
     Args:
         rename: what the entries' first component is called instead; empty leaves it.
         owners: whether owners and set-id bits are as in the archive; without, files are whose process this is.
-        links: whether links to directories are followed: safe where this process sees only files of the target's owner.
+        links: whether links above an entry are followed: safe where this process sees only files of the target's owner.
         replace: whether a file may take the place of a directory with all in it, and a directory that of a file.
+        owner: with `owners`, the uid and gid that all entries get instead of their own.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, it is no archive, a name leads out of the target, or a directory would take the
@@ -194,6 +201,7 @@ def unpack(
     try:
         with ForeignTar.open(fileobj=source, mode="r|") as archive:
             for info in archive:
+                info.uid, info.gid = owner or (info.uid, info.gid)
                 unpacking.put(archive, info)
                 _forget_entries(archive)
     except tarfile.TarError as error:
@@ -218,10 +226,11 @@ class _Unpacking:
         if place is None:
             return
         if info.isdir():
-            if self._replace:
-                self._enter(place.parent)
-                if not place.is_dir():
-                    place.unlink(missing_ok=True)
+            self._enter(place.parent)
+            if self._replace and (place.is_symlink() or not place.is_dir()):
+                self._clear(place)
+            elif place.is_symlink():
+                raise _in_the_way(place, "link")
             self._enter(place)
             self._directories.append((place, info))
             return
@@ -267,8 +276,7 @@ class _Unpacking:
                 place.mkdir()
             mode = place.stat(follow_symlinks=self._links).st_mode
             if not stat.S_ISDIR(mode):
-                found = "link" if stat.S_ISLNK(mode) else "file"
-                raise invalid(f"cannot put the directory {place} in the place of a {found}: remove that first")
+                raise _in_the_way(place, "link" if stat.S_ISLNK(mode) else "file")
             self._entered.add(place)
 
     def _clear(self, place: Path) -> None:
@@ -276,12 +284,14 @@ class _Unpacking:
         try:
             place.unlink()
         except IsADirectoryError:
-            if self._replace:
-                shutil.rmtree(place)
-                self._entered = {path for path in self._entered if not path.is_relative_to(place)}
-                self._directories = [row for row in self._directories if not row[0].is_relative_to(place)]
+            if not self._replace:
+                return
+            shutil.rmtree(place)
         except (FileNotFoundError, PermissionError):
-            pass
+            return
+        if place in self._entered:
+            self._entered = {path for path in self._entered if not path.is_relative_to(place)}
+            self._directories = [row for row in self._directories if not row[0].is_relative_to(place)]
 
     def _link(self, place: Path, name: str) -> None:
         origin = self._place(name)
@@ -294,6 +304,10 @@ class _Unpacking:
             os.chown(place, info.uid, info.gid)
         place.chmod(info.mode & (0o7777 if self._owners else 0o1777))
         os.utime(place, (info.mtime, info.mtime))
+
+
+def _in_the_way(place: Path, found: str) -> SwarmError:
+    return invalid(f"cannot put the directory {place} in the place of a {found}: remove that first")
 
 
 def _write(archive: tarfile.TarFile, info: tarfile.TarInfo, place: Path) -> None:

@@ -66,6 +66,7 @@ from swarmpy.worker.taskhost.client import socket_path as task_host_socket
 from swarmpy.worker.timers import Timers
 
 if TYPE_CHECKING:
+    from swarmpy.worker.assignments import Assignment
     from swarmpy.worker.containers.api import ContainerApi
     from swarmpy.worker.containers.local.networks import LocalNetworks
     from swarmpy.worker.executor.container.assembly import Containers
@@ -250,6 +251,7 @@ class Engine:
                 ports=self.ports,
                 cgroups=self.cgroups,
                 node=self.facts,
+                tasks=self.tasks,
                 processes=self._processes,
                 clock=self._clock,
                 rng=self._rng,
@@ -259,6 +261,13 @@ class Engine:
         else:
             log.info("no_containers", reason=self.machine.missing.get(Capability.CONTAINER, ""))
         return executors
+
+    def tasks(self) -> tuple[Assignment, ...]:
+        """Return the tasks of services that this node has, and its users' containers, running or not."""
+        from swarmpy.worker.containers.life import assignment
+
+        records = self.api.keeper.records.values() if self.api is not None else ()
+        return (*self.runner.assignments.values(), *map(assignment, records))
 
     def problems(self) -> tuple[str, ...]:
         """Return what is known to be in the way of tasks' packets, as sentences."""

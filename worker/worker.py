@@ -26,7 +26,6 @@ from swarmpy.rpc.dial import SERVER
 from swarmpy.rpc.refusing import Refusing
 from swarmpy.rpc.server import Boundary, serving
 from swarmpy.security.identity import Identity
-from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.engine import Engine
 from swarmpy.worker.local import LocalNodeServicer
 from swarmpy.worker.machine.host import Place
@@ -109,7 +108,6 @@ class Worker:
             server.add_generic_rpc_handlers(tuple(Refusing(f"swarmpy.api.v1.{name}", reason) for name in refused))
             return
         from swarmpy.api.v1 import containers_pb2_grpc, images_pb2_grpc, local_networks_pb2_grpc, volumes_pb2_grpc
-        from swarmpy.worker.containers.life import assignment
         from swarmpy.worker.containers.local.api import NetworkApi
         from swarmpy.worker.containers.local.servicer import LocalNetworksServicer
         from swarmpy.worker.containers.servicer import ContainersServicer
@@ -126,15 +124,10 @@ class Worker:
             ImagesServicer(images, state_dir, events=self._engine.events, clock=self._clock, rng=self._rng), server
         )
 
-        def tasks() -> tuple[Assignment, ...]:
-            return (*self._engine.runner.assignments.values(), *map(assignment, api.keeper.records.values()))
-
+        tasks = self._engine.tasks
         network_api = NetworkApi(local, api.keeper, networks, tasks, self._engine.events, self._clock)
         local_networks_pb2_grpc.add_LocalNetworksServicer_to_server(LocalNetworksServicer(network_api), server)
-        volumes = VolumeApi(
-            parts.volumes, parts.client.containers, tasks, self._engine.facts, drivers=parts.volume_drivers
-        )
-        volumes_pb2_grpc.add_VolumesServicer_to_server(VolumesServicer(volumes), server)
+        volumes_pb2_grpc.add_VolumesServicer_to_server(VolumesServicer(VolumeApi(parts.volume_catalog)), server)
 
     @asynccontextmanager
     async def _serve_local(self) -> AsyncIterator[None]:

@@ -62,9 +62,8 @@ def create(session: Session, /, name: str, named: str, **values: Any) -> None:
     name = name or named
     given = Given(values, CREATE)
     driver = given.text("driver") or ""
-    driver = "" if driver == LOCAL else driver
     labels = parse_labels(given.items("label"))
-    options = parse_driver_options(given.items("opt"), driver)
+    options = parse_driver_options(given.items("opt"), "" if driver == LOCAL else driver)
     made = session.ask(lambda client: client.volumes.create(name, labels, options, driver))
     session.echo(made.name)
 
@@ -110,7 +109,7 @@ def inspect(session: Session, names: Sequence[str], format_: str) -> int:
 
 
 @volume.command()
-@click.option("-f", "--force", is_flag=True, help="Say nothing of volumes that are not there.")
+@click.option("-f", "--force", is_flag=True, help="Ignore missing volumes; forget those whose plugin is down.")
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, names: Sequence[str], force: bool) -> int:

@@ -304,17 +304,25 @@ class Containers:
                     yield answer.data
 
     async def copy_in(
-        self, ref: str, path: str, pieces: AsyncIterator[bytes], *, owners: bool = False, replace: bool = False
+        self,
+        ref: str,
+        path: str,
+        pieces: AsyncIterator[bytes],
+        *,
+        owners: bool = False,
+        replace: bool = False,
+        as_user: bool = False,
     ) -> None:
         """Unpack a tar archive in a directory of a container.
 
         Args:
             owners: whether owners are as in the archive, not root.
             replace: whether a file may take the place of a directory, and a directory that of a file.
+            as_user: with `owners`, give all files to the container's user instead, if it has one.
         """
 
         async def requests() -> AsyncIterator[pb.CopyInRequest]:
-            begin = pb.CopyInBegin(ref=ref, path=path, archive=owners, replace=replace)
+            begin = pb.CopyInBegin(ref=ref, path=path, archive=owners, replace=replace, as_user=as_user)
             yield pb.CopyInRequest(begin=begin)
             async for piece in pieces:
                 for at in range(0, len(piece), COPY_BYTES):

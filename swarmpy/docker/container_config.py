@@ -29,7 +29,7 @@ from swarmpy.model.states import MountType, word
 
 _WITHOUT_EFFECT: Final[Mapping[str, object]] = {
     **dict.fromkeys(("Cgroup", "CgroupParent", "ContainerIDFile", "Isolation"), ""),
-    **dict.fromkeys(("UsernsMode", "VolumeDriver"), ""),
+    **dict.fromkeys(("UsernsMode",), ""),
     **dict.fromkeys(("CpuCount", "CpuPercent"), 0),
     **dict.fromkeys(("CpuRealtimePeriod", "CpuRealtimeRuntime", "IOMaximumBandwidth", "IOMaximumIOps"), 0),
     **dict.fromkeys(("KernelMemory", "KernelMemoryTCP"), 0),
@@ -52,7 +52,7 @@ def config_document(one: Container) -> Document:
     given = given_fields(one)
     bound = (f"{binding.target}/{word(binding.transport)}" for binding in config.ports)
     ports = {*map(with_protocol, (*image.ports, *given.named("ExposedPorts"))), *bound}
-    volumes = (*image.volumes, *(mount.target for mount in _bound(one) if not mount.source))
+    volumes = (*image.volumes, *config.declared_volumes, *(m.target for m in _bound(one) if not m.source))
     return Sparse(
         {
             "Hostname": one.hostname or spec.hostname or task_host(one.id),
@@ -114,12 +114,13 @@ def host_config(one: Container) -> Document:
     log_options = given.fields("LogConfig").pairs("Config") or task.log_driver.options
     document = {
         **{name: given.raw(name) if given.has(name) else unset for name, unset in _WITHOUT_EFFECT.items()},
-        "Binds": list(given.texts("Binds")) or [_bind(mount) for mount in bound if mount.source],
+        "Binds": list(given.texts("Binds")) if config.given else [_bind(mount) for mount in bound if mount.source],
         "LogConfig": {"Type": task.log_driver.name or "json-file", "Config": Named(log_options)},
         "NetworkMode": network_mode(one),
         "PortBindings": _bindings(given) if given.has("PortBindings") else bindings_document(config.ports),
         "RestartPolicy": {"Name": _RULES[config.restart.kind], "MaximumRetryCount": config.restart.most},
         "AutoRemove": config.auto_remove,
+        "VolumeDriver": given.text("VolumeDriver") or config.volume_driver,
         "PublishAllPorts": config.publish_all,
         "CapAdd": list(spec.cap_add),
         "CapDrop": list(spec.cap_drop),
@@ -136,7 +137,8 @@ def host_config(one: Container) -> Document:
         "Sysctls": Named({name: value for name, value in spec.sysctls.items() if name != DOMAIN_NAME}),
         "Links": links_document(one),
         "Mounts": [_as_given(row) for row in given.rows("Mounts")]
-        or [mount_document(m) for m in spec.mounts if m not in bound and m.target not in elsewhere],
+        if config.given
+        else [mount_document(m) for m in spec.mounts if m not in bound and m.target not in elsewhere],
         **isolation_document(spec.isolation),
         **({"SecurityOpt": list(options)} if (options := given.texts("SecurityOpt")) else {}),
         "Runtime": spec.isolation.runtime or RUNC,

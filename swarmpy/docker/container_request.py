@@ -70,14 +70,10 @@ _WITHOUT_EFFECT: Final[Mapping[str, str]] = {
 
 
 class Asked(NamedTuple):
-    """`volumes_from` are containers whose mounts are wanted, too.
-
-    `make` are directories of the node that are made if need be, `there` those that must exist.
-    """
+    """`make` are directories of the node that are made if need be, `there` those that must exist."""
 
     config: ContainerConfig
     warnings: tuple[str, ...]
-    volumes_from: tuple[str, ...]
     make: tuple[str, ...]
     there: tuple[str, ...]
 
@@ -93,7 +89,7 @@ def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool 
         SwarmError: INVALID_ARGUMENT or NOT_SUPPORTED, and which field it is about.
     """
     host = body.fields("HostConfig")
-    found = asked_mounts(body, host)
+    found = asked_mounts(body, host, is_old=is_old)
     spec = _container(body, host, found.mounts)
     for request in host.rows("DeviceRequests"):
         spec = with_gpus(spec, _gpus(request))
@@ -113,6 +109,9 @@ def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool 
         publish_all=host.flag("PublishAllPorts"),
         restart=restart,
         auto_remove=host.flag("AutoRemove"),
+        volumes_from=host.texts("VolumesFrom"),
+        declared_volumes=found.declared,
+        volume_driver=found.driver,
         open_stdin=body.flag("OpenStdin"),
         stdin_once=body.flag("StdinOnce"),
         given=json.dumps(dict(body.document), separators=(",", ":")),
@@ -120,7 +119,7 @@ def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool 
     )
     config = with_limits(config, host)
     warnings = _warnings(body, host, lacking)
-    return Asked(config, warnings, host.texts("VolumesFrom"), found.make, found.there)
+    return Asked(config, warnings, found.make, found.there)
 
 
 _LABELS: Final = ("label=", "label:")

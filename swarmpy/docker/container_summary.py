@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
 
 from swarmpy import units
 from swarmpy.docker.container_network import given_fields, network_documents, network_mode, port_rows
@@ -13,7 +15,7 @@ from swarmpy.docker.text import ago
 from swarmpy.model.container import Container, ContainerState, ContainerStatus, HealthState
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType, word
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.volume import LOCAL, LocalVolume
 
 
 def container_summary(one: Container, now: float) -> Document:
@@ -66,6 +68,13 @@ def mount_documents(one: Container, mountpoints: Mapping[str, str]) -> list[Docu
     return [_mount(mount, mountpoints) for mount in one.mounts if mount.target not in elsewhere]
 
 
+def with_drivers(one: Container, volumes: Iterable[LocalVolume]) -> Container:
+    """Return a container with the driver of each volume that it mounts by name alone."""
+    drivers = {volume.name: volume.driver for volume in volumes}
+    mounts = (replace(mount, driver=mount.driver or drivers.get(mount.source, "")) for mount in one.mounts)
+    return replace(one, mounts=tuple(mounts))
+
+
 def _mount(mount: Mount, mountpoints: Mapping[str, str]) -> Document:
     is_volume, is_bind = mount.type is MountType.VOLUME, mount.type is MountType.BIND
     return Sparse(
@@ -78,7 +87,7 @@ def _mount(mount: Mount, mountpoints: Mapping[str, str]) -> Document:
             "Propagation": mount.options.get("propagation", "rprivate") if is_bind else "",
         },
         Name=mount.source if is_volume else "",
-        Driver=LOCAL if is_volume else "",
+        Driver=(mount.driver or LOCAL) if is_volume else "",
     )
 
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import posixpath
 from pathlib import Path
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from swarmpy.docker.fields import Fields
 from swarmpy.docker.parts import RECURSIVE
@@ -12,7 +15,7 @@ from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.model.volume import LOCAL
 from swarmpy.notation.engine_places import engine_part
-from swarmpy.notation.mounts import parse_tmpfs, parse_volume
+from swarmpy.notation.mounts import parse_tmpfs, parse_volume, with_driver
 
 _TYPES: Final = {"bind": MountType.BIND, "volume": MountType.VOLUME, "tmpfs": MountType.TMPFS}
 
@@ -21,16 +24,24 @@ class AskedMounts(NamedTuple):
     """A container's mounts, one for each place. Of their sources `make` are made if need be, `there` must exist.
 
     Neither has what a container sees of its engine: where that is, the node knows when the container starts.
+    `declared` are the paths that only `Volumes` names; `driver` is `VolumeDriver`, empty for local.
     """
 
     mounts: tuple[Mount, ...]
     make: tuple[str, ...]
     there: tuple[str, ...]
+    declared: tuple[str, ...] = ()
+    driver: str = ""
 
 
-def asked_mounts(body: Fields, host: Fields) -> AskedMounts:
-    """Return what `Binds` (whose directories Docker's engine makes), `Mounts`, `Tmpfs` and `Volumes` ask for."""
-    bound = [parse_volume(text, Path("/")) for text in host.texts("Binds")]
+def asked_mounts(body: Fields, host: Fields, *, is_old: bool = False) -> AskedMounts:
+    """Return what `Binds` (whose directories Docker's engine makes), `Mounts`, `Tmpfs` and `Volumes` ask for.
+
+    Args:
+        is_old: whether the client speaks an API version before 1.44, in which read-only is not recursive.
+    """
+    driver = "" if host.text("VolumeDriver") == LOCAL else host.text("VolumeDriver")
+    bound = [with_driver(parse_volume(text, Path("/")), driver) for text in host.texts("Binds")]
     rows = [(asked_mount(row), row.fields("BindOptions").flag("CreateMountpoint")) for row in host.rows("Mounts")]
     found = {mount.target: mount for mount, _ in rows}
     for target, options in host.pairs("Tmpfs").items():
@@ -39,18 +50,28 @@ def asked_mounts(body: Fields, host: Fields) -> AskedMounts:
         if mount.target in found:
             raise invalid(f"Duplicate mount point: {mount.target}")
         found[mount.target] = mount
-    for target in body.named("Volumes"):
-        found.setdefault(target, Mount(type=MountType.VOLUME, target=target))
+    taken = {posixpath.normpath(target) for target in found}
+    declared = {posixpath.normpath(target): target for target in body.named("Volumes")}
+    declared = {path: target for path, target in declared.items() if path not in taken}
+    found.update({target: Mount(type=MountType.VOLUME, target=target, driver=driver) for target in declared.values()})
     binds = [
         (mount.source, makes)
         for mount, makes in (*((mount, True) for mount in bound), *rows)
         if mount.type is MountType.BIND and engine_part(mount.source) is None
     ]
     return AskedMounts(
-        mounts=tuple(found.values()),
+        mounts=tuple(map(_writable_below, found.values()) if is_old else found.values()),
         make=tuple(source for source, makes in binds if makes),
         there=tuple(source for source, makes in binds if not makes),
+        declared=tuple(declared.values()),
+        driver=driver,
     )
+
+
+def _writable_below(mount: Mount) -> Mount:
+    if mount.type is not MountType.BIND or not mount.read_only:
+        return mount
+    return replace(mount, options={"recursive": "writable", **mount.options})
 
 
 def asked_mount(row: Fields) -> Mount:

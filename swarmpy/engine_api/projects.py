@@ -48,6 +48,8 @@ _HARMLESS: Final[Mapping[type, Collection[str]]] = {
         "stdin_once",
         "given",
         "fitting",
+        "volumes_from",
+        "declared_volumes",
     ),
     Fitting: (
         "cpu_shares",

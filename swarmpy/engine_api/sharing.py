@@ -22,7 +22,9 @@ async def with_neighbours(call: Call, config: ContainerConfig) -> ContainerConfi
     if fitting.ipc_of:
         fitting = replace(fitting, ipc_of=await call.find(fitting.ipc_of))
         config = await _with_memory_of(call, config, fitting.ipc_of)
-    return replace(config, fitting=fitting)
+    sources = (text.partition(":") for text in config.volumes_from)
+    volumes_from = [f"{await call.find(ref)}{colon}{mode}" for ref, colon, mode in sources]
+    return replace(config, fitting=fitting, volumes_from=tuple(volumes_from))
 
 
 async def _with_memory_of(call: Call, config: ContainerConfig, other: str) -> ContainerConfig:

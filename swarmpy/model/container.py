@@ -125,6 +125,10 @@ class ContainerConfig(Model, frozen=True):
     `open_stdin` keeps a standard input for who attaches; with `stdin_once` it ends with the first who did. `given` is
     the JSON with which a client of the Docker Engine API asked for the container, empty for others: it is given back as
     it came, with what means nothing here.
+
+    `volumes_from` are `CONTAINER[:ro|:rw]`, whose mounts the node adds to the container's. `declared_volumes` are the
+    paths of the mounts given as `-v /path`, which give way to those, as an image's VOLUME does. `volume_driver` is the
+    driver of the image's volumes, and `volume_labels` go on all anonymous volumes.
     """
 
     task: TaskSpec
@@ -136,6 +140,10 @@ class ContainerConfig(Model, frozen=True):
     stdin_once: bool = False
     given: str = ""
     fitting: Fitting = USUAL
+    volumes_from: tuple[str, ...] = ()
+    declared_volumes: tuple[str, ...] = ()
+    volume_driver: str = ""
+    volume_labels: dict[str, str] = {}
 
     def beside(self, container_id: str) -> ContainerConfig:
         """Return what is asked for, in the network of this container."""

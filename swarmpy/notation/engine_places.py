@@ -15,6 +15,7 @@ _DIRECTORY: Final = "/var/lib/docker"
 def engine_part(source: str) -> str | None:
     """Return which part of its engine's state the source of a bind mount is; None of anything else."""
     path = posixpath.normpath(source)
+    path = path.removeprefix("/") if path.startswith("//") else path  # normpath keeps exactly two leading slashes
     if path == SOCKET:
         return OWN_SOCKET
     return posixpath.relpath(path, _DIRECTORY) if f"{path}/".startswith(f"{_DIRECTORY}/") else None

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.errors import invalid
 from swarmpy.model.spec import TMPFS_NUMBERS, TMPFS_SWITCHES, Mount
 from swarmpy.model.states import MountType
@@ -81,6 +83,11 @@ def parse_volume(text: str, here: Path) -> Mount:
     if kind is MountType.BIND and not source.startswith("/"):
         raise invalid(f'invalid volume "{text}": {source} is neither an absolute path nor a name; write ./{source}')
     return Mount(type=kind, source=source, target=target, read_only=read_only, options=options)
+
+
+def with_driver(mount: Mount, driver: str) -> Mount:
+    """Apply `--volume-driver` to a mount of `-v`; a bind mount has no driver."""
+    return replace(mount, driver=driver) if mount.type is MountType.VOLUME else mount
 
 
 def parse_mount(text: str, here: Path) -> Mount:

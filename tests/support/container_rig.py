@@ -201,6 +201,7 @@ class RigWorker:
             ports=self.ports,
             cgroups=self.cgroups,
             node=rig_node,
+            tasks=lambda: tuple(self.runner.assignments.values()),
             processes=self.processes,
             clock=clock,
             rng=rng,

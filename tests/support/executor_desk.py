@@ -16,6 +16,7 @@ from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.copying import Marks
 from swarmpy.worker.executor.container.ending import Ending
 from swarmpy.worker.executor.container.executor import ContainerExecutor
+from swarmpy.worker.executor.container.mount_setup import MountSetup
 from swarmpy.worker.executor.container.preparation import Preparation
 from swarmpy.worker.executor.container.root_directory import Directory
 from swarmpy.worker.executor.container.rootfs import Rootfs
@@ -34,8 +35,10 @@ from swarmpy.worker.oci.users import Accounts
 from swarmpy.worker.own_process import OwnProcesses
 from swarmpy.worker.payload.files import TaskFiles
 from swarmpy.worker.payload.store import PayloadStore
+from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.mounts import VolumeMounts
 from swarmpy.worker.volume.store import Volumes
+from swarmpy.worker.volume.users import VolumeUsers
 from tests.support.clock import FakeClock, settle
 from tests.support.containers import FakeContainerd, FakeImages, FakeNetworks, FakeOutputs
 from tests.support.volume_machine import FakeMachine
@@ -105,10 +108,13 @@ class Desk:
         )
         cgroups = Cgroups({}, "key", self.clock)
         shared = {"client": self.containerd, "images": self.images, "networks": self.networks}
-        shared["volume_mounts"] = VolumeMounts(self.volumes, self.machine)
+        volume_mounts = VolumeMounts(self.volumes, self.machine)
+        users = VolumeUsers(self.containerd.containers, tuple, desk_node)
+        catalog = VolumeCatalog(self.volumes, volume_mounts.plugged.drivers, users, self.clock)
         shared["files"] = TaskFiles(PayloadStore(state / "payloads", in_memory=False), self.fetch, desk_node)
         preparation = Preparation(
-            **shared,  # type: ignore[arg-type]  # five parts that the two below share
+            **shared,  # type: ignore[arg-type]  # four parts that the two below share
+            mounts=MountSetup(catalog, volume_mounts, self.rootfs, desk_node),
             rootfs=self.rootfs,
             node=desk_node,
             abilities=Abilities(arch="x86_64"),
@@ -118,6 +124,8 @@ class Desk:
         )
         self.ending = Ending(
             **shared,  # type: ignore[arg-type]  # as above
+            volumes=catalog,
+            volume_mounts=volume_mounts,
             directories=self.directories,
             logs=self.logs,
             outputs=self.outputs,

@@ -133,6 +133,8 @@ async def node(directory: Path, *, member: bool = True) -> AsyncIterator[Node]:
 
     async def delete(_container_id: str) -> None: ...
 
+    async def release_volumes(_record: Record) -> None: ...
+
     async with open_desk() as desk:
         clock = desk.clock
         keeper = Keeper(
@@ -143,6 +145,7 @@ async def node(directory: Path, *, member: bool = True) -> AsyncIterator[Node]:
             clock=clock,
             rng=random.Random(1),
             delete=delete,
+            release_volumes=release_volumes,
             is_new_life=False,
         )
         local = LocalNetworks(directory / "networks")

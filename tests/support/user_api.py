@@ -103,6 +103,10 @@ class Node:
         return self.api.keeper
 
 
+async def _nothing(_container: Record | Assignment) -> None:
+    """No container has networks or volumes here."""
+
+
 @asynccontextmanager
 async def user_api(
     directory: Path,
@@ -143,19 +147,16 @@ async def user_api(
         rng=rng,
         news=EventFeed(Events(clock), clock),
         delete=executor.remove,
+        release_volumes=_nothing,
         is_new_life=is_new_life,
     )
     runner.on_service = keeper.news.of_task
-
-    async def rewire(_assignment: Assignment) -> None:
-        """Nothing is on any network here."""
-
     node = NodeFacts("n1", "host-a", Platform(), "127.0.0.2")
     parts = SimpleNamespace(
         executor=executor, client=SimpleNamespace(tasks=tasks), filled=lambda task: filled(task, node)
     )
     containers = cast(Containers, parts)
-    joining = Joining(keeper, LocalNetworks(directory / "networks"), rewire, clock, rng)
+    joining = Joining(keeper, LocalNetworks(directory / "networks"), _nothing, clock, rng)
     api = ContainerApi(keeper, joining, containers, runner, logs, clock)
     async with asyncio.TaskGroup() as group:
         running = [group.create_task(part.run()) for part in (timers, runner, keeper)]

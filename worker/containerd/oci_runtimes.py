@@ -23,6 +23,11 @@ class OciRuntime(NamedTuple):
     shim: str = RUNC_SHIM
     program: str = ""
 
+    @property
+    def has_rro(self) -> bool:
+        """Whether recursive read-only mounts may be asked of it: sandboxes such as gVisor reject the option."""
+        return self.shim == RUNC_SHIM and "runsc" not in self.program.rpartition("/")[2]
+
 
 class OciRuntimes:
     """Those of a node. `usual` runs what chooses nothing else, empty for runc."""

@@ -27,6 +27,7 @@ from swarmpy.worker.containers.list_cache import ListCache
 from swarmpy.worker.containers.record import Record
 from swarmpy.worker.containers.sharing import until_back
 from swarmpy.worker.containers.view import Seen, of_service, resolve, status_of
+from swarmpy.worker.containers.volumes import VolumeSource, parse_volumes_from, with_volumes
 from swarmpy.worker.executor.container.assembly import Containers
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.exit import signal_number
@@ -177,11 +178,29 @@ class ContainerApi:
         if pull is False and not await self._is_here(reference):
             sentence = f"No such image: {reference}; leave --pull never out to have it pulled"
             raise SwarmError(Code.NOT_FOUND, sentence, about="image")
-        await images.ensure(reference, auth=auth, refresh=pull is True, watch=watch)
+        image = await images.ensure(reference, auth=auth, refresh=pull is True, watch=watch)
+        sources = [self._volume_source(text) for text in config.volumes_from]
+        config, inherited = with_volumes(config, sources, image.config.volumes)
         record = Record(
-            id=new_id(os.urandom), name=name, config=config, created_at=self.clock.now(), bindings=config.ports
+            id=new_id(os.urandom),
+            name=name,
+            config=config,
+            created_at=self.clock.now(),
+            bindings=config.ports,
+            inherited_volumes=inherited,
         )
         self._refuse_taken(name)
+        return await self._add(record)
+
+    def _volume_source(self, text: str) -> VolumeSource:
+        ref, read_only = parse_volumes_from(text)
+        container = self.get(ref)
+        record = self.keeper.records.get(container.id)
+        return VolumeSource(container, record.inherited_volumes if record is not None else (), read_only)
+
+    async def _add(self, record: Record) -> Container:
+        """Keep a new container and create what it has on disk; on failure nothing of it is left."""
+        config = record.config
         self.keeper.add(record)
         try:
             record = await self.joining.settle(record.id)
@@ -331,8 +350,8 @@ class ContainerApi:
         """Have a container leave a network."""
         return self._of_user(await self.joining.disconnect(self.own(ref, "disconnect").id, network))
 
-    async def remove(self, ref: str, *, force: bool = False) -> Record:
-        """Delete a container, one that runs with `force` only."""
+    async def remove(self, ref: str, *, force: bool = False, volumes: bool = False) -> Record:
+        """Delete a container, one that runs with `force` only; with `volumes` also its anonymous volumes."""
         record = self.own(ref, "remove")
         if (record.is_live or record.next_run_at) and not force:
             state = "paused" if record.paused else "running" if record.is_live else "restarting"
@@ -340,11 +359,13 @@ class ContainerApi:
                 f'cannot remove container "{record.name}": container is {state}:'
                 " stop the container before removing or force remove"
             )
+        if not record.goes:
+            self.keeper.note(record, remove_volumes=volumes)  # before the kill, which sets off the removal by `--rm`
         if record.is_live:
             self.keeper.withdraw(record.id, grace_s=0.0, stop_signal="SIGKILL", removes=True)
             await self.keeper.until(record.id, lambda: self.keeper.is_idle(record.id))
         if self._is_kept(record):
-            await self.keeper.remove(record.id)
+            await asyncio.shield(self.keeper.remove(record.id))  # to its end, even if the client has gone
         return record
 
     # Helpers.

@@ -18,11 +18,13 @@ from swarmpy.worker.containers.joining import Joining
 from swarmpy.worker.containers.keeper import Keeper
 from swarmpy.worker.containers.local.networks import LocalNetworks
 from swarmpy.worker.containers.node_restart import is_new_life
-from swarmpy.worker.containers.record import Records
+from swarmpy.worker.containers.record import Record, Records
 from swarmpy.worker.containers.view import mounts_of
+from swarmpy.worker.containers.volumes import removed_with
 from swarmpy.worker.events import Events
 from swarmpy.worker.executor.container.assembly import Containers
 from swarmpy.worker.executor.container.files import ContainerFiles
+from swarmpy.worker.image.config import ImageConfig
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.task.runner import TaskRunner
 from swarmpy.worker.timers import Timers
@@ -45,11 +47,14 @@ def make_api(
     """Return the API for users; its keeper must be run."""
 
     def mounts(container_id: str, asked: Iterable[Mount]) -> tuple[Mount, ...]:
-        try:
-            image = containers.executor.image_config(container_id)
-        except SwarmError:  # the file is damaged
-            image = None
-        return mounts_of(container_id, asked, image)
+        return mounts_of(container_id, asked, _image(containers, container_id))
+
+    async def release_volumes(record: Record) -> None:
+        image = _image(containers, record.id)
+        going = {one.id for one in keeper.records.values() if one.removing and not one.is_live}
+        catalog = containers.volume_catalog
+        await catalog.remove_unused(removed_with(record, image.volumes if image else ()), ignoring=going)
+        await catalog.keep_of(record.id)  # earlier releases marked them for deletion with the container
 
     news = EventFeed(events, clock, mounts)
     _tell_of_volumes(containers, events)
@@ -61,6 +66,7 @@ def make_api(
         rng=rng,
         news=news,
         delete=containers.executor.remove,
+        release_volumes=release_volumes,
         is_new_life=is_new_life(state_dir, boot_id),
     )
 
@@ -72,6 +78,13 @@ def make_api(
     runner.vitals.on_health = news.of_health
     joining = Joining(keeper, local, rewire, clock, rng)
     return ContainerApi(keeper, joining, containers, runner, logs, clock)
+
+
+def _image(containers: Containers, container_id: str) -> ImageConfig | None:
+    try:
+        return containers.executor.image_config(container_id)
+    except SwarmError:  # the file is damaged
+        return None
 
 
 def _tell_of_volumes(containers: Containers, events: Events) -> None:

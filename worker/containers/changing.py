@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from swarmpy.errors import InvalidSpecError
 from swarmpy.model.container import Container, ContainerConfig
+from swarmpy.model.states import MountType
 from swarmpy.model.validate import validate_container
 from swarmpy.worker.containers.api import ContainerApi
 from swarmpy.worker.containers.ending import end_task, forget_task
@@ -69,8 +70,8 @@ async def restart(api: ContainerApi, ref: str, *, timeout_s: float | None = None
     return await again(api, ref, timeout_s=timeout_s, stop_signal=stop_signal)
 
 
-async def remove(api: ContainerApi, ref: str, *, force: bool) -> tuple[str, str]:
-    """Delete a container; return its id and its name.
+async def remove(api: ContainerApi, ref: str, *, force: bool, volumes: bool = False) -> tuple[str, str]:
+    """Delete a container, with `volumes` also its anonymous volumes; return its id and its name.
 
     Of a service's one that runs is ended with `force`. What is left of it goes with its log, while the swarm remembers
     its task.
@@ -80,12 +81,14 @@ async def remove(api: ContainerApi, ref: str, *, force: bool) -> tuple[str, str]
     """
     one = api.get(ref)
     is_killed = bool(one.service_id and one.state.pid and force)
-    if is_killed:
-        await end_task(api, one, signal.SIGKILL)
     if is_killed or (one.service_id and one.state.finished_at):
+        if not volumes and any(mount.type is MountType.VOLUME for mount in one.mounts):
+            await api.containers.volume_catalog.keep_of(one.id)
+        if is_killed:
+            await end_task(api, one, signal.SIGKILL)
         await forget_task(api, one)
         return one.id, one.name
-    record = await api.remove(ref, force=force)
+    record = await api.remove(ref, force=force, volumes=volumes)
     return record.id, record.name
 
 

@@ -58,8 +58,10 @@ def pack(ref: str, path: str, out: int, *, follow: bool) -> None:
     _told(ref, work)
 
 
-def unpack(ref: str, path: str, source: int, *, owners: bool, replace: bool = False) -> None:
-    """Unpack a tar archive in a directory.
+def unpack(
+    ref: str, path: str, source: int, *, owners: bool, replace: bool = False, owner: tuple[int, int] | None = None
+) -> None:
+    """Unpack a tar archive in a directory; the options are those of `swarmpy.archive.unpack`.
 
     Raises:
         SwarmError: NOT_FOUND, there is no such directory; INVALID_ARGUMENT, it is not an archive.
@@ -71,8 +73,9 @@ def unpack(ref: str, path: str, source: int, *, owners: bool, replace: bool = Fa
             raise invalid(f"{path} is not a directory in container {ref}")
         if not target.is_dir():
             raise not_found(f"Could not find the directory {path} in container {ref}")
-        with os.fdopen(source, "rb", buffering=0) as file:
-            archive.unpack(file, target, owners=owners, links=True, replace=replace)
+        with open(source, "rb") as file:
+            if file.peek(1):  # Docker takes no bytes at all for an empty archive
+                archive.unpack(file, target, owners=owners, links=True, replace=replace, owner=owner)
 
     _told(ref, work)
 
@@ -126,21 +129,27 @@ def _told(ref: str, work: Callable[[], _T]) -> _T:
         ) from error
 
 
+def is_root(path: str) -> bool:
+    return _rooted(path) == Path("/")
+
+
 def _rooted(path: str) -> Path:
-    return Path("/") / path
+    """Return a path from the root. As in Docker, `..` cancels the name before it, even that of a symbolic link."""
+    return Path(os.path.normpath(f"/{path.lstrip('/')}"))
 
 
 def _means_directory(path: str) -> bool:
     """Tell whether a path stands for a directory that a link may lead to."""
-    return path.endswith(("/", "/."))
+    return path.endswith("/") or archive.means_contents(path)
 
 
 def _base(path: str) -> str:
     """Return what a file is called in an archive.
 
-    `SOURCE/.` is what is in the directory, and not itself; so is the root, whose entries begin with a slash.
+    Clients rename the entries by the last component of the path that they asked for. So it must be `.` wherever theirs
+    is, or they unpack beside their target. The entries of the root begin with a slash.
     """
-    return "." if path.endswith("/.") else Path(os.path.normpath(_rooted(path))).name or "/"
+    return "." if archive.means_contents(path) else _rooted(path).name or "/"
 
 
 def _stat(place: Path, path: str, *, follow: bool) -> FileStat:

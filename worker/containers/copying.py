@@ -20,8 +20,9 @@ from swarmpy.worker.containers import container_files
 from swarmpy.worker.containers.api import ContainerApi
 from swarmpy.worker.containers.container_files import PIECE_BYTES, FileStat
 from swarmpy.worker.containers.pipes import read_some, widen, write_all
-from swarmpy.worker.executor.container.root_directory import Move
+from swarmpy.worker.executor.container.root_directory import Move, read_accounts, with_read_only_root, without_mounts
 from swarmpy.worker.image.types import Image
+from swarmpy.worker.oci.users import Accounts, resolve
 
 MOST_CHANGES: Final = 256
 
@@ -51,7 +52,7 @@ async def copy_out(
 
         async def pack() -> None:
             with out:  # or the other end would never end
-                async with _way(api, ref, bare=not path) as move:
+                async with _way(api, ref, bare=not path, devices=not container_files.is_root(path)) as move:
                     work = partial(container_files.pack, ref, path, follow=follow)
                     await api.containers.rootfs.work(move, work, out)
 
@@ -69,12 +70,14 @@ async def copy_in(
     *,
     owners: bool = False,
     replace: bool = False,
+    as_user: bool = False,
 ) -> None:
     """Unpack a tar archive in a directory of a container.
 
     Args:
         owners: whether owners are as in the archive, not root.
         replace: whether a file may take the place of a directory, and a directory that of a file.
+        as_user: whether all files go to the container's user, if it has one.
 
     Raises:
         SwarmError: NOT_FOUND, there is no such directory; INVALID_ARGUMENT, it is not an archive.
@@ -87,7 +90,8 @@ async def copy_in(
         async def unpack() -> None:
             with source:
                 async with _way(api, ref) as move:
-                    work = partial(container_files.unpack, ref, path, owners=owners, replace=replace)
+                    owner = await _owner(api, ref, move) if as_user else None
+                    work = partial(container_files.unpack, ref, path, owners=owners, replace=replace, owner=owner)
                     await api.containers.rootfs.work(move, work, source)
 
         async with asyncio.TaskGroup() as group:
@@ -98,6 +102,16 @@ async def copy_in(
                         await write_all(writing, piece)
                 except BrokenPipeError:
                     pass  # the archive was over before its bytes were, or its unpacking failed and says why
+
+
+async def _owner(api: ContainerApi, ref: str, move: Move) -> tuple[int, int] | None:
+    """Return the uid and gid that a container runs as; None if neither it nor its image names a user."""
+    container = api.get(ref)
+    name = container.config.task.container.user or container.inherited.user
+    if not name:
+        return None
+    user = resolve(name, (), Accounts(*await api.containers.rootfs.look(move, read_accounts)))
+    return user.uid, user.gid
 
 
 async def changes(api: ContainerApi, ref: str) -> AsyncGenerator[list[tuple[str, str]]]:
@@ -118,12 +132,13 @@ async def changes(api: ContainerApi, ref: str) -> AsyncGenerator[list[tuple[str,
 
 
 @asynccontextmanager
-async def _way(api: ContainerApi, ref: str, *, bare: bool = False) -> AsyncIterator[Move]:
+async def _way(api: ContainerApi, ref: str, *, bare: bool = False, devices: bool = True) -> AsyncIterator[Move]:
     """Have a container's root directory where it can be found: with `bare` nothing is mounted in it, to read only."""
     container = api.get(ref)
     containers = api.containers
-    if container.state.pid and not bare:
-        yield containers.rootfs.of_process(container.state.pid)
+    if container.state.pid:  # overlayfs does not allow a second mount of layers that are being written
+        move = containers.rootfs.of_process(container.state.pid, devices=devices)
+        yield partial(without_mounts, move) if bare else move
         return
     images = await containers.images.open()
     image: Image | None = api.files(container.id).image()
@@ -134,12 +149,13 @@ async def _way(api: ContainerApi, ref: str, *, bare: bool = False) -> AsyncItera
     if bare:
         yield containers.rootfs.of(tuple(map(_to_read, root)), writable=True)
         return
-    async with containers.preparation.at_rest(api.assignment(container.id), image, root) as beside:
-        yield containers.rootfs.of(root, beside, writable=True)
+    async with containers.preparation.mounts.at_rest(api.assignment(container.id), image, root) as beside:
+        move = containers.rootfs.of(root, beside, writable=True)
+        yield partial(with_read_only_root, move) if container.config.task.container.read_only else move
 
 
 def _to_read(mount: Mount) -> Mount:
-    """Return an overlay without a layer to write to: that may be in use by the container."""
+    """Return an overlay without a layer to write to: the container may be started meanwhile."""
     options = dict(option.partition("=")[::2] for option in mount.options)
     if mount.type != "overlay" or "upperdir" not in options:
         return mount

@@ -40,12 +40,14 @@ class Keeper:
         rng: random.Random,
         news: EventFeed,
         delete: Callable[[str], Awaitable[None]],
+        release_volumes: Callable[[Record], Awaitable[None]],
         is_new_life: bool,
     ) -> None:
         """
         Args:
             news: told what happens to the containers.
             delete: removes what a container that never ran has on disk.
+            release_volumes: deletes or keeps the anonymous volumes of a container that is being removed.
             is_new_life: whether the node itself has started anew since its containers were last looked after.
         """
         self._records = records
@@ -54,6 +56,7 @@ class Keeper:
         self._clock = clock
         self._is_new_life, self._goes_down = is_new_life, False
         self._delete = delete
+        self._release_volumes = release_volumes
         self.news = news
         self.rng = rng
         self._held: dict[str, Record] = {}
@@ -284,6 +287,11 @@ class Keeper:
         """
         self.note(self.get(container_id), removing=True, wanted=False, by_hand=True, next_run_at=0.0)
         self._cancel_due(container_id)
+        if not self.get(container_id).is_live:
+            await self.until(container_id, lambda: self.is_idle(container_id))  # its volumes are unmounted by then
+        if (record := self._held.get(container_id)) is None:
+            return
+        await self._release_volumes(record)
         if self._runner.local_run(container_id):
             self._runner.apply(Changes(removed=(container_id,)))  # `_released` is told when that is done
             await self.until(container_id, lambda: container_id not in self._held)

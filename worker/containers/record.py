@@ -28,7 +28,8 @@ class Record(Model, frozen=True):
     `next_run_at` is when a restart is due, 0 for none; `restarts` counts those since the user started it, `in_a_row`
     those since a run that lasted. `bindings` are what was asked for, exposed ports included; `ports` those in force.
     `networks` are the cluster's that it is on, with its addresses there. `has_check` is whether it has a health check.
-    Times are wall seconds.
+    `inherited_volumes` are the anonymous volumes that it has by `--volumes-from`. `remove_volumes` is whether its user
+    asked for `rm -v`; None until its removal is asked for. Times are wall seconds.
     """
 
     id: str
@@ -58,6 +59,8 @@ class Record(Model, frozen=True):
     exit_code: int | None = None
     error: str = ""
     oom_killed: bool = False
+    inherited_volumes: tuple[str, ...] = ()
+    remove_volumes: bool | None = None
 
     @property
     def is_unmade(self) -> bool:

@@ -116,7 +116,8 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
         return _answer(await (await self._api()).disconnect(request.ref, request.network))
 
     async def Remove(self, request: pb.RemoveContainerRequest, context: Any) -> pb.RemoveContainerResponse:
-        container_id, name = await changing.remove(await self._api(), request.ref, force=request.force)
+        api = await self._api()
+        container_id, name = await changing.remove(api, request.ref, force=request.force, volumes=request.volumes)
         return pb.RemoveContainerResponse(id=container_id, name=name)
 
     async def List(self, request: pb.ListContainersRequest, context: Any) -> pb.ListContainersResponse:
@@ -195,7 +196,9 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
             async for request in requests:
                 yield request.data
 
-        await copying.copy_in(api, begin.ref, begin.path, pieces(), owners=begin.archive, replace=begin.replace)
+        await copying.copy_in(
+            api, begin.ref, begin.path, pieces(), owners=begin.archive, replace=begin.replace, as_user=begin.as_user
+        )
         api.keeper.news.done(api.get(begin.ref), "extract-to-dir")
         return pb.CopyInResponse()
 

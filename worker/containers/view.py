@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass
 
@@ -23,15 +22,14 @@ from swarmpy.model.container import (
 )
 from swarmpy.model.endpoints import published_on_node
 from swarmpy.model.spec import Healthcheck, Mount, NetworkAttachment
-from swarmpy.model.states import MountType, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, OnNetwork, swarm_labels
 from swarmpy.worker.containers.life import EXIT_UNKNOWN
 from swarmpy.worker.containers.record import Record
-from swarmpy.worker.executor.container.mounts import volume_target
+from swarmpy.worker.executor.container.mounts import named_mounts
 from swarmpy.worker.health.checks import plan
 from swarmpy.worker.image.config import ImageConfig
-from swarmpy.worker.volume.store import anonymous_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,15 +94,7 @@ def of_user(record: Record, status: TaskStatus | None, seen: Seen) -> Container:
 
 def mounts_of(container_id: str, asked: Iterable[Mount], image: ImageConfig | None) -> tuple[Mount, ...]:
     """Return a container's mounts, the image's among them; volumes that nobody gave a name have the node's."""
-    found = {posixpath.normpath(mount.target): mount for mount in asked}
-    for target in map(volume_target, image.volumes if image is not None else ()):
-        found.setdefault(target, Mount(type=MountType.VOLUME, target=target))
-    return tuple(
-        msgspec.structs.replace(mount, source=anonymous_name(container_id, target))
-        if mount.type is MountType.VOLUME and not mount.source
-        else mount
-        for target, mount in found.items()
-    )
+    return named_mounts(container_id, asked, image.volumes if image is not None else ())
 
 
 def inherited(image: ImageConfig | None) -> Inherited:

@@ -53,8 +53,9 @@ class Device:
 class Bind:
     """A file or directory of the node at `target`; both absolute. `propagation` is a mount option such as rprivate.
 
-    `recursive` says what becomes of mounts below it: they come along, `disabled` leaves them out, `readonly` makes
-    them so, too. `flags` are those of the node's own mount of it, such as `ro` or `nosuid`.
+    `recursive` says what becomes of mounts below it: by default they come along, and share `read_only` where the
+    node can do that; `readonly` insists on it, `writable` leaves them writable, `disabled` leaves them out. `flags` are
+    those of the node's own mount of it, such as `ro` or `nosuid`.
     """
 
     source: str
@@ -84,7 +85,7 @@ class Bundle:
     `hostname` means nothing where the container shares the node's. `env` is the whole environment. `netns` is the path
     of its network namespace, empty for the node's own. `cgroup` is the group's path below each hierarchy's mount.
     `mounts` come in the order in which they are made. `joined` are the paths of namespaces that it has in common with
-    others, by their kind.
+    others, by their kind. `runtime_has_rro` is whether its OCI runtime takes the mount option `rro`.
     """
 
     hostname: str
@@ -97,3 +98,4 @@ class Bundle:
     fitting: Fitting = USUAL
     joined: Mapping[str, str] = field(default_factory=dict)
     annotations: Mapping[str, str] = field(default_factory=dict)
+    runtime_has_rro: bool = True

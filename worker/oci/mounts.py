@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from swarmpy.model.spec import DEFAULT_ISOLATION, SHM_BYTES, Isolation
@@ -29,14 +29,30 @@ def read_only_paths(*, privileged: bool) -> list[str]:
     return [] if privileged else list(_READ_ONLY)
 
 
-def mounts(wanted: Iterable[Bind | Memory], isolation: Isolation = DEFAULT_ISOLATION) -> list[dict[str, Any]]:
-    """Return `mounts`: outer directories before those below them; a wanted one replaces ours at the same place."""
-    chosen = {mount["destination"]: mount for mount in (*_kernel(privileged=isolation.privileged), *_shared(isolation))}
+def mounts(
+    wanted: Sequence[Bind | Memory], isolation: Isolation = DEFAULT_ISOLATION, *, has_rro: bool = False
+) -> list[dict[str, Any]]:
+    """Return `mounts`: outer directories before those below them; a wanted one replaces ours at the same place.
+
+    Args:
+        has_rro: whether kernel and runtime can make a mount read-only with all the mounts below it.
+    """
+    defaults = (*_kernel(privileged=isolation.privileged), *_shared(isolation))
+    has_own_dev = any(_clean(mount.target) == "/dev" for mount in wanted)  # which may lack our mount points
+    chosen = {
+        one["destination"]: one for one in defaults if not (has_own_dev and one["destination"].startswith("/dev/"))
+    }
     for mount in wanted:
-        made = _bind(mount) if isinstance(mount, Bind) else _memory(mount)
+        made = _bind(mount, has_rro=has_rro) if isinstance(mount, Bind) else _memory(mount)
         chosen.pop(made["destination"], None)
         chosen[made["destination"]] = made
     return sorted(chosen.values(), key=lambda m: depth(m["destination"]))  # a stable sort: equals keep their order
+
+
+def root_propagation(wanted: Iterable[Bind | Memory]) -> str:
+    """Return the propagation that the root needs, or the runtime cuts bind mounts off from the node's; often none."""
+    asked = {mount.propagation.removeprefix("r") for mount in wanted if isinstance(mount, Bind)}
+    return "shared" if "shared" in asked else "rslave" if "slave" in asked else ""
 
 
 def depth(path: str) -> int:
@@ -79,10 +95,12 @@ def _shared(isolation: Isolation) -> list[dict[str, Any]]:
     return [_mount(_SHM, "tmpfs", "shm", options)]
 
 
-def _bind(bind: Bind) -> dict[str, Any]:
+def _bind(bind: Bind, *, has_rro: bool = False) -> dict[str, Any]:
     # runc keeps the flags of a mount that is to be writable; crun drops those that it is not told, even `ro`.
     writable = bind.flags if "ro" in bind.flags else ("rw", *bind.flags)
-    access = ("rro",) if bind.recursive == "readonly" else ("ro",) if bind.read_only else writable
+    # `ro` stays beside `rro`: an old runtime ignores options that it does not know.
+    is_recursive = bind.recursive == "readonly" or (has_rro and not bind.recursive)
+    access = writable if not bind.read_only else ("ro", "rro") if is_recursive else ("ro",)
     options = ["bind" if bind.recursive == "disabled" else "rbind", bind.propagation, *access]
     return _mount(_clean(bind.target), "bind", bind.source, options)
 

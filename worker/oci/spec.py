@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from swarmpy.model.kernel import ALL
-from swarmpy.model.seccomp import UNCONFINED
+from swarmpy.model.seccomp import UNCONFINED, kernel_version
 from swarmpy.model.spec import ContainerSpec, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode
 from swarmpy.worker.oci.capabilities import chosen, ordered
@@ -14,10 +14,11 @@ from swarmpy.worker.oci.command import argv, workdir
 from swarmpy.worker.oci.facts import Abilities, Bundle
 from swarmpy.worker.oci.image import ImageDefaults
 from swarmpy.worker.oci.limits import DEFAULT_SYSCTLS, device_nodes, resources, rlimits
-from swarmpy.worker.oci.mounts import masked_paths, mounts, read_only_paths
+from swarmpy.worker.oci.mounts import masked_paths, mounts, read_only_paths, root_propagation
 from swarmpy.worker.oci.seccomp import given_profile, profile
 
 _VERSION: Final = "1.0.2"
+_RRO_KERNEL: Final = (5, 12)  # the first with mount_setattr(2)
 ROOT: Final = "rootfs"
 """The root file system, below the bundle that containerd makes."""
 
@@ -29,12 +30,13 @@ def build_spec(task: TaskSpec, image: ImageDefaults, bundle: Bundle, abilities: 
         SwarmError: the service asks for what cannot be: no command, an unknown capability.
     """
     container = task.container
+    has_rro = bundle.runtime_has_rro and kernel_version(abilities.kernel) >= _RRO_KERNEL
     spec: dict[str, Any] = {
         "ociVersion": _VERSION,
         "process": _process(task, image, bundle, abilities),
         "root": {"path": ROOT, "readonly": container.read_only},
         **({} if container.isolation.uts is NamespaceMode.HOST else {"hostname": bundle.hostname}),
-        "mounts": mounts(bundle.mounts, container.isolation),
+        "mounts": mounts(bundle.mounts, container.isolation, has_rro=has_rro),
         "linux": _linux(task, bundle, abilities),
     }
     if bundle.annotations:
@@ -106,6 +108,8 @@ def _linux(task: TaskSpec, bundle: Bundle, abilities: Abilities) -> dict[str, An
     sysctls = {**(DEFAULT_SYSCTLS if bundle.netns else {}), **task.container.sysctls}
     if sysctls:
         linux["sysctl"] = sysctls
+    if propagation := root_propagation(bundle.mounts):
+        linux["rootfsPropagation"] = propagation
     if bundle.devices:
         linux["devices"] = device_nodes(bundle.devices)
     seccomp = _seccomp(isolation, abilities, frozenset(_capabilities(task.container, abilities)))

@@ -1,5 +1,6 @@
 """The volumes of this node: kept, mounted while tasks use them, and served to users.
 
-Owns `volumes/` and `run/volumes/` below the state directory. `store` makes and removes the directories, `mounts` brings
-in what a volume's options name (a file server, a disk), `api` is what users may do, `servicer` its place on node.sock.
+Owns `volumes/`, `plugin-volumes/` and `run/volumes/` below the state directory. `catalog` resolves names across drivers
+and decides each volume's lifetime, `users` finds the containers that use one, `store` keeps the local directories,
+`mounts` mounts what a volume's options name (a file server, a disk), and `api` and `servicer` serve them on node.sock.
 """

@@ -4,42 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import msgspec
 import structlog
 
-from swarmpy.clock import SystemClock
-from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.ids import short_id
+from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model.labels import Pruning
-from swarmpy.model.states import MountType
 from swarmpy.model.volume import ANONYMOUS, LOCAL, LocalVolume, option_fault
-from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.containerd.types import Container
 from swarmpy.worker.file_trees import over_tree
 from swarmpy.worker.loop_turns import spread
-from swarmpy.worker.machine.node import NodeFacts
-from swarmpy.worker.templates import expand
-from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
-from swarmpy.worker.volume.plugins.volume import PluginVolume
-from swarmpy.worker.volume.store import Volume, Volumes
+from swarmpy.worker.volume.catalog import Located, VolumeCatalog
+from swarmpy.worker.volume.store import Volume
+from swarmpy.worker.volume.users import Usage
 
 if TYPE_CHECKING:
     from swarmpy.worker.volume.plugins.protocol import VolumePlugin
 
 NAME_BYTES = 32
 _log = structlog.get_logger()
-
-
-class ContainerRecords(Protocol):
-    """See `swarmpy.worker.containerd.containers.Containers`."""
-
-    async def list(self, *filters: str) -> tuple[Container, ...]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,71 +37,56 @@ class PrunedVolumes:
 
 
 class VolumeApi:
-    """The volumes of one node for its users.
+    """The volumes of one node for its users."""
 
-    A container uses what it mounts by containerd's record, and what it was asked to mount: the record says nothing of
-    that before the first start.
-    """
-
-    def __init__(
-        self,
-        volumes: Volumes,
-        containers: ContainerRecords,
-        tasks: Callable[[], Iterable[Assignment]],
-        node: Callable[[], NodeFacts],
-        random_bytes: Callable[[int], bytes] = os.urandom,
-        drivers: VolumeDrivers | None = None,
-    ) -> None:
-        """
-        Args:
-            tasks: returns the containers that this node is to have, of services and of users, started or not.
-            drivers: the node's other drivers.
-        """
-        self._volumes = volumes
-        self._containers = containers
-        self._tasks = tasks
-        self._node = node
+    def __init__(self, catalog: VolumeCatalog, random_bytes: Callable[[int], bytes] = os.urandom) -> None:
+        self._catalog = catalog
         self._random_bytes = random_bytes
-        self._drivers = drivers or VolumeDrivers((), SystemClock())
 
     async def create(
         self, name: str, labels: Mapping[str, str], options: Mapping[str, str], driver: str = ""
     ) -> LocalVolume:
-        """Make a volume, under a name of our own if none is given; return one that is there as it is.
+        """Create a volume, an anonymous one if `name` is empty; return an existing one as it is.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, the name or the options cannot be; NOT_FOUND, the node has no such driver;
-                FAILED_PRECONDITION, that says what is wrong.
+            SwarmError: INVALID_ARGUMENT, invalid name or options; NOT_FOUND, the node has no such driver;
+                ALREADY_EXISTS or FAILED_PRECONDITION, it exists with other options or another driver.
         """
-        if driver not in ("", LOCAL):
-            plugin, name = self._drivers.get(driver), name or self._random_bytes(NAME_BYTES).hex()
-            if await plugin.get(name) is None:
-                await plugin.create(name, options)
-            return await self._plugged(plugin, await plugin.get(name) or PluginVolume(name), {})
-        if fault := option_fault(options):
+        if driver in ("", LOCAL) and (fault := option_fault(options)):
             raise invalid(f"invalid options of a volume: {fault}")
-        name = name or self._random_bytes(NAME_BYTES).hex()
-        made = await asyncio.to_thread(self._volumes.ensure, name, labels=labels, options=options)
-        return self._described(made, {})
+        if not name:
+            name, labels, driver = self._random_bytes(NAME_BYTES).hex(), {**labels, ANONYMOUS: ""}, driver or LOCAL
+        await self._catalog.create(Volume(name=name, labels=dict(labels), options=dict(options), driver=driver))
+        return await self.get(name)
 
     async def list(self, *, sizes: bool = False) -> list[LocalVolume]:
         """Return all volumes by name; those of a driver that does not answer are missing."""
-        users = await self._users()
-        found = await asyncio.to_thread(self._volumes.list)
-        volumes = [self._described(volume, users) async for volume in spread(found)]
+        usage = await self._catalog.users.usage()
+        volumes = [*await self._local(usage)]
         if sizes:
             volumes = await asyncio.to_thread(lambda: [*map(_measured, volumes)])
-
-        async def of(plugin: VolumePlugin) -> list[LocalVolume]:
-            try:
-                return [await self._plugged(plugin, volume, users) for volume in await plugin.list()]
-            except SwarmError as error:
-                _log.warning("volumes of a driver are not listed", driver=plugin.name, error=error.message)
-                return []
-
-        for some in await asyncio.gather(*map(of, await self._drivers.all())):
+        plugins = await self._catalog.drivers.all()
+        for some in await asyncio.gather(*(self._of_plugin(plugin, usage) for plugin in plugins)):
             volumes += some
         return sorted(volumes, key=lambda volume: volume.name)
+
+    async def _local(self, usage: Usage) -> Sequence[LocalVolume]:
+        local = self._catalog.local
+        found = await asyncio.to_thread(local.list)
+        return [_described(Located(volume, str(local.place(volume))), usage) async for volume in spread(found)]
+
+    async def _of_plugin(self, plugin: VolumePlugin, usage: Usage) -> Sequence[LocalVolume]:
+        try:
+            listed, is_global = await plugin.list(), await plugin.is_global()
+        except SwarmError as error:
+            _log.warning("volumes of a driver are not listed", driver=plugin.name, error=error.message)
+            return []
+        records = await asyncio.to_thread(self._catalog.records.list)
+        known = {record.name: record for record in records if record.driver == plugin.name}
+        found = (
+            Located(known.get(one.name) or Volume(name=one.name, driver=plugin.name), one.mountpoint) for one in listed
+        )
+        return [_described(one, usage, is_global=is_global) for one in found]
 
     async def get(self, name: str) -> LocalVolume:
         """Return one volume.
@@ -123,51 +94,35 @@ class VolumeApi:
         Raises:
             SwarmError: NOT_FOUND; UNAVAILABLE, it may be one of a driver that does not answer.
         """
-        try:
-            return self._described(await asyncio.to_thread(self._volumes.get, name), await self._users())
-        except SwarmError as error:
-            if error.code is not Code.NOT_FOUND:
-                raise
-            silent: SwarmError | None = None
-            for plugin in await self._drivers.all():
-                try:
-                    found = await plugin.get(name, briefly=True)
-                except SwarmError as problem:
-                    silent = problem
-                    continue
-                if found is not None:
-                    return await self._plugged(plugin, found, await self._users())
-            raise silent or error from None
+        found = await self._catalog.find(name)
+        if found is None:
+            raise not_found(f"there is no volume {name!r} on this node")
+        driver = found.volume.driver
+        is_global = bool(driver) and await self._catalog.drivers.get(driver).is_global()
+        return _described(found, await self._catalog.users.usage(), is_global=is_global)
 
     async def remove(self, name: str, *, force: bool = False) -> None:
         """Delete a volume with what is in it.
 
         Args:
-            force: one that is not there is no error.
+            force: a missing volume is no error, and one whose plugin does not respond is forgotten.
 
         Raises:
             SwarmError: NOT_FOUND; FAILED_PRECONDITION, containers use it.
         """
         try:
-            found = await self.get(name)
+            await self._catalog.remove(name, force=force)
         except SwarmError as error:
-            if force and error.code is Code.NOT_FOUND:
-                return
-            raise
-        if found.used_by:
-            raise precondition(f"volume {name} is in use by {_some(found.used_by)}: remove what uses it first")
-        if found.driver:
-            await self._drivers.get(found.driver).remove(name)
-        else:
-            await over_tree(self._volumes.remove, name)
+            if not force or error.code is not Code.NOT_FOUND:
+                raise
 
     async def prune(self, asked: Pruning, *, every: bool) -> PrunedVolumes:
-        """Delete volumes of the node's own that nothing uses: with `every` those, too, whose name a user chose."""
+        """Delete unused anonymous volumes, with `every` also named ones. Like Docker, spare plugins and options."""
         gone = []
         reclaimed_bytes = 0
-        for volume in await self.list():
-            chosen = every or volume.task_id or _is_made_up(volume.name)
-            if volume.driver or volume.used_by or not chosen or not asked.takes(volume.labels, volume.created_at):
+        for volume in await self._local(await self._catalog.users.usage()):
+            chosen = (every or ANONYMOUS in volume.labels) and asked.takes(volume.labels, volume.created_at)
+            if volume.options or volume.used_by or not chosen:
                 continue
             size_bytes = await over_tree(_size_bytes, Path(volume.mountpoint))
             try:
@@ -180,62 +135,20 @@ class VolumeApi:
             gone.append(volume.name)
         return PrunedVolumes(tuple(gone), reclaimed_bytes)
 
-    async def _users(self) -> Mapping[str, set[str]]:
-        """Return the ids of containers by what they use: directories, volumes' names, and for anonymous ones the id."""
-        found = defaultdict[str, set[str]](set)
-        for container in await self._containers.list():
-            for source in _sources(container):
-                found[source].add(container.id)
-        node = self._node()
-        async for task in spread(self._tasks()):
-            for name in (task.id, *_asked(task, node)):
-                found[name].add(task.id)
-        return found
 
-    async def _plugged(self, plugin: VolumePlugin, volume: PluginVolume, users: Mapping[str, set[str]]) -> LocalVolume:
-        # By its name of tasks that are wanted, by its place of containers that are still being removed.
-        used_by = users.get(volume.name, set()) | users.get(volume.mountpoint, set())
-        return LocalVolume(
-            name=volume.name,
-            mountpoint=volume.mountpoint,
-            used_by=tuple(sorted(used_by)),
-            driver=plugin.name,
-            is_global=await plugin.is_global(),
-        )
-
-    def _described(self, volume: Volume, users: Mapping[str, set[str]]) -> LocalVolume:
-        data = str(self._volumes.place(volume))
-        used_by = {user for key in (data, volume.name, volume.task_id) for user in users.get(key, ())}
-        is_anonymous = volume.task_id or _is_made_up(volume.name)
-        return LocalVolume(
-            name=volume.name,
-            labels={**volume.labels, ANONYMOUS: ""} if is_anonymous else volume.labels,
-            created_at=volume.created_at,
-            mountpoint=data,
-            task_id=volume.task_id,
-            used_by=tuple(sorted(used_by)),
-            options=volume.options,
-        )
-
-
-def _sources(container: Container) -> Collection[str]:
-    mounts = container.spec.get("mounts")
-    if not isinstance(mounts, list):
-        return ()
-    return {str(mount["source"]) for mount in mounts if isinstance(mount, dict) and "source" in mount}
-
-
-def _asked(task: Assignment, node: NodeFacts) -> Collection[str]:
-    """Return the names of the volumes that a task asks for; nothing of one that cannot be prepared."""
-    mounts = task.version.task.container.mounts
-    try:
-        return {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME} - {""}
-    except SwarmError:
-        return ()
-
-
-def _is_made_up(name: str) -> bool:
-    return len(name) == 2 * NAME_BYTES and not set(name) - set("0123456789abcdef")
+def _described(found: Located, usage: Usage, *, is_global: bool = False) -> LocalVolume:
+    volume = found.volume
+    return LocalVolume(
+        name=volume.name,
+        labels={**volume.labels, ANONYMOUS: ""} if volume.is_anonymous else volume.labels,
+        created_at=volume.created_at,
+        mountpoint=found.mountpoint,
+        task_id=volume.task_id,
+        used_by=tuple(sorted(usage.of(*found))),
+        options=volume.options,
+        driver=volume.driver,
+        is_global=is_global,
+    )
 
 
 def _measured(volume: LocalVolume) -> LocalVolume:
@@ -255,9 +168,3 @@ def _size_bytes(directory: Path) -> int:
             except OSError:
                 continue  # it has just been removed
     return total
-
-
-def _some(users: tuple[str, ...]) -> str:
-    shown = ", ".join(short_id(user) for user in users[:3])
-    rest = f" and {len(users) - 3} more" if len(users) > 3 else ""
-    return f"container{'s' if len(users) > 1 else ''} {shown}{rest}"

@@ -18,6 +18,10 @@ MS_REC: Final = 0x4000
 MS_PRIVATE: Final = 0x40000
 MS_SLAVE: Final = 0x80000
 _MNT_DETACH: Final = 2
+_SYS_MOUNT_SETATTR: Final = 442  # the same on all architectures; glibc has a wrapper only since 2.36
+_MOUNT_ATTR_RDONLY: Final = 0x1
+_AT_FDCWD: Final = -100
+_AT_RECURSIVE: Final = 0x8000
 _FLAGS: Final = {
     "defaults": 0,
     "rw": 0,
@@ -87,6 +91,31 @@ def _point(line: str) -> str:
 def mounts_below(directory: Path, mountinfo: str) -> list[str]:
     """Return the mount points below a directory, the one on top first."""
     return [point for point in mount_points(mountinfo) if point.startswith(f"{directory}/")]
+
+
+def is_shared(path: str, mountinfo: str) -> bool:
+    """Return whether the mount that holds a path without symbolic links propagates mount events to its peers."""
+    above = [line for line in mountinfo.splitlines() if f"{path}/".startswith(f"{_point(line).rstrip('/')}/")]
+    on_top = max(reversed(above), key=lambda line: len(_point(line)), default="")
+    return any(tag.startswith("shared:") for tag in on_top.partition(" - ")[0].split(" ")[6:])
+
+
+def make_read_only(point: str, *, recursive: bool) -> None:
+    """Make a bind mount read-only, and the mounts below it if asked and the kernel can (5.12); raises OSError."""
+    if recursive:
+        attributes = (ctypes.c_uint64 * 4)(_MOUNT_ATTR_RDONLY)
+        arguments = (
+            _AT_FDCWD,
+            os.fsencode(point),
+            _AT_RECURSIVE,
+            attributes,
+            ctypes.c_size_t(ctypes.sizeof(attributes)),
+        )
+        if _libc.syscall(ctypes.c_long(_SYS_MOUNT_SETATTR), *arguments) == 0:
+            return
+        if (number := ctypes.get_errno()) != errno.ENOSYS:
+            raise OSError(number, f"make {point} read-only: {os.strerror(number)}")
+    mount("none", point, "", MS_REMOUNT | MS_BIND | MS_RDONLY, "")
 
 
 def unmount(point: str) -> str:

@@ -89,13 +89,13 @@ class VolumeMounts:
         Raises:
             SwarmError: FAILED_PRECONDITION, it cannot be mounted, or does not answer.
         """
-        mark = self._used / task_id / volume.name
+        mark = self._used / task_id / volume.mount_name
         try:
             mark.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             mark.touch()
         except OSError as error:
             raise _refused(volume, error) from error
-        work = partial(self._mount, volume, mark, self._alone[volume.name])
+        work = partial(self._mount, volume, mark, self._alone[volume.mount_name])
         try:
             await in_thread_of_its_own(work, MOUNT_S)
         except TimeoutError as error:

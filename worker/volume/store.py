@@ -1,8 +1,8 @@
 """The node's local volumes: directories `volumes/<name>/_data` that outlive containers.
 
-Owns `volumes/` below the state directory. A volume is made on first use; an anonymous one belongs to one task and goes
-with it. `volume.json` beside the data says whose it is and since when. One with options has its data elsewhere, and is
-mounted by `swarmpy.worker.volume.mounts`.
+Owns `volumes/` below the state directory. `volume.json` beside the data is the volume's record. One with options has
+its data elsewhere, and is mounted by `swarmpy.worker.volume.mounts`. `swarmpy.worker.volume.catalog` decides when a
+volume is created, changed or removed.
 
 A new volume's first content is copied to `_copy`, which is called `_whole` once it is that, and moved into `_data`. So
 nothing in `_data` ever has to be deleted because a filling was interrupted: it may be what somebody else has put there.
@@ -29,11 +29,12 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.files import sync_file_system, write_atomic
 from swarmpy.model.base import Model
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.volume import ANONYMOUS, LOCAL
 from swarmpy.worker.machine.shortages import read_record
 from swarmpy.worker.volume.listening import Changed, nobody_listens
 
 NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*", re.ASCII)
+_GENERATED_NAME: Final = re.compile("[0-9a-f]{64}")
 _LONGEST_NAME: Final = 255
 _DATA: Final = "_data"
 _COPY: Final = "_copy"
@@ -46,9 +47,15 @@ _log = structlog.get_logger()
 
 
 class Volume(Model, frozen=True):
-    """One volume. `task_id` is the task that an anonymous one belongs to; one that is `shared` outlives it.
+    """The record of a volume.
 
-    `filled`: it has its first content, or somebody else's. Not noted of one with options: others may use what it holds.
+    Attributes:
+        task_id: the task or container that an anonymous volume was created for.
+        filled: it has had its chance to get the image's files. Not kept for volumes with options.
+        shared: it is not deleted with `task_id`. Always set for the volumes of standalone containers.
+        driver: the plugin that has it; empty for a local volume.
+        named: a user chose the name. Older records lack it, so their name's form decides.
+        first_options: the options that it had before they first changed.
     """
 
     name: str
@@ -58,6 +65,25 @@ class Volume(Model, frozen=True):
     filled: bool = False
     options: dict[str, str] = msgspec.field(default_factory=dict)
     shared: bool = False
+    driver: str = ""
+    named: bool = False
+    first_options: dict[str, str] = msgspec.field(default_factory=dict)
+
+    @property
+    def is_anonymous(self) -> bool:
+        looks_generated = not self.driver and not self.named and _GENERATED_NAME.fullmatch(self.name) is not None
+        return bool(self.task_id) or ANONYMOUS in self.labels or looks_generated
+
+    @property
+    def mount_name(self) -> str:
+        """The name of its mount point. Each set of options has its own, so old and new tasks can run side by side."""
+        if self.options == (self.first_options or self.options):
+            return self.name
+        key = msgspec.json.encode([self.name, sorted(self.options.items())])
+        return f"@{hashlib.sha256(key).hexdigest()[:32]}"
+
+    def with_options(self, options: Mapping[str, str]) -> Volume:
+        return msgspec.structs.replace(self, options=dict(options), first_options=self.first_options or self.options)
 
 
 def anonymous_name(task_id: str, target: str) -> str:
@@ -89,7 +115,7 @@ class Volumes:
 
     def place(self, volume: Volume) -> Path:
         """Return the directory that containers see."""
-        return self.mounted / volume.name if volume.options else self.data(volume.name)
+        return self.mounted / volume.mount_name if volume.options else self.data(volume.name)
 
     def ensure(
         self,
@@ -98,6 +124,7 @@ class Volumes:
         labels: Mapping[str, str] | None = None,
         options: Mapping[str, str] | None = None,
         task_id: str = "",
+        shared: bool = False,
     ) -> Volume:
         """Return the volume, made if there is none; one that is there keeps its labels and options.
 
@@ -110,10 +137,7 @@ class Volumes:
             )
         wanted = Volume(name=name, labels=dict(labels or {}), task_id=task_id, options=dict(options or {}))
         with self._writing:
-            found = self._ensure(wanted)
-        if wanted.options and wanted.options != found.options:
-            _log.warning("volume keeps the options that it was made with", volume=name)
-        return found
+            return self._ensure(msgspec.structs.replace(wanted, shared=shared, named=not task_id))
 
     def _ensure(self, wanted: Volume) -> Volume:
         name = wanted.name
@@ -127,28 +151,45 @@ class Volumes:
             sentence = f"cannot make the volume {name} in {self._root}: {error.strerror}; free space or mend the disk"
             raise SwarmError(Code.RESOURCE_EXHAUSTED, sentence) from error
         if found is not None:
-            if found.task_id in ("", wanted.task_id) or found.shared:
-                return found
-            return self._write(msgspec.structs.replace(found, shared=True))
+            return found
         made = self._write(msgspec.structs.replace(wanted, created_at=self._clock.now()))
         self.on_change("create", name, LOCAL)
         return made
 
-    def begin_to_fill(self, name: str) -> Path | None:
+    def is_empty(self, name: str) -> bool:
+        """Return whether a volume without options holds nothing, and has nothing mounted on it."""
+        data = self.data(name)
+        return not data.is_mount() and next(data.iterdir(), None) is None
+
+    def set_options(self, name: str, options: Mapping[str, str]) -> Volume:
+        """Replace a volume's options. One that had none must be empty."""
+        with self._writing:
+            return self._write(self.get(name).with_options(options))
+
+    def share(self, name: str) -> None:
+        """Make an anonymous volume outlive its task, unless it is gone already."""
+        with self._writing:
+            if (found := self._read(name)) is not None:
+                self._write(msgspec.structs.replace(found, shared=True))
+
+    def begin_to_fill(self, name: str, *, again: bool = False) -> Path | None:
         """Return an empty directory to put a volume's first content in; None if it is to get none.
 
         A volume that holds anything is as somebody wants it, and so is one that somebody has mounted there.
+
+        Args:
+            again: whether it is filled if it is empty now, although it has been in use before.
         """
         with self._writing:
             volume, data = self.get(name), self.data(name)
-            if volume.filled:
-                return None
             copy = data.with_name(_COPY)
             shutil.rmtree(copy, ignore_errors=True)
             if data.with_name(_WHOLE).is_dir():
                 self._move_in(volume)
                 return None
-            if data.is_mount() or next(data.iterdir(), None) is not None:
+            if volume.filled and not (again and self.is_empty(name)):
+                return None
+            if not self.is_empty(name):
                 self._write(msgspec.structs.replace(volume, filled=True))
                 return None
             copy.mkdir()
@@ -178,13 +219,15 @@ class Volumes:
         self._write(msgspec.structs.replace(volume, filled=True))
         shutil.rmtree(whole)
 
-    def list(self) -> list[Volume]:
-        """Return all volumes by name."""
-        if not self._root.is_dir():
-            return []
-        names = sorted(path.name for path in self._root.iterdir() if not path.name.startswith(_REMOVED))
+    def list(self, pattern: str = "*") -> list[Volume]:
+        """Return the volumes whose names match a glob pattern, by name."""
+        names = sorted(path.name for path in self._root.glob(pattern) if not path.name.startswith(_REMOVED))
         found = map(self._read, names)
         return [volume for volume in found if volume is not None]
+
+    def find(self, name: str) -> Volume | None:
+        """Return one volume, or None if there is none."""
+        return self._read(name) if NAME.fullmatch(name) and len(name) <= _LONGEST_NAME else None
 
     def get(self, name: str) -> Volume:
         """Return one volume.
@@ -192,7 +235,7 @@ class Volumes:
         Raises:
             SwarmError: NOT_FOUND.
         """
-        found = self._read(name) if NAME.fullmatch(name) else None
+        found = self.find(name)
         if found is None:
             raise not_found(f"there is no volume {name!r} on this node")
         return found
@@ -224,13 +267,6 @@ class Volumes:
         """Delete what is left of removed volumes: a former worker was killed over it."""
         for left in self._root.glob(f"{_REMOVED}*"):
             shutil.rmtree(left, onerror=_say)
-
-    def remove_of(self, task_id: str) -> None:
-        """Delete the anonymous volumes of a task, but for those that others were given, too."""
-        for path in self._root.glob(f"{task_id}-*"):
-            found = self._read(path.name)
-            if found is not None and found.task_id == task_id and not found.shared:
-                self.remove(found.name)
 
     def _read(self, name: str) -> Volume | None:
         """Return the record; None if there is no volume. One without a whole record is taken as new again."""

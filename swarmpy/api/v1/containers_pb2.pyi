@@ -223,6 +223,26 @@ Global___Fitting: _TypeAlias = Fitting  # noqa: Y015
 class ContainerConfig(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class VolumeLabelsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     TASK_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     PUBLISH_ALL_FIELD_NUMBER: _builtins.int
@@ -232,11 +252,16 @@ class ContainerConfig(_message.Message):
     STDIN_ONCE_FIELD_NUMBER: _builtins.int
     GIVEN_FIELD_NUMBER: _builtins.int
     FITTING_FIELD_NUMBER: _builtins.int
+    VOLUMES_FROM_FIELD_NUMBER: _builtins.int
+    DECLARED_VOLUMES_FIELD_NUMBER: _builtins.int
+    VOLUME_DRIVER_FIELD_NUMBER: _builtins.int
+    VOLUME_LABELS_FIELD_NUMBER: _builtins.int
     publish_all: _builtins.bool
     auto_remove: _builtins.bool
     open_stdin: _builtins.bool
     stdin_once: _builtins.bool
     given: _builtins.str
+    volume_driver: _builtins.str
     @_builtins.property
     def task(self) -> _types_pb2.TaskSpec: ...
     @_builtins.property
@@ -245,6 +270,12 @@ class ContainerConfig(_message.Message):
     def restart(self) -> Global___RestartRule: ...
     @_builtins.property
     def fitting(self) -> Global___Fitting: ...
+    @_builtins.property
+    def volumes_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def declared_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def volume_labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
         self,
         *,
@@ -257,10 +288,14 @@ class ContainerConfig(_message.Message):
         stdin_once: _builtins.bool = ...,
         given: _builtins.str = ...,
         fitting: Global___Fitting | None = ...,
+        volumes_from: _abc.Iterable[_builtins.str] | None = ...,
+        declared_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        volume_driver: _builtins.str = ...,
+        volume_labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fitting", b"fitting", "restart", b"restart", "task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auto_remove", b"auto_remove", "fitting", b"fitting", "given", b"given", "open_stdin", b"open_stdin", "ports", b"ports", "publish_all", b"publish_all", "restart", b"restart", "stdin_once", b"stdin_once", "task", b"task"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auto_remove", b"auto_remove", "declared_volumes", b"declared_volumes", "fitting", b"fitting", "given", b"given", "open_stdin", b"open_stdin", "ports", b"ports", "publish_all", b"publish_all", "restart", b"restart", "stdin_once", b"stdin_once", "task", b"task", "volume_driver", b"volume_driver", "volume_labels", b"volume_labels", "volumes_from", b"volumes_from"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1499,12 +1534,15 @@ class CopyInBegin(_message.Message):
     PATH_FIELD_NUMBER: _builtins.int
     ARCHIVE_FIELD_NUMBER: _builtins.int
     REPLACE_FIELD_NUMBER: _builtins.int
+    AS_USER_FIELD_NUMBER: _builtins.int
     ref: _builtins.str
     path: _builtins.str
     archive: _builtins.bool
     """owners and modes as in the archive"""
     replace: _builtins.bool
     """files may take the place of directories, and directories that of files"""
+    as_user: _builtins.bool
+    """with `archive`: the container's user owns all, if it has one"""
     def __init__(
         self,
         *,
@@ -1512,10 +1550,11 @@ class CopyInBegin(_message.Message):
         path: _builtins.str = ...,
         archive: _builtins.bool = ...,
         replace: _builtins.bool = ...,
+        as_user: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "path", b"path", "ref", b"ref", "replace", b"replace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "as_user", b"as_user", "path", b"path", "ref", b"ref", "replace", b"replace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

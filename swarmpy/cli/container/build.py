@@ -25,12 +25,11 @@ from swarmpy.model.spec import (
     Resources,
     TaskSpec,
 )
-from swarmpy.model.states import MountType
 from swarmpy.model.volume import LOCAL
 from swarmpy.notation.bindings import parse_binding, parse_restart
 from swarmpy.notation.gpus import parse_gpus, with_gpus
 from swarmpy.notation.limits import parse_ulimit
-from swarmpy.notation.mounts import parse_mount, parse_tmpfs, parse_volume
+from swarmpy.notation.mounts import parse_mount, parse_tmpfs, parse_volume, with_driver
 from swarmpy.notation.networks import parse_links, parse_network
 from swarmpy.notation.pairs import host_entry, merge_env, parse_env, parse_labels, read_env_file
 
@@ -69,6 +68,9 @@ def container_config(
         publish_all=given.switch("publish-all"),
         restart=given.parse("restart", parse_restart) or RestartRule(),
         auto_remove=given.switch("rm"),
+        volumes_from=tuple(given.items("volumes-from")),
+        declared_volumes=tuple(text for text in given.items("volume") if ":" not in text),
+        volume_driver=_volume_driver(given),
         open_stdin=interactive,
         stdin_once=interactive and attached,
     )
@@ -127,11 +129,15 @@ def _labels_in_files(given: Given) -> dict[str, str]:
     return parse_labels(entry for file in given.items("label-file") for entry in read_env_file(Path(file)))
 
 
-def _mounts(given: Given, here: Path) -> tuple[Mount, ...]:
+def _volume_driver(given: Given) -> str:
     named = given.text("volume-driver") or LOCAL
-    driver = "" if named == LOCAL else named
+    return "" if named == LOCAL else named
+
+
+def _mounts(given: Given, here: Path) -> tuple[Mount, ...]:
+    driver = _volume_driver(given)
     mounts = (
-        *(_by(driver, one) for one in given.parse_items("volume", lambda text: parse_volume(text, here))),
+        *(with_driver(one, driver) for one in given.parse_items("volume", lambda text: parse_volume(text, here))),
         *given.parse_items("mount", lambda text: parse_mount(text, here)),
         *given.parse_items("tmpfs", parse_tmpfs),
     )
@@ -139,11 +145,6 @@ def _mounts(given: Given, here: Path) -> tuple[Mount, ...]:
     if twice:
         raise usage_error(f"more than one mount is at {twice}")
     return mounts
-
-
-def _by(driver: str, mount: Mount) -> Mount:
-    """Return a mount whose volume is made by a driver; a directory of the node has none."""
-    return msgspec.structs.replace(mount, driver=driver) if mount.type is MountType.VOLUME else mount
 
 
 def _repeated(targets: Iterable[str]) -> str:

@@ -149,12 +149,12 @@ def update(session: Session, /, refs: Sequence[str], **values: Any) -> int:
 
 @click.command()
 @click.option("-f", "--force", is_flag=True, help="Kill those that run; one that is not there is no failure.")
-@click.option("-v", "--volumes", is_flag=True, help="Remove their anonymous volumes, too (they always are).")
+@click.option("-v", "--volumes", is_flag=True, help="Remove their anonymous volumes, too.")
 @refuse("link/l")
 @_refs
 @click.pass_obj
 def rm(session: Session, refs: Sequence[str], force: bool, volumes: bool) -> int:
-    """Remove containers, with what they have written and their anonymous volumes."""
+    """Remove containers, with what they have written outside their volumes."""
     return to_each(
         session,
         refs,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import stat
 import sys
 import threading
@@ -69,15 +70,17 @@ class Local:
         Raises:
             SwarmError: NOT_FOUND, it is not there.
         """
-        path = Path(text)
+        from swarmpy.archive import means_contents
+
+        path = Path(os.path.abspath(text))  # noqa: PTH100 (like Docker, drop `..` without resolving links)
         try:
-            through = follow or text.endswith(("/", "/.")) or not path.name
+            through = follow or text.endswith(("/", "/."))
             found = path.stat() if through else path.lstat()
             real = path.resolve() if through else path
         except OSError as error:
             sentence = f"cannot copy {text}: {(error.strerror or str(error)).lower()}"
             raise SwarmError(Code.NOT_FOUND, sentence) from error
-        return cls(real, path.name or real.name, stat.S_ISDIR(found.st_mode), _only_contents(text))
+        return cls(real, path.name, stat.S_ISDIR(found.st_mode), means_contents(text) or not path.name)
 
 
 def _place(text: str) -> tuple[str, str]:
@@ -106,15 +109,17 @@ def _destination(text: str, found: FileStat) -> tuple[Path, str]:
     Raises:
         SwarmError: the target is not what the source can be copied to.
     """
-    place = Path(text)
+    place = Path(os.path.realpath(text))  # a link stays, and its target is written
     only_contents = found.name in (".", "/")
     if place.is_dir():
         return place, "" if only_contents else found.name
     if place.exists():
         if found.directory:
             raise invalid(f"cannot copy a directory to the file {text}")
+        if text.endswith(("/", "/.")):
+            raise invalid(f"{text} is not a directory")
         return place.parent, place.name
-    if text.endswith("/") and not found.directory:
+    if text.endswith(("/", "/.")) and not found.directory:
         raise not_found(f"the directory {text} does not exist: make it first")
     if not place.parent.is_dir():
         raise not_found(f"the directory {place.parent} does not exist: make it first")
@@ -122,10 +127,6 @@ def _destination(text: str, found: FileStat) -> tuple[Path, str]:
         place.mkdir()
         return place, ""
     return place.parent, place.name
-
-
-def _only_contents(path: str) -> bool:
-    return path == "." or path.endswith("/.")
 
 
 async def _in(client: Client, local: Local, ref: str, path: str, *, owners: bool) -> None:
@@ -136,21 +137,25 @@ async def _in(client: Client, local: Local, ref: str, path: str, *, owners: bool
 
 async def _inner_destination(client: Client, ref: str, path: str, local: Local) -> tuple[str, str]:
     """Return the directory of the container to unpack in, and what the top entry is called there."""
-    whole = "/" + path.lstrip("/")
-    parent, _, name = whole.rstrip("/").rpartition("/")
+    whole = posixpath.normpath("/" + path.lstrip("/"))
     try:
-        found = await client.containers.stat(ref, whole.rstrip("/") or "/", follow=True)
+        found = await client.containers.stat(ref, whole)
+        if found.link_target:  # the link stays, and its target is written
+            whole = found.link_target
+            found = await client.containers.stat(ref, whole)
     except SwarmError as error:
         if error.code is not Code.NOT_FOUND or "Could not find the file" not in error.message:
             raise
-        if whole.endswith("/") and not local.is_directory:
+        if path.endswith(("/", "/.")) and not local.is_directory:
             raise not_found(f"the directory {path} does not exist in {ref}: make it first") from error
-        return parent or "/", name
+        return posixpath.split(whole)
     if found.directory:
         return whole, "." if local.only_contents else local.name
     if local.is_directory:
         raise invalid(f"cannot copy a directory to the file {path} of {ref}")
-    return parent or "/", name
+    if path.endswith(("/", "/.")):
+        raise invalid(f"{path} is not a directory in {ref}")
+    return posixpath.split(whole)
 
 
 def _pack(place: Path, name: str, out: IO[bytes]) -> None:

@@ -11,6 +11,7 @@ from swarmpy.cli.batch import of_each
 from swarmpy.cli.output.lists import show_objects
 from swarmpy.cli.session import Session
 from swarmpy.docker.container import container_document
+from swarmpy.docker.container_summary import with_drivers
 from swarmpy.model.states import MountType
 
 if TYPE_CHECKING:
@@ -35,4 +36,6 @@ async def look(client: Client, ref: str, *, size: bool = False) -> dict[str, Any
     has_volumes = any(mount.type is MountType.VOLUME for mount in one.mounts)
     volumes = await client.volumes.list() if has_volumes else ()
     driver = (await client.node.info()).description.storage_driver
-    return container_document(one, {volume.name: volume.mountpoint for volume in volumes}, driver)
+    return container_document(
+        with_drivers(one, volumes), {volume.name: volume.mountpoint for volume in volumes}, driver
+    )

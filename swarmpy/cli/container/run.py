@@ -12,7 +12,7 @@ import click
 from swarmpy.cli.container.build import container_config
 from swarmpy.cli.container.change import told
 from swarmpy.cli.container.flags import CREATE, REFUSED, RUN
-from swarmpy.cli.container.sources import IdFile, make_directories, mounts_of, with_mounts, with_proxies
+from swarmpy.cli.container.sources import IdFile, make_directories, with_proxies
 from swarmpy.cli.flags.flag import add_flags
 from swarmpy.cli.flags.refused import refuse
 from swarmpy.cli.flags.values import Given, usage_error
@@ -134,7 +134,6 @@ async def _create(session: Session, client: Client, given: Given, config: Contai
         await _check_platform(client, platform)
     id_file = IdFile(given.text("cidfile"))
     make_directories(given.items("volume"))
-    config = with_mounts(config, await mounts_of(client, given.items("volumes-from")))
     config = with_proxies(config, await proxy_variables(session))
     image = config.task.container.image
     auth = await auth_for(session, image, needed=False) if pull is not Pull.NEVER else None

@@ -1,23 +1,18 @@
-"""What `run` finds and leaves on this machine: directories that `-v` makes, other containers' mounts, the id's file."""
+"""What `run` finds and leaves on this machine: directories that `-v` makes, and the id's file."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from swarmpy.errors import invalid
 from swarmpy.files import is_missing
 from swarmpy.model.container import ContainerConfig
-from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.notation.engine_places import engine_part
 from swarmpy.notation.mounts import parse_volume
-
-if TYPE_CHECKING:
-    from swarmpy.client import Client
 
 
 def make_directories(volumes: Iterable[str]) -> None:
@@ -38,28 +33,6 @@ def make_directories(volumes: Iterable[str]) -> None:
                 raise invalid(
                     f"{mount.source} is not there and cannot be made: {str(error.strerror).lower()}"
                 ) from error
-
-
-async def mounts_of(client: Client, refs: Iterable[str]) -> tuple[Mount, ...]:
-    """Return the mounts of containers that are named `CONTAINER[:ro|:rw]`."""
-    found: list[Mount] = []
-    for ref in refs:
-        name, _, mode = ref.partition(":")
-        if mode not in ("", "ro", "rw"):
-            raise invalid(f'invalid argument "{ref}" for "--volumes-from": use CONTAINER, CONTAINER:ro or CONTAINER:rw')
-        for mount in (await client.containers.get(name)).mounts:
-            if mount.type is not MountType.TMPFS:
-                read_only = mode == "ro" or (mode != "rw" and mount.read_only)
-                found.append(msgspec.structs.replace(mount, read_only=read_only))
-    return tuple(found)
-
-
-def with_mounts(config: ContainerConfig, mounts: Iterable[Mount]) -> ContainerConfig:
-    """Return what is asked for with further mounts; one that it names itself comes before another at the same place."""
-    container = config.task.container
-    by_target = {mount.target: mount for mount in (*mounts, *container.mounts)}
-    container = msgspec.structs.replace(container, mounts=tuple(by_target.values()))
-    return msgspec.structs.replace(config, task=msgspec.structs.replace(config.task, container=container))
 
 
 def with_proxies(config: ContainerConfig, variables: Mapping[str, str]) -> ContainerConfig:

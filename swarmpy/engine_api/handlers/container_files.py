@@ -66,11 +66,13 @@ async def export(call: Call) -> web.StreamResponse:
 
 
 async def write(call: Call) -> web.Response:
-    """Unpack files that are whose the archive says, as Docker has it whatever `copyUIDGID` is."""
+    """Unpack an archive with its own owners, or with `copyUIDGID` as the container's user."""
     if not call.query("path"):
         raise ApiError(400, "bad parameter: path cannot be empty")
     pieces = unpacked(call.request.content.iter_chunked(256 * 1024))
-    replace = not call.switch("noOverwriteDirNonDir")
+    replace, as_user = not call.switch("noOverwriteDirNonDir"), call.switch("copyUIDGID")
     container = await call.container()
-    await call.client.containers.copy_in(container, call.query("path"), pieces, owners=True, replace=replace)
+    await call.client.containers.copy_in(
+        container, call.query("path"), pieces, owners=True, replace=replace, as_user=as_user
+    )
     return done(200)

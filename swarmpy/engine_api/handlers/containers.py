@@ -20,6 +20,7 @@ from swarmpy.docker.commit_request import asked_changes
 from swarmpy.docker.container import container_document
 from swarmpy.docker.container_network import network_mode
 from swarmpy.docker.container_request import Asked, asked_container, asked_restart
+from swarmpy.docker.container_summary import with_drivers
 from swarmpy.docker.fields import Fields
 from swarmpy.docker.limits_request import limit_warnings, with_limits
 from swarmpy.docker.network_request import CHOSEN_MACS
@@ -50,10 +51,10 @@ async def inspect(call: Call) -> web.Response:
     one = await call.client.containers.get(await call.container(), size=call.switch("size"))
     if container_ids.means_task(ref, one):
         raise ApiError(404, f"No such container: {ref}")
-    volumes = {}
-    if any(mount.type is MountType.VOLUME for mount in one.mounts):
-        volumes = {volume.name: volume.mountpoint for volume in await call.client.volumes.list()}
-    document = shown(container_document(one, volumes), one)
+    has_volumes = any(mount.type is MountType.VOLUME for mount in one.mounts)
+    volumes = await call.client.volumes.list() if has_volumes else ()
+    mountpoints = {volume.name: volume.mountpoint for volume in volumes}
+    document = shown(container_document(with_drivers(one, volumes), mountpoints), one)
     if not one.config.task.container.hostname and network_mode(one) == HOST:
         document["Config"]["Hostname"] = socket.gethostname()
     if call.version < _PLAIN_ALIASES:
@@ -73,8 +74,6 @@ async def create(call: Call) -> web.Response:
             if not await asyncio.to_thread(os.path.lexists, source):
                 raise ApiError(400, f'invalid mount config for type "bind": bind source path does not exist: {source}')
         config = await with_neighbours(call, asked.config)
-        for ref in asked.volumes_from:
-            config = await _with_volumes_of(call, config, ref)
     image = config.task.container.image
     await _check_platform(call, image)
     if (await call.body()).raw("Entrypoint") == [] and not config.task.container.args:
@@ -135,21 +134,6 @@ def _no_image_is_missing() -> Iterator[None]:
         raise ApiError(400, error.message) from error
 
 
-async def _with_volumes_of(call: Call, config: ContainerConfig, ref: str) -> ContainerConfig:
-    """Return what a container is to be, with the mounts of another one, given as `NAME` or `NAME:ro`."""
-    name, _, mode = ref.partition(":")
-    other = await call.client.containers.get(await call.find(name))
-    task, container = config.task, config.task.container
-    own = {mount.target for mount in container.mounts}
-    taken = (
-        msgspec.structs.replace(mount, read_only=mount.read_only or mode == "ro")
-        for mount in other.mounts
-        if mount.target not in own and mount.type is not MountType.TMPFS  # which nobody else sees
-    )
-    container = msgspec.structs.replace(container, mounts=(*container.mounts, *taken))
-    return msgspec.structs.replace(config, task=msgspec.structs.replace(task, container=container))
-
-
 async def _asked(call: Call) -> Asked:
     """Return what is asked for; on the socket of a project what it may have, with its label."""
     body, project, is_old = await call.body(), call.project, call.version < CHOSEN_MACS
@@ -167,7 +151,7 @@ async def _asked(call: Call) -> Asked:
     for mount in asked.config.task.container.mounts:
         if mount.type is MountType.VOLUME and mount.source:
             await own_volume(call, mount.source)
-    return asked
+    return asked._replace(config=msgspec.structs.replace(asked.config, volume_labels=project.labels))
 
 
 def _make(directory: str) -> None:

@@ -8,7 +8,7 @@ from swarmpy.docker.volume import volume_document
 from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.call import Call, answer, done
 from swarmpy.engine_api.errors import ApiError, saying
-from swarmpy.errors import Code
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.volume import LOCAL, LocalVolume
 
 
@@ -52,7 +52,7 @@ async def own_volume(call: Call, name: str) -> None:
 
 
 async def create(call: Call) -> web.Response:
-    """Make a volume; one that is there already is returned, whatever is asked of it."""
+    """Create a volume. An existing one is returned, unless it has another driver or other options."""
     body = await call.body()
     driver = body.text("Driver")
     if call.project is not None:
@@ -61,12 +61,7 @@ async def create(call: Call) -> web.Response:
         body = call.project.labelled(body)
         if body.text("Name"):
             await own_volume(call, body.text("Name"))
-    driver = "" if driver == LOCAL else driver
     name = body.text("Name")
-    if name:
-        for one in await call.client.volumes.list():
-            if one.name == name:
-                return answer(volume_document(one), 201)
     made = await call.client.volumes.create(name, body.pairs("Labels"), body.pairs("DriverOpts"), driver)
     return answer(volume_document(made), 201)
 
@@ -78,6 +73,11 @@ async def remove(call: Call) -> web.Response:
         if call.switch("force"):
             return done()
         raise
+    except SwarmError as error:
+        if error.code is not Code.UNAVAILABLE or not call.switch("force") or call.project is not None:
+            raise
+        await call.client.volumes.remove(call.part("name"), force=True)  # its plugin is down: forget it
+        return done()
     if one.used_by:
         users = ", ".join(map(container_ids.to_docker, one.used_by))
         raise ApiError(409, f"remove {one.name}: volume is in use - [{users}]")

@@ -277,6 +277,16 @@ def test_links_lead_to_directories_only_where_all_around_is_the_same_owners(tmp_
     assert (tmp_path / "bin").is_symlink()
 
 
+def test_a_directory_entry_never_goes_through_a_link(tmp_path: Path) -> None:
+    (tmp_path / "real").mkdir()
+    (tmp_path / "bin").symlink_to("real")
+    entries = ("bin", {"type": tarfile.DIRTYPE, "mode": 0o755}), ("bin/tool", {})
+    with pytest.raises(SwarmError, match="in the place of a link"):
+        archive.unpack(hostile(*entries), tmp_path, links=True)
+    archive.unpack(hostile(*entries), tmp_path, links=True, replace=True)
+    assert (tmp_path / "bin" / "tool").exists() and list((tmp_path / "real").iterdir()) == []
+
+
 class Watched(io.BytesIO):
     """Notes how many entries are in memory whenever some of the archive comes or goes."""
 

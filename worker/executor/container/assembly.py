@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -28,6 +28,7 @@ from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.abilities import find_abilities
 from swarmpy.worker.executor.container.ending import Ending
 from swarmpy.worker.executor.container.executor import ContainerExecutor
+from swarmpy.worker.executor.container.mount_setup import MountSetup
 from swarmpy.worker.executor.container.parts import Networks, Outputs
 from swarmpy.worker.executor.container.preparation import Preparation
 from swarmpy.worker.executor.container.rootfs import Rootfs
@@ -45,10 +46,12 @@ from swarmpy.worker.machine.permissions import check_permitted
 from swarmpy.worker.own_process import OwnProcesses
 from swarmpy.worker.payload.files import TaskFiles
 from swarmpy.worker.templates import filled
+from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.mounts import VolumeMounts
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.mounts import PluginMounts
 from swarmpy.worker.volume.store import Volumes
+from swarmpy.worker.volume.users import VolumeUsers
 
 START_S: Final = 10.0
 
@@ -144,6 +147,7 @@ class Containers:
         ports: PortPool,
         cgroups: Cgroups,
         node: Callable[[], NodeFacts],
+        tasks: Callable[[], Iterable[Assignment]],
         processes: OwnProcesses,
         clock: Clock,
         rng: random.Random,
@@ -153,6 +157,7 @@ class Containers:
         Args:
             driver: was asked for, empty for what works.
             node: returns what tasks may know of the node, as of now.
+            tasks: returns the containers that this node is to have, of services and of users.
             processes: do what takes long with a container's files.
             file: what the node's administrator says.
         """
@@ -161,26 +166,17 @@ class Containers:
         self.volume_drivers = VolumeDrivers(tuple(map(Path, file.volume_plugins)), clock)
         plugged = PluginMounts(state_dir / "run" / "volumes", self.volume_drivers)
         self.volume_mounts = VolumeMounts(Volumes(state_dir, clock), plugged=plugged)
+        users = VolumeUsers(self.client.containers, tasks, node)
+        self.volume_catalog = VolumeCatalog(self.volumes, self.volume_drivers, users, clock)
         self.processes, self._node = processes, node
         self.rootfs = Rootfs(state_dir / "run" / "rootfs", processes)
         directories = TaskDirectories(state_dir / "tasks")
         self.preparation = self._make_preparation(state_dir, networks, files, node, cgroups, file)
-        ending = Ending(
-            client=self.client,
-            images=self.images,
-            networks=networks,
-            volume_mounts=self.volume_mounts,
-            files=files,
-            directories=directories,
-            logs=logs,
-            outputs=outputs,
-            cgroups=cgroups,
-        )
         self.executor = ContainerExecutor(
             client=self.client,
             images=self.images,
             preparation=self.preparation,
-            ending=ending,
+            ending=self._make_ending(networks, files, directories, logs, outputs, cgroups),
             directories=directories,
             logs=logs,
             outputs=outputs,
@@ -190,6 +186,28 @@ class Containers:
             data_addr=node().data_addr,
             clock=clock,
             rng=rng,
+        )
+
+    def _make_ending(
+        self,
+        networks: Networks,
+        files: TaskFiles,
+        directories: TaskDirectories,
+        logs: LogStore,
+        outputs: Outputs,
+        cgroups: Cgroups,
+    ) -> Ending:
+        return Ending(
+            client=self.client,
+            images=self.images,
+            networks=networks,
+            volumes=self.volume_catalog,
+            volume_mounts=self.volume_mounts,
+            files=files,
+            directories=directories,
+            logs=logs,
+            outputs=outputs,
+            cgroups=cgroups,
         )
 
     def _make_preparation(
@@ -205,7 +223,7 @@ class Containers:
             client=self.client,
             images=self.images,
             networks=networks,
-            volume_mounts=self.volume_mounts,
+            mounts=MountSetup(self.volume_catalog, self.volume_mounts, self.rootfs, node),
             files=files,
             rootfs=self.rootfs,
             node=node,

@@ -18,6 +18,7 @@ from swarmpy.worker.executor.limits import Cgroups
 from swarmpy.worker.file_trees import over_tree
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.payload.files import TaskFiles
+from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.mounts import VolumeMounts
 
 MOST_ENDINGS: Final = 8
@@ -35,6 +36,7 @@ class Ending:
         client: Client,
         images: Images,
         networks: Networks,
+        volumes: VolumeCatalog,
         volume_mounts: VolumeMounts,
         files: TaskFiles,
         directories: TaskDirectories,
@@ -45,7 +47,7 @@ class Ending:
         self._client = client
         self._images = images
         self._networks = networks
-        self._volumes = volume_mounts.volumes
+        self._volumes = volumes
         self._volume_mounts = volume_mounts
         self._files = files
         self._directories = directories
@@ -80,8 +82,7 @@ class Ending:
         await self.release(task_id)
         await unless_gone(self._client.containers.delete(task_id))
         await self._images.drop(task_id)
-        await over_tree(self._volumes.remove_of, task_id)
-        await self._volume_mounts.plugged.remove_of(task_id)
+        await self._volumes.remove_of(task_id)
         # The directory goes last: as long as it is there, the task is found by a sweep.
         await over_tree(self._directories.remove, task_id)
 
@@ -110,14 +111,13 @@ class Ending:
         await self._cgroups.sweep(is_held)
         await self._volume_mounts.sweep(is_held)
         self._files.sweep(is_held)
-        await over_tree(self._volumes.sweep)  # which may take long
+        await over_tree(self._volumes.local.sweep)  # which may take long
 
     async def _present(self) -> set[str]:
         """Return the ids of all tasks that containerd or the volumes have something of."""
         records = {container.id for container in await self._client.containers.list()}
         processes = {process.container_id for process in await self._client.tasks.list()}
-        volumes = {volume.task_id for volume in await asyncio.to_thread(self._volumes.list) if volume.task_id}
-        return records | processes | volumes | set(await self._images.snapshots())
+        return records | processes | await self._volumes.owners() | set(await self._images.snapshots())
 
     async def _end_task(self, task_id: str) -> None:
         """Have containerd forget the task, with its shim, mounts and groups; kill first what still runs."""

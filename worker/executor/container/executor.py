@@ -137,7 +137,8 @@ class ContainerExecutor:
         root = self._roots[assignment.id] = made.mounts
         user = await self._preparation.user(assignment, image, made)
         self._open_log(assignment, (user.uid, user.gid))
-        mounts = await self._preparation.with_modes(root, await self._preparation.mounts(assignment, image, root))
+        mounts = await self._preparation.mounts.prepare(assignment, image, root)
+        mounts = await self._preparation.with_modes(root, mounts)
         mounts += await self._preparation.files(assignment)
         ports = self._take_ports(assignment, held)
         try:
@@ -159,7 +160,7 @@ class ContainerExecutor:
             self._ports.release(ports)
 
     async def create(self, assignment: Assignment) -> Image:
-        """Make what a local container has before it is started: image, record and snapshot, and return the image.
+        """Create what a local container has before it starts: image, snapshot, volumes and record. Return the image.
 
         Raises:
             SwarmError: as `prepare` does.

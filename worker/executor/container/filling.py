@@ -13,7 +13,6 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.own_thread import in_thread_of_its_own
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.copying import Marks
-from swarmpy.worker.executor.container.mounts import Fill
 from swarmpy.worker.executor.container.rootfs import Rootfs
 from swarmpy.worker.volume.store import Volumes
 
@@ -29,16 +28,19 @@ class Filling:
         self._rootfs = rootfs
         self._alone: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def fill(self, fill: Fill, root: Sequence[Mount]) -> None:
-        """Fill a volume of the node's own driver, which is mounted if it has options."""
-        name = fill.volume.name
-        lock = self._alone.setdefault(name, asyncio.Lock())
-        async with lock:
-            if fill.volume.options:
-                await self.fill_mounted(name, self._volumes.place(fill.volume), fill.target, root)
-            elif (place := await asyncio.to_thread(self._volumes.begin_to_fill, name)) is not None:
-                await self._begin(place, fill.target, root)
+    async def fill(self, name: str, target: str, root: Sequence[Mount], *, again: bool) -> None:
+        """Fill a volume on the node's disk.
+
+        Args:
+            again: fill it if it is empty, although it has been in use. Docker does so for each new container.
+        """
+        async with self._lock(name):
+            if (place := await asyncio.to_thread(self._volumes.begin_to_fill, name, again=again)) is not None:
+                await self._begin(place, target, root)
                 await asyncio.to_thread(self._volumes.end_to_fill, name)
+
+    def _lock(self, name: str) -> asyncio.Lock:
+        return self._alone.setdefault(name, asyncio.Lock())
 
     async def _begin(self, place: Path, target: str, root: Sequence[Mount]) -> None:
         """Make a directory what the image has at `target`.
@@ -60,6 +62,10 @@ class Filling:
         Raises:
             SwarmError: FAILED_PRECONDITION, it does not let root look, or write; UNAVAILABLE, another node fills it.
         """
+        async with self._lock(volume):
+            await self._fill_mounted(volume, place, target, root)
+
+    async def _fill_mounted(self, volume: str, place: Path, target: str, root: Sequence[Mount]) -> None:
         found = await self._rootfs.directory(root, target)
         if found is not None and found.is_empty:
             await _hand_over(place, found.marks)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import posixpath
 import re
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
-from types import MappingProxyType
 from typing import Final
+
+from msgspec.structs import replace as replace_fields
 
 from swarmpy import units
 from swarmpy.daemon.lines import is_listening
@@ -18,94 +19,76 @@ from swarmpy.model.spec import TMPFS_NUMBERS, TMPFS_SWITCHES, ContainerSpec, Mou
 from swarmpy.model.states import MountType
 from swarmpy.node_file import read_node_file
 from swarmpy.notation import engine_places
+from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.oci.facts import Bind, Memory
+from swarmpy.worker.volume.mounting import is_shared
 from swarmpy.worker.volume.store import Volume, Volumes, anonymous_name
 
 _PROPAGATIONS: Final = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 _FLAGS: Final = {"ro": os.ST_RDONLY, "nosuid": os.ST_NOSUID, "nodev": os.ST_NODEV, "noexec": os.ST_NOEXEC}
+_MOUNTINFO: Final = Path("/proc/self/mountinfo")
 _MODE: Final = re.compile(r"0?[0-7]{1,4}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
-class Fill:
-    """A new volume that begins with what the image has at `target`."""
+class VolumeMount:
+    """A volume that a container asks for. If it is empty it gets the image's files at `target`, unless `nocopy`."""
 
     volume: Volume
     target: str
+    read_only: bool = False
+    nocopy: bool = False
+    subpath: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Resolved:
-    """What is mounted, and which volumes are to be filled before, and which to be mounted themselves.
-
-    `parts` are what tasks see of volumes that are not mounted as a whole, by target.
-    """
-
-    mounts: tuple[Bind | Memory, ...]
-    fills: tuple[Fill, ...]
-    to_mount: tuple[Volume, ...] = ()
-    parts: Mapping[str, str] = field(default_factory=dict)
+def with_image_volumes(mounts: Iterable[Mount], image_volumes: Iterable[str]) -> tuple[Mount, ...]:
+    """Return the mounts, and an anonymous volume for each VOLUME of the image on which nothing is mounted."""
+    found = {_clean(mount.target): mount for mount in mounts}
+    for target in map(_clean, image_volumes):
+        found.setdefault(target, Mount(type=MountType.VOLUME, target=target))
+    return tuple(found.values())
 
 
-def resolve_mounts(
-    task_id: str,
-    container: ContainerSpec,
-    image_volumes: Sequence[str],
-    volumes: Volumes,
-    expand: Callable[[str], str],
-    plugged: Mapping[str, Path] = MappingProxyType({}),
-) -> Resolved:
-    """Make the volumes that are missing, and return all mounts of a container.
+def volume_mounts(task: Assignment, image_volumes: Sequence[str], expand: Callable[[str], str]) -> list[VolumeMount]:
+    """Return the volumes that a container and its image ask for.
 
     Args:
-        image_volumes: directories that the image declares; one that nothing is mounted on gets a volume of its own,
-            which goes with the task.
-        expand: fills in the placeholders of a source or target.
-        plugged: where volumes of other drivers are mounted, by the target of each.
+        expand: fills in templates.
+    """
+    asked = [replace_fields(mount, target=expand(mount.target)) for mount in task.version.task.container.mounts]
+    found = []
+    for mount in with_image_volumes(asked, image_volumes):
+        if mount.type is not MountType.VOLUME:
+            continue
+        name, target = expand(mount.source), _clean(mount.target)
+        volume = Volume(
+            name=name or anonymous_name(task.id, target),
+            labels={key: expand(value) for key, value in mount.labels.items()},
+            options={key: expand(value) for key, value in mount.driver_options.items()},
+            driver=mount.driver,
+            task_id="" if name else task.id,
+            shared=task.local and not name,
+        )
+        nocopy, subpath = mount.options.get("nocopy") == "true", expand(mount.options.get("subpath", ""))
+        found.append(VolumeMount(volume, target, mount.read_only, nocopy, subpath))
+    return found
+
+
+def node_mounts(container: ContainerSpec, volumes: Volumes, expand: Callable[[str], str]) -> list[Bind | Memory]:
+    """Return a container's bind and tmpfs mounts. May wait for a file server.
 
     Raises:
         SwarmError: FAILED_PRECONDITION, the source of a bind mount is missing; INVALID_ARGUMENT, an option makes no
             sense.
     """
     mounts: list[Bind | Memory] = []
-    fills: list[Fill] = []
-    to_mount: list[Volume] = []
     for mount in container.mounts:
-        target = posixpath.normpath(expand(mount.target))
-        match mount.type:
-            case MountType.BIND:
-                mounts.append(_bind(mount, _here(expand(mount.source), volumes), target))
-            case MountType.TMPFS:
-                mounts.append(_memory(mount, target))
-            case MountType.VOLUME if mount.driver:
-                mounts.append(Bind(str(plugged[target]), target, read_only=mount.read_only))
-            case MountType.VOLUME:
-                name = expand(mount.source)
-                options = {key: expand(value) for key, value in mount.driver_options.items()}
-                volume = volumes.ensure(
-                    name or anonymous_name(task_id, target),
-                    labels={key: expand(value) for key, value in mount.labels.items()},
-                    options=options,
-                    task_id="" if name else task_id,
-                )
-                if volume.options:
-                    to_mount.append(volume)
-                mounts.append(Bind(str(volumes.place(volume)), target, read_only=mount.read_only))
-                if not volume.filled and begins_with_image(mount):
-                    fills.append(Fill(volume, target))
-    taken = {mount.target for mount in mounts}
-    for target in map(volume_target, image_volumes):
-        if target not in taken:
-            volume = volumes.ensure(anonymous_name(task_id, target), task_id=task_id)
-            mounts.append(Bind(str(volumes.data(volume.name)), target))
-            if not volume.filled:
-                fills.append(Fill(volume, target))
-    parts = {
-        posixpath.normpath(expand(mount.target)): expand(mount.options["subpath"])
-        for mount in container.mounts
-        if "subpath" in mount.options
-    }
-    return Resolved(tuple(mounts), tuple(fills), tuple(to_mount), parts)
+        target = _clean(expand(mount.target))
+        if mount.type is MountType.BIND:
+            mounts.append(_bind(mount, _here(expand(mount.source), volumes), target))
+        elif mount.type is MountType.TMPFS:
+            mounts.append(_memory(mount, target))
+    return mounts
 
 
 def with_flags(mount: Bind | Memory) -> Bind | Memory:
@@ -119,14 +102,18 @@ def with_flags(mount: Bind | Memory) -> Bind | Memory:
     return replace(mount, flags=tuple(name for name, bit in _FLAGS.items() if bits & bit))
 
 
-def begins_with_image(mount: Mount) -> bool:
-    """Tell whether an empty volume is given what the image has in its place: a part of one is there before."""
-    return mount.options.get("nocopy", "false") != "true" and "subpath" not in mount.options
+def named_mounts(container_id: str, mounts: Iterable[Mount], image_volumes: Iterable[str]) -> tuple[Mount, ...]:
+    """Return all mounts of a container, the image's included, with the names that its anonymous volumes have."""
+    return tuple(
+        replace_fields(mount, source=anonymous_name(container_id, _clean(mount.target)))
+        if mount.type is MountType.VOLUME and not mount.source
+        else mount
+        for mount in with_image_volumes(mounts, image_volumes)
+    )
 
 
-def volume_target(path: str) -> str:
-    """Return where a directory that an image declares as a volume is in its containers."""
-    return posixpath.normpath(f"/{path}".replace("//", "/"))
+def _clean(path: str) -> str:
+    return posixpath.normpath(f"/{path.lstrip('/')}")
 
 
 def _here(source: str, volumes: Volumes) -> str:
@@ -154,6 +141,11 @@ def _bind(mount: Mount, source: str, target: str) -> Bind:
     if propagation not in _PROPAGATIONS:
         raise invalid(
             f"the propagation {propagation!r} of the mount at {target} is not one of {', '.join(_PROPAGATIONS)}"
+        )
+    if propagation.endswith("shared") and not is_shared(os.path.realpath(source), _MOUNTINFO.read_text()):
+        raise precondition(
+            f"the mount at {target} asks for the propagation {propagation}, but {source} is not on a shared mount of"
+            " this node: run `mount --make-shared` on its mount point"
         )
     return Bind(source, target, mount.read_only, propagation, mount.options.get("recursive", ""))
 

@@ -3,24 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import posixpath
 import socket
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from swarmpy.docker_names import task_host
-from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.ids import new_id, short_id
+from swarmpy.errors import Code, SwarmError
+from swarmpy.ids import short_id
 from swarmpy.model.container import Fitting
 from swarmpy.model.endpoints import HostPort
 from swarmpy.model.kernel import DOMAIN_NAME
 from swarmpy.model.spec import ContainerSpec, Isolation, TaskSpec
-from swarmpy.model.states import MountType, NamespaceMode
-from swarmpy.own_thread import in_thread_of_its_own
+from swarmpy.model.states import NamespaceMode
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
@@ -28,9 +24,8 @@ from swarmpy.worker.containerd.types import STOP_GRACE_LABEL, STOP_SIGNAL_LABEL,
 from swarmpy.worker.executor.container.abilities import check_apparmor, init_program
 from swarmpy.worker.executor.container.devices import find_devices
 from swarmpy.worker.executor.container.files import ContainerFiles
-from swarmpy.worker.executor.container.filling import Filling
 from swarmpy.worker.executor.container.links import link_variables, linked
-from swarmpy.worker.executor.container.mounts import Resolved, begins_with_image, resolve_mounts, with_flags
+from swarmpy.worker.executor.container.mount_setup import MountSetup
 from swarmpy.worker.executor.container.parts import Client, Images, Networks
 from swarmpy.worker.executor.container.root_directory import settle_modes
 from swarmpy.worker.executor.container.rootfs import Rootfs
@@ -43,20 +38,13 @@ from swarmpy.worker.network.attachment import Attachment
 from swarmpy.worker.oci.command import INIT_TARGET, environment
 from swarmpy.worker.oci.facts import Abilities, Bind, Bundle, Device, Memory
 from swarmpy.worker.oci.limits import resources
-from swarmpy.worker.oci.mounts import depth, is_on_root
+from swarmpy.worker.oci.mounts import is_on_root
 from swarmpy.worker.oci.spec import build_spec
 from swarmpy.worker.oci.users import User, resolve
 from swarmpy.worker.payload.files import TaskFiles
-from swarmpy.worker.templates import expand, host_name
-from swarmpy.worker.volume.mounts import VolumeMounts
-from swarmpy.worker.volume.plugins.mounts import Use
-from swarmpy.worker.volume.store import anonymous_name
-
-SOURCES_S: Final = 30.0
-"""How long a task waits for the directories that it mounts: a file server may have them."""
+from swarmpy.worker.templates import host_name
 
 _LABEL: Final = "swarmpy"
-_T = TypeVar("_T")
 
 
 class Preparation:
@@ -68,7 +56,7 @@ class Preparation:
         client: Client,
         images: Images,
         networks: Networks,
-        volume_mounts: VolumeMounts,
+        mounts: MountSetup,
         files: TaskFiles,
         rootfs: Rootfs,
         node: Callable[[], NodeFacts],
@@ -86,8 +74,7 @@ class Preparation:
         self._client = client
         self._images = images
         self._networks = networks
-        self._volumes = volume_mounts.volumes
-        self._volume_mounts = volume_mounts
+        self.mounts = mounts
         self._files = files
         self._rootfs = rootfs
         self._node = node
@@ -95,7 +82,6 @@ class Preparation:
         self._permit = permit
         self.runtimes = runtimes
         self._cgroup = cgroup
-        self._filling = Filling(volume_mounts.volumes, rootfs)
 
     def check(self, container: ContainerSpec) -> None:
         """Refuse what needs no look at the image.
@@ -143,78 +129,6 @@ class Preparation:
         else:
             accounts = await self._rootfs.accounts(root.mounts)
         return resolve(container.user or image.config.user, container.groups, accounts)
-
-    @asynccontextmanager
-    async def at_rest(
-        self, assignment: Assignment, image: Image, root: Sequence[Mount]
-    ) -> AsyncIterator[tuple[Bind | Memory, ...]]:
-        """Yield the mounts of a container that does not run, outer ones first; their volumes are there meanwhile."""
-        visitor = new_id(os.urandom)  # not the container itself, which may be started and end meanwhile
-        try:
-            found = await self.mounts(assignment, image, root, user=visitor)
-            yield tuple(sorted(found, key=lambda mount: depth(mount.target)))
-        finally:
-            await self._volume_mounts.leave(visitor)
-
-    async def mounts(
-        self, assignment: Assignment, image: Image, root: Sequence[Mount], *, user: str = ""
-    ) -> tuple[Bind | Memory, ...]:
-        """Return the container's mounts, with the volumes that they are of made and filled.
-
-        Args:
-            user: for whom volumes with options are mounted, if not for the task.
-        """
-        user = user or assignment.id
-        container = assignment.version.task.container
-        if not container.mounts and not image.config.volumes:
-            return ()
-        node = self._node()
-
-        plugged = await self._plugged(assignment, user, root)
-
-        def resolved() -> Resolved:
-            return resolve_mounts(
-                assignment.id,
-                container,
-                image.config.volumes,
-                self._volumes,
-                lambda text: expand(text, assignment, node),
-                plugged,
-            )
-
-        found = await _look_at_sources(container, resolved)
-        for volume in found.to_mount:
-            await self._volume_mounts.use(volume, user)
-        for fill in found.fills:
-            await self._filling.fill(fill, root)
-        mounts = [await self._part(mount, found.parts.get(mount.target, ""), user) for mount in found.mounts]
-        return await _look_at_sources(container, lambda: tuple(map(with_flags, mounts)))
-
-    async def _part(self, mount: Bind | Memory, part: str, user: str) -> Bind | Memory:
-        """Return a mount of the part of a volume that the container is to see."""
-        if not part or not isinstance(mount, Bind):
-            return mount
-        place = await self._volume_mounts.parts.use(Path(mount.source), part, user, mount.target)
-        return replace(mount, source=str(place))
-
-    async def _plugged(self, assignment: Assignment, user: str, root: Sequence[Mount]) -> dict[str, Path]:
-        """Have the drivers of the task's volumes mount them; return where each is, by its target.
-
-        An empty one begins with what the image has in its place, as a volume of the node's own does.
-        """
-        found: dict[str, Path] = {}
-        node = self._node()
-        for mount in assignment.version.task.container.mounts:
-            if mount.type is not MountType.VOLUME or not mount.driver:
-                continue
-            target = posixpath.normpath(expand(mount.target, assignment, node))
-            name = expand(mount.source, assignment, node)
-            use = Use(mount.driver, name or anonymous_name(assignment.id, target), anonymous=not name)
-            options = {key: expand(value, assignment, node) for key, value in mount.driver_options.items()}
-            place = found[target] = await self._volume_mounts.plugged.use(use, options, user)
-            if begins_with_image(mount):
-                await self._filling.fill_mounted(use.volume, place, target, root)
-        return found
 
     async def files(self, assignment: Assignment) -> tuple[Bind, ...]:
         """Return the mounts of the task's secrets and configs, which the node has then."""
@@ -336,6 +250,7 @@ class Preparation:
             devices=devices,
             fitting=assignment.fitting,
             joined=joined,
+            runtime_has_rro=self.runtimes.find(task.container.isolation.runtime).has_rro,
         )
         return build_spec(task, image.config, bundle, self._abilities)
 
@@ -365,15 +280,6 @@ class Preparation:
             if error.code is not Code.ALREADY_EXISTS:
                 raise
             await self._client.containers.set_spec(assignment.id, spec)
-
-
-async def _look_at_sources(container: ContainerSpec, look: Callable[[], _T]) -> _T:
-    """Return what a look at the sources of a container's mounts finds. FAILED_PRECONDITION: one does not answer."""
-    try:
-        return await in_thread_of_its_own(look, SOURCES_S)
-    except TimeoutError as error:
-        sources = ", ".join(mount.source for mount in container.mounts if mount.source)
-        raise precondition(f"what is to be mounted does not answer within {SOURCES_S:g} s: {sources}") from error
 
 
 def _shared(attachment: Attachment | None, other: str) -> Attachment:

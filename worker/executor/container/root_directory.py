@@ -36,11 +36,15 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Beside(NamedTuple):
-    """What a container has mounted in its root; without a `source` it is in memory, and shown empty."""
+    """What a container has mounted in its root; without a `source` it is in memory, and shown empty.
+
+    `recursive` is as in `swarmpy.worker.oci.facts.Bind`.
+    """
 
     target: str
     source: str | None = None
     read_only: bool = True
+    recursive: str = ""
 
 
 def move_in(place: Path, mounts: Sequence[Mount], beside: Sequence[Beside] = (), *, writable: bool = False) -> None:
@@ -57,6 +61,20 @@ def move_in(place: Path, mounts: Sequence[Mount], beside: Sequence[Beside] = (),
     # The working directory is still the node's: relative paths lead there, absolute ones into the container.
     for one, source in zip(beside, sources, strict=True):
         _mount_beside(one, source.relative_to("/"))
+    os.chdir("/")
+
+
+def with_read_only_root(move: Move) -> None:
+    """Move in, and make the root file system read-only, but not what is mounted in it."""
+    move()
+    mounting.make_read_only("/", recursive=False)
+
+
+def without_mounts(move: Move) -> None:
+    """Move to a running container's mounts, and from there into its root file system alone."""
+    move()
+    mounting.mount("/", "/proc", "", mounting.MS_BIND, "")  # a directory that every container has, and unused now
+    os.chroot("/proc")
     os.chdir("/")
 
 
@@ -87,8 +105,12 @@ def fill(move: Move, source: str, target: str) -> None:
         raise not_mounted(error) from error
 
 
-def see_as(pid: int) -> None:
-    """Give this thread a copy of the mounts of a container's process, and the container's root."""
+def see_as(pid: int, *, devices: bool = True) -> None:
+    """Give this thread a copy of the mounts of a container's process, and the container's root.
+
+    Args:
+        devices: whether the runtime's `/dev` is among them.
+    """
     with contextlib.ExitStack() as opened:
         node = os.open("/", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         opened.callback(os.close, node)
@@ -103,6 +125,8 @@ def see_as(pid: int) -> None:
         os.fchdir(node)
         _close_ways_out("/")
         mounting.unmount_all("sysfs", _OWN_MOUNTS, at="/sys")  # no files of the container, and some cannot be read
+        if not devices:
+            mounting.unmount_all("tmpfs", _OWN_MOUNTS, at="/dev")
     os.chdir("/")
 
 
@@ -122,9 +146,10 @@ def _mount_beside(mount: Beside, source: Path) -> None:
     elif not target.exists():
         target.parent.mkdir(parents=True, exist_ok=True)
         target.touch()
-    mounting.mount(str(source), str(target), "", mounting.MS_BIND | mounting.MS_REC, "")
+    below = 0 if mount.recursive == "disabled" else mounting.MS_REC
+    mounting.mount(str(source), str(target), "", mounting.MS_BIND | below, "")
     if mount.read_only:
-        mounting.mount("none", str(target), "", mounting.MS_REMOUNT | mounting.MS_BIND | mounting.MS_RDONLY, "")
+        mounting.make_read_only(str(target), recursive=mount.recursive != "writable")
     _close_ways_out(str(target))
 
 

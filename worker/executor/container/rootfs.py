@@ -49,14 +49,16 @@ class Rootfs:
                 empty, and cannot be written: it would be lost.
         """
         rows = tuple(
-            Beside(one.target, one.source, one.read_only) if isinstance(one, Bind) else Beside(one.target)
+            Beside(one.target, one.source, one.read_only, one.recursive)
+            if isinstance(one, Bind)
+            else Beside(one.target)
             for one in beside
         )
         return partial(root_directory.move_in, self._place, tuple(mounts), rows, writable=writable)
 
-    def of_process(self, pid: int) -> Move:
-        """Return the way to the file systems that a container's process sees, but for procfs."""
-        return partial(root_directory.see_as, pid)
+    def of_process(self, pid: int, *, devices: bool = True) -> Move:
+        """Return the way to the file systems that a container's process sees, but for procfs, and optionally /dev."""
+        return partial(root_directory.see_as, pid, devices=devices)
 
     async def accounts(self, mounts: Sequence[Mount]) -> Accounts:
         """Return the texts of `/etc/passwd` and `/etc/group`; empty where there is no such file.

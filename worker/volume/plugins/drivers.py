@@ -44,10 +44,15 @@ class VolumeDrivers:
 
     async def all(self) -> list[VolumePlugin]:
         """Return the drivers that answer."""
-        places = find_plugins(self._folders)
-        plugins = [self._plugin(name, address) for name, address in sorted(places.items())]
-        said = await asyncio.gather(*(plugin.implements() for plugin in plugins))
-        return [plugin for plugin, kinds in zip(plugins, said, strict=True) if _KIND in kinds]
+        return [plugin for plugin, kinds in await self._activate() if _KIND in kinds]
+
+    async def silent(self) -> list[str]:
+        """Return the names of the plugins that have a socket or file but have never responded."""
+        return [plugin.name for plugin, kinds in await self._activate() if not kinds]
+
+    async def _activate(self) -> list[tuple[VolumePlugin, tuple[str, ...]]]:
+        plugins = [self._plugin(name, address) for name, address in sorted(find_plugins(self._folders).items())]
+        return list(zip(plugins, await asyncio.gather(*(plugin.implements() for plugin in plugins)), strict=True))
 
     def get(self, name: str) -> VolumePlugin:
         """Return a driver, whether it answers or not.

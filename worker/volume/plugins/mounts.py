@@ -7,13 +7,11 @@ volume is that is mounted: a driver that counts its users must be asked once for
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
-from weakref import WeakValueDictionary
 
 import msgspec
 import structlog
@@ -32,15 +30,11 @@ _log = structlog.get_logger()
 
 
 class Use(Model, frozen=True):
-    """A task's use of a volume. `place` is where that is mounted, empty until the driver has said it.
-
-    An anonymous volume was made for the task, and goes with it.
-    """
+    """A task's use of a volume. `place` is where that is mounted, empty until the driver has said it."""
 
     driver: str
     volume: str
     place: str = ""
-    anonymous: bool = False
 
 
 class PluginMounts:
@@ -50,10 +44,9 @@ class PluginMounts:
         """`run_dir` is `run/volumes` below the state directory, which ends with the boot of the machine."""
         self.drivers = drivers
         self._root = run_dir / "plugged"
-        self._alone: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
-    async def use(self, use: Use, options: Mapping[str, str], task_id: str) -> Path:
-        """Have a volume made unless it is there, and mounted for a task; return where it is.
+    async def use(self, use: Use, task_id: str) -> Path:
+        """Have a volume mounted for a task; return where it is.
 
         What the driver has begun it ends, also for a task that is stopped meanwhile: `leave` has it unmounted then.
 
@@ -65,12 +58,6 @@ class PluginMounts:
         if (known := _read(mark)) is not None and known.place:
             return Path(known.place)
         plugin = self.drivers.get(use.driver)
-        if use.anonymous:
-            _write(mark, use)  # before it is made, or nobody would know that it is to go
-        lock = self._alone.setdefault((plugin.name, use.volume), asyncio.Lock())
-        async with lock:  # two tasks may come for a volume that is not there yet
-            if await plugin.get(use.volume) is None:
-                await finish(plugin.create(use.volume, options))
         _write(mark, use)
         return await finish(_mount(plugin, use, task_id, mark))
 
@@ -85,21 +72,7 @@ class PluginMounts:
                     _log.warning("volume stays mounted", volume=use.volume, error=error.message)
                     if error.code is Code.UNAVAILABLE:
                         continue
-            if use is not None and use.anonymous:
-                _write(mark.with_suffix(".made"), use)
             mark.unlink(missing_ok=True)
-        self._tidy(task_id)
-
-    async def remove_of(self, task_id: str) -> None:
-        """Have the drivers remove the anonymous volumes of a task that has left them."""
-        for made in sorted((self._root / task_id).glob("*.made")):
-            use = _read(made)
-            try:
-                if use is not None:
-                    await self.drivers.get(use.driver).remove(use.volume)
-            except SwarmError as error:
-                _log.warning("anonymous volume is not removed", volume=use and use.volume, error=error.message)
-            made.unlink(missing_ok=True)
         self._tidy(task_id)
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
@@ -107,7 +80,6 @@ class PluginMounts:
         for directory in sorted(self._root.iterdir()) if self._root.is_dir() else ():
             if not is_held(directory.name):
                 await self.leave(directory.name)
-                await self.remove_of(directory.name)
 
     def _mark(self, task_id: str, use: Use) -> Path:
         named = hashlib.sha256(f"{use.driver}\0{use.volume}".encode()).hexdigest()[:32]
@@ -115,7 +87,7 @@ class PluginMounts:
 
     def _tidy(self, task_id: str) -> None:
         directory = self._root / task_id
-        if directory.is_dir() and next(directory.iterdir(), None) is None:
+        if directory.is_dir() and not _marks(directory):
             shutil.rmtree(directory, ignore_errors=True)
 
 

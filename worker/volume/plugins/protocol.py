@@ -18,7 +18,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.own_thread import in_thread_of_its_own
 from swarmpy.worker.volume.listening import Changed, nobody_listens
 from swarmpy.worker.volume.plugins.discovery import Address
-from swarmpy.worker.volume.plugins.volume import PluginVolume
+from swarmpy.worker.volume.plugins.volume import PluginVolume, go_fields
 
 SHORT_S: Final = 60.0
 LONG_S: Final = 120.0
@@ -69,7 +69,7 @@ class VolumePlugin:
         """Return what the plugin says that it is, which is asked once; nothing while it does not answer at once."""
         if not self._kinds:
             try:
-                said = (await self._ask("Plugin.Activate", {}, ACTIVATE_S)).get("Implements")
+                said = (await self._ask("Plugin.Activate", {}, ACTIVATE_S)).get("implements")
             except (OSError, SwarmError):
                 return ()
             self._kinds = tuple(map(str, said)) if isinstance(said, list) else ()
@@ -86,7 +86,7 @@ class VolumePlugin:
     async def mount(self, volume: str, user: str) -> str:
         """Have a volume mounted for a user of our naming; return where it is then."""
         answer = await self._call("Mount", {"Name": volume, "ID": user}, LONG_S)
-        place = str(answer.get("Mountpoint") or "")
+        place = str(answer.get("mountpoint") or "")
         if not place.startswith("/"):
             raise precondition(f"the volume driver {self.name} does not say where it has mounted {volume}")
         return place
@@ -107,28 +107,28 @@ class VolumePlugin:
             if error.code is Code.FAILED_PRECONDITION:
                 return None
             raise
-        return _volume(answer["Volume"]) if answer.get("Volume") else None
+        return _volume(answer["volume"]) if answer.get("volume") else None
 
     async def list(self) -> list[PluginVolume]:
         """Return all volumes; a plugin that does not answer at once is given up."""
-        return [_volume(one) for one in (await self._call("List", {}, **_BRIEFLY)).get("Volumes") or []]
+        return [_volume(one) for one in (await self._call("List", {}, **_BRIEFLY)).get("volumes") or []]
 
     async def is_global(self) -> bool:
         """Tell whether all nodes see the same volumes; not of a plugin that does not know the question. Asked once."""
         if self._is_global is None:
             try:
-                said = (await self._call("Capabilities", {})).get("Capabilities")
+                said = (await self._call("Capabilities", {})).get("capabilities")
             except SwarmError as error:
                 if error.code is not Code.FAILED_PRECONDITION:
                     raise
                 said = None
-            self._is_global = isinstance(said, dict) and str(said.get("Scope")).lower() == "global"
+            self._is_global = isinstance(said, dict) and str(go_fields(said).get("scope")).lower() == "global"
         return self._is_global
 
     async def _call(
         self, method: str, body: Mapping[str, object], within_s: float = SHORT_S, tries_s: float = TRIES_S
     ) -> dict[str, Any]:
-        """Return the answer to a call.
+        """Return the response to a call, with its keys in lower case.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, the plugin says what is wrong; UNAVAILABLE, it cannot be reached, or does
@@ -156,7 +156,8 @@ class VolumePlugin:
             answer = None
         if not isinstance(answer, dict):
             answer = {"Err": data.decode("utf-8", "replace").strip() or "what it answers is not JSON"}
-        fault = answer.get("Err") or ("" if status == http.client.OK else f"{method} is answered by {status}")
+        answer = go_fields(answer)
+        fault = answer.get("err") or ("" if status == http.client.OK else f"{method} is answered by {status}")
         if fault:
             raise precondition(f"the volume driver {self.name} says: {fault}")
         return answer
@@ -177,6 +178,6 @@ class VolumePlugin:
 
 def _volume(found: object) -> PluginVolume:
     try:
-        return msgspec.convert(found, PluginVolume, strict=False)
+        return msgspec.convert(go_fields(found) if isinstance(found, dict) else found, PluginVolume, strict=False)
     except msgspec.ValidationError as error:
         raise precondition(f"a volume driver describes a volume in a way that is not understood: {error}") from error

@@ -51,6 +51,7 @@ def test_a_file_or_a_link_may_be_in_the_place_of_etc(layers: tuple[Path, Path]) 
         ("srv", ["srv", "srv/old"]),
         ("srv/", ["srv", "srv/old"]),
         ("srv/.", [".", "./old"]),
+        ("srv/./", [".", "./old"]),
         ("way", ["way"]),
         ("way/", ["way", "way/old"]),
         ("way/.", [".", "./old"]),
@@ -68,6 +69,11 @@ def test_a_directory_or_what_is_in_it(layers: tuple[Path, Path], tmp_path: Path,
 
 def test_the_root_is_what_is_in_it() -> None:
     assert look_at("web", "/", follow=False).name == "/"
+
+
+@pytest.mark.parametrize("path", [".", "./", "/.", "/./", "etc/../."])
+def test_the_root_is_named_as_the_client_has_named_it(path: str) -> None:
+    assert look_at("web", path, follow=False).name == "."
 
 
 def test_a_link_is_told_by_where_it_leads(layers: tuple[Path, Path]) -> None:

@@ -9,32 +9,17 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.labels import Pruning
-from swarmpy.model.node import Platform
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.model.volume import ANONYMOUS
-from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Container
-from swarmpy.worker.machine.node import NodeFacts
-from swarmpy.worker.volume.api import VolumeApi
-from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
-from swarmpy.worker.volume.store import Volumes, anonymous_name
-from tests.support.clock import FakeClock
+from swarmpy.worker.volume.store import anonymous_name
 from tests.support.container_tasks import task
-from tests.support.containers import FakeContainerd
+from tests.support.volume_node import VolumeNode
 from tests.support.volume_plugin import VolumePluginServer
 
 
-class Node:
-    """A api with volumes on a disk; `containerd` and `tasks` are what it asks who uses them."""
-
-    def __init__(self, state: Path) -> None:
-        self.volumes = Volumes(state, FakeClock())
-        self.containerd = FakeContainerd()
-        self.tasks: list[Assignment] = []
-        self.facts = lambda: NodeFacts("node1", "host1", Platform(os="linux", arch="x86_64"), "127.0.0.1")
-        self.api = VolumeApi(self.volumes, self.containerd.containers, lambda: self.tasks, self.facts)
-
+class Node(VolumeNode):
     async def assert_kept(self, name: str, user: str) -> None:
         assert (await self.api.get(name)).used_by == (user,)
         with pytest.raises(SwarmError, match=f"in use by container {user}") as caught:
@@ -46,8 +31,7 @@ class Node:
 async def test_volumes_of_plugins_are_shown_and_reached(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     node = Node(tmp_path)
-    drivers = VolumeDrivers((tmp_path / "plugins",), FakeClock())
-    api = VolumeApi(node.volumes, node.containerd.containers, lambda: (), node.facts, drivers=drivers)
+    api = node.api
     with VolumePluginServer(tmp_path / "plugins" / "nas.sock", tmp_path / "data") as plugin:
         made = await api.create("gv0/a", {}, {"size": "1g"}, "nas:latest")
         assert (made.name, made.driver, made.is_global) == ("gv0/a", "nas", True)
@@ -65,8 +49,8 @@ async def test_a_plugin_that_has_died_holds_up_no_list(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "plugins").mkdir()
     (tmp_path / "plugins" / "nas.spec").write_text(f"unix://{tmp_path}/nas.sock")
-    node, drivers = Node(tmp_path), VolumeDrivers((tmp_path / "plugins",), FakeClock())
-    api = VolumeApi(node.volumes, node.containerd.containers, lambda: (), node.facts, drivers=drivers)
+    node = Node(tmp_path)
+    api, drivers = node.api, node.drivers
     node.volumes.ensure("own")
     with VolumePluginServer(tmp_path / "nas.sock", tmp_path / "data"):
         assert await drivers.names() == ("nas",)

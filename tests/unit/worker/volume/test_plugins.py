@@ -17,6 +17,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.volume.plugins.discovery import Address, find_plugins
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.mounts import PluginMounts, Use
+from swarmpy.worker.volume.plugins.volume import PluginVolume
 from tests.support.clock import FakeClock, settle
 from tests.support.volume_plugin import VolumePluginServer
 
@@ -92,14 +93,14 @@ async def test_each_use_is_mounted_once_and_unmounted_once(
 ) -> None:
     first = mounts(tmp_path, drivers)
     use = Use("nas", "gv0/x")
-    place = await first.use(use, {"size": "1g"}, "t1")
+    await drivers.get("nas").create("gv0/x", {})
+    place = await first.use(use, "t1")
     assert place == tmp_path / "data" / "gv0-x"
-    await first.use(use, {"size": "2g"}, "t2")
-    assert plugin.asked("VolumeDriver.Create") == [{"Name": "gv0/x", "Opts": {"size": "1g"}}]
+    await first.use(use, "t2")
     assert plugin.asked("VolumeDriver.Mount") == [{"Name": "gv0/x", "ID": "t1"}, {"Name": "gv0/x", "ID": "t2"}]
 
     second = mounts(tmp_path, drivers)  # of the next worker
-    assert await second.use(use, {}, "t1") == place
+    assert await second.use(use, "t1") == place
     await second.sweep(lambda task_id: task_id == "t1")
     assert plugin.asked("VolumeDriver.Unmount") == [{"Name": "gv0/x", "ID": "t2"}]
     await second.leave("t1")
@@ -124,10 +125,10 @@ class SlowDriver(VolumePluginServer):
 
 async def test_what_is_being_mounted_as_its_task_is_stopped_is_unmounted(tmp_path: Path) -> None:
     """The driver would hold the volume for this node for ever, and perhaps give it to no other one."""
-    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "v").mkdir(parents=True)
     with SlowDriver(tmp_path / "plugins" / "nas.sock", tmp_path / "data") as driver:
         mounted = mounts(tmp_path, VolumeDrivers((tmp_path / "plugins",), FakeClock()))
-        using = asyncio.create_task(mounted.use(Use("nas", "v"), {}, "one"))
+        using = asyncio.create_task(mounted.use(Use("nas", "v"), "one"))
         await asyncio.wrap_future(driver.begun)
         using.cancel()
         await settle()
@@ -139,15 +140,27 @@ async def test_what_is_being_mounted_as_its_task_is_stopped_is_unmounted(tmp_pat
         assert [name for name, _ in driver.calls][-2:] == ["VolumeDriver.Mount", "VolumeDriver.Unmount"]
 
 
-async def test_an_anonymous_volume_goes_with_its_task(
-    tmp_path: Path, plugin: VolumePluginServer, drivers: VolumeDrivers
-) -> None:
-    plugged = mounts(tmp_path, drivers)
-    place = await plugged.use(Use("nas", "t1-abc", anonymous=True), {}, "t1")
-    await plugged.leave("t1")
-    assert place.is_dir()
-    await plugged.remove_of("t1")
-    assert not place.exists() and plugin.asked("VolumeDriver.Remove") == [{"Name": "t1-abc"}]
+class LaxDriver(VolumePluginServer):
+    """Responds as Go's decoder allows: with keys in any case, and null for what is unset."""
+
+    def answer(self, method: str, body: dict[str, Any]) -> dict[str, Any]:
+        return {
+            "Plugin.Activate": {"implements": ["VolumeDriver"]},
+            "VolumeDriver.Capabilities": {"capabilities": {"scope": "global"}},
+            "VolumeDriver.List": {"volumes": [{"name": "a", "Mountpoint": None}], "Err": None},
+            "VolumeDriver.Get": {"volume": {"NAME": "a", "mountPoint": "/mnt/a", "Status": None}},
+            "VolumeDriver.Mount": {"mountpoint": "/mnt/a"},
+        }.get(method, {"err": "not allowed"})
+
+
+async def test_responses_are_decoded_as_go_does(tmp_path: Path) -> None:
+    with LaxDriver(tmp_path / "nas.sock", tmp_path):
+        (plugin,) = await VolumeDrivers((tmp_path,), FakeClock()).all()
+        assert await plugin.list() == [PluginVolume("a")]
+        assert await plugin.get("a") == PluginVolume("a", "/mnt/a")
+        assert (await plugin.mount("a", "t1"), await plugin.is_global()) == ("/mnt/a", True)
+        with pytest.raises(SwarmError, match="not allowed"):
+            await plugin.remove("a")
 
 
 async def test_what_a_plugin_says_reaches_the_user(
@@ -155,7 +168,7 @@ async def test_what_a_plugin_says_reaches_the_user(
 ) -> None:
     plugin.faults["VolumeDriver.Mount"] = "quota exceeded"
     with pytest.raises(SwarmError, match="the volume driver nas says: quota exceeded"):
-        await mounts(tmp_path, drivers).use(Use("nas", "a"), {}, "t1")
+        await mounts(tmp_path, drivers).use(Use("nas", "a"), "t1")
 
 
 async def test_a_plugin_that_is_away_is_tried_again_for_half_a_minute(tmp_path: Path) -> None:

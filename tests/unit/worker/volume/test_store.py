@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.volume.store import Volumes, anonymous_name
+from swarmpy.worker.volume.store import Volumes
 from tests.support.clock import FakeClock
 
 
@@ -76,22 +76,6 @@ def test_removing_one_takes_its_data_and_no_other(volumes: Volumes) -> None:
         volumes.remove("one")
 
 
-def test_an_anonymous_one_that_another_task_mounts_stays(volumes: Volumes) -> None:
-    name = anonymous_name("t1", "/a")
-    volumes.ensure(name, task_id="t1")
-    volumes.ensure(name)  # as `--volumes-from` asks for it
-    volumes.remove_of("t1")
-    assert volumes.data(name).is_dir()
-
-
-def test_anonymous_ones_go_with_their_task(volumes: Volumes) -> None:
-    for task_id, target in (("t1", "/a"), ("t1", "/b"), ("t2", "/a")):
-        volumes.ensure(anonymous_name(task_id, target), task_id=task_id)
-    volumes.ensure("t1-mine")  # a user's, of an unlucky name
-    volumes.remove_of("t1")
-    assert [volume.task_id for volume in volumes.list()] == ["", "t2"]
-
-
 def begun(volumes: Volumes, name: str) -> Path:
     """Return where a volume's first content is put, with some of it there."""
     volumes.ensure(name)
@@ -116,6 +100,16 @@ def test_the_first_content_is_put_once_and_whole(volumes: Volumes) -> None:
     assert (data.stat().st_mode & 0o777, data.stat().st_ino) == (0o750, mounted)
     assert volumes.begin_to_fill("new") is None
     assert sorted(path.name for path in data.parent.iterdir()) == ["_data", "volume.json"]
+
+
+def test_an_empty_volume_is_filled_again_only_for_a_new_container(volumes: Volumes) -> None:
+    volumes.ensure("data")
+    volumes.begin_to_fill("data")
+    volumes.end_to_fill("data")
+    assert volumes.begin_to_fill("data") is None
+    assert volumes.begin_to_fill("data", again=True) is not None
+    (volumes.data("data") / "file").touch()
+    assert volumes.begin_to_fill("data", again=True) is None
 
 
 def test_what_came_after_an_interrupted_filling_is_kept(volumes: Volumes) -> None:

@@ -24,7 +24,7 @@ class FakeContainers:
     def __init__(self, root: Path) -> None:
         self._root = root
 
-    async def stat(self, ref: str, path: str, *, follow: bool) -> FileStat:
+    async def stat(self, ref: str, path: str, *, follow: bool = False) -> FileStat:
         return FileStat(name=Path(path).name, directory=(self._root / path.lstrip("/")).is_dir())
 
     async def copy_in(self, ref: str, path: str, pieces: AsyncIterator[bytes], *, owners: bool = False) -> None:

@@ -6,10 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.container.sources import IdFile, make_directories, with_mounts
+from swarmpy.cli.container.sources import IdFile, make_directories
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import ContainerConfig
-from swarmpy.model.spec import ContainerSpec, Mount, TaskSpec
 
 
 def test_missing_directories_are_made(tmp_path: Path) -> None:
@@ -27,12 +25,6 @@ def test_what_cannot_be_looked_at_is_for_the_node_to_find() -> None:
 def test_a_directory_never_takes_the_place_of_dockers_socket() -> None:
     make_directories(["/var/lib/docker/swarmpy-makes-none:/x"])
     assert not Path("/var/lib/docker/swarmpy-makes-none").exists()
-
-
-def test_an_own_mount_comes_before_another_containers() -> None:
-    own, other = Mount(source="own", target="/a"), (Mount(source="b", target="/a"), Mount(source="c", target="/c"))
-    config = ContainerConfig(task=TaskSpec(container=ContainerSpec(mounts=(own,))))
-    assert [mount.source for mount in with_mounts(config, other).task.container.mounts] == ["own", "c"]
 
 
 def test_the_file_of_an_id_is_new(tmp_path: Path) -> None:

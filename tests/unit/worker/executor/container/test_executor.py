@@ -146,7 +146,7 @@ async def test_what_a_users_container_runs_is_written_down_once_and_for_all(
 async def test_a_file_server_that_is_away_holds_up_one_task_alone(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     answers, exists = threading.Event(), Path.exists
     monkeypatch.setattr(Path, "exists", lambda path: answers.wait() if str(path) == "/away" else exists(path))
-    monkeypatch.setattr("swarmpy.worker.executor.container.preparation.SOURCES_S", 0.0)
+    monkeypatch.setattr("swarmpy.worker.executor.container.mount_setup.SOURCES_S", 0.0)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
     try:
         with pytest.raises(SwarmError, match="does not answer within 0 s: /away"):

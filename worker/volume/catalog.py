@@ -1,0 +1,306 @@
+"""The node's volumes by name, across all drivers: finds, creates, reconfigures and removes them.
+
+A name belongs to one driver. Every change to a name holds that name's lock, so a volume is never removed between the
+moment a new container finds it and the moment that container counts as its user.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, NamedTuple
+from weakref import WeakValueDictionary
+
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.cancelling import finish
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, not_found, precondition
+from swarmpy.ids import short_id
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.volume import LOCAL
+from swarmpy.worker.file_trees import over_tree
+from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
+from swarmpy.worker.volume.plugins.records import PluginRecords
+from swarmpy.worker.volume.store import Volume, Volumes
+from swarmpy.worker.volume.users import VolumeUsers
+
+if TYPE_CHECKING:
+    from swarmpy.worker.volume.plugins.protocol import VolumePlugin
+
+_log = structlog.get_logger()
+
+
+class Located(NamedTuple):
+    """A volume and its directory on the node, which some plugins leave empty while it is not mounted."""
+
+    volume: Volume
+    mountpoint: str
+
+
+class VolumeCatalog:
+    """Used from one event loop."""
+
+    def __init__(self, local: Volumes, drivers: VolumeDrivers, users: VolumeUsers, clock: Clock) -> None:
+        self.local = local
+        self.drivers = drivers
+        self.users = users
+        self.records = PluginRecords(local.state_dir)
+        self._clock = clock
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def find(self, name: str) -> Located | None:
+        """Return the local volume of that name, or else a plugin's.
+
+        Raises:
+            SwarmError: UNAVAILABLE, a plugin that may have it does not respond.
+        """
+        if (volume := await asyncio.to_thread(self.local.find, name)) is not None:
+            return Located(volume, str(self.local.place(volume)))
+        if (record := await asyncio.to_thread(self.records.get, name)) is not None:
+            if (found := await self._find_recorded(record)) is not None:
+                return found
+            await asyncio.to_thread(self.records.remove, name)  # it was removed elsewhere
+        failure: SwarmError | None = None
+        for plugin in await self.drivers.all():
+            try:
+                described = await plugin.get(name, briefly=True)
+            except SwarmError as error:
+                failure = error
+                continue
+            if described is not None:
+                return Located(Volume(name=name, driver=plugin.name), described.mountpoint)
+        if failure is not None:
+            raise failure
+        return None
+
+    async def _find_recorded(self, record: Volume) -> Located | None:
+        try:
+            plugin = self.drivers.get(record.driver)
+            described = await plugin.get(record.name, briefly=True)
+            if described is None:
+                # A plugin reports a missing volume like any other error, such as a storage outage. The list is proof.
+                described = next((one for one in await plugin.list() if one.name == record.name), None)
+        except SwarmError as error:
+            raise SwarmError(
+                Code.UNAVAILABLE,
+                f"volume {record.name} belongs to the driver {record.driver}, but {error.message}; start the plugin,"
+                f" or forget the volume with `swarmpy volume rm --force {record.name}`",
+            ) from error
+        return None if described is None else Located(record, described.mountpoint)
+
+    async def provide(self, wanted: Volume, *, update: bool = False) -> Volume:
+        """Return the volume that a mount asks for, created if it is missing, with the options that the mount gives.
+
+        Args:
+            wanted: an empty `driver` accepts any driver, and creates a local volume.
+            update: whether changed options also become those of later mounts that give none.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION, the volume exists and cannot be what is asked for; UNAVAILABLE, a plugin
+                that may have it does not respond; NOT_FOUND, the node has no such driver.
+        """
+        async with self._lock(wanted.name):
+            found = await self._ensure(wanted)
+            if found.driver:
+                _check_plugin_options(found, wanted)
+                return found
+            return await self._with_options(found, wanted, update=update)
+
+    async def create(self, wanted: Volume) -> Volume:
+        """Return the volume, created if it is missing. Unlike `provide`, never changes the options of one."""
+        async with self._lock(wanted.name):
+            found = await self._ensure(wanted)
+        if wanted.options and wanted.options != found.options:
+            raise SwarmError(
+                Code.ALREADY_EXISTS,
+                f"volume {wanted.name} already exists with other options: remove it first, or choose another name",
+            )
+        return found
+
+    async def _ensure(self, wanted: Volume) -> Volume:
+        if wanted.driver not in ("", LOCAL):
+            return await self._ensure_in_plugin(self.drivers.get(wanted.driver), wanted)
+        if wanted.task_id:
+            return await self._ensure_local(wanted)  # no plugin can have a name that this node has just made up
+        if wanted.driver == LOCAL and await asyncio.to_thread(self.records.get, wanted.name) is None:
+            return await self._ensure_local(wanted)
+        found = await self.find(wanted.name)
+        if found is None and not wanted.driver:
+            await self._refuse_silent_plugins(wanted.name)
+        if found is None or not found.volume.driver:
+            return await self._ensure_local(wanted)
+        if wanted.driver or wanted.options:
+            raise _other_driver(found.volume, LOCAL)
+        return await self._recorded(found.volume)
+
+    async def _ensure_local(self, wanted: Volume) -> Volume:
+        return await asyncio.to_thread(
+            self.local.ensure,
+            wanted.name,
+            labels=wanted.labels,
+            options=wanted.options,
+            task_id=wanted.task_id,
+            shared=wanted.shared,
+        )
+
+    async def _refuse_silent_plugins(self, name: str) -> None:
+        if silent := await self.drivers.silent():
+            raise SwarmError(
+                Code.UNAVAILABLE,
+                f"volume {name} may belong to the plugin {silent[0]}, which does not respond: start the plugin, remove"
+                f" its socket or file, or create the volume with `swarmpy volume create --driver {LOCAL} {name}`",
+            )
+
+    async def _ensure_in_plugin(self, plugin: VolumePlugin, wanted: Volume) -> Volume:
+        if (local := await asyncio.to_thread(self.local.find, wanted.name)) is not None:
+            raise _other_driver(local, plugin.name)
+        record = await asyncio.to_thread(self.records.get, wanted.name)
+        if record is not None and record.driver != plugin.name:
+            if await self._find_recorded(record) is not None:
+                raise _other_driver(record, plugin.name)
+            record = None
+        new = replace(wanted, driver=plugin.name, created_at=self._clock.now())
+        if await plugin.get(wanted.name) is None:
+            await finish(self._create_in_plugin(plugin, new, record))
+            return new
+        if record is None:
+            return await self._recorded(new)
+        if wanted.options and not record.options:  # the first that this node learns of them
+            record = replace(record, options=wanted.options)
+            await asyncio.to_thread(self.records.save, record)
+        return record
+
+    async def _create_in_plugin(self, plugin: VolumePlugin, volume: Volume, former: Volume | None) -> None:
+        if former is None and volume.task_id:
+            await asyncio.to_thread(self.records.save, volume)  # first, so that a sweep finds it after a crash
+        await plugin.create(volume.name, volume.options)
+        await asyncio.to_thread(self.records.save, volume)
+
+    async def _recorded(self, volume: Volume) -> Volume:
+        if await asyncio.to_thread(self.records.get, volume.name) != volume:
+            await asyncio.to_thread(self.records.save, volume)
+        return volume
+
+    async def _with_options(self, found: Volume, wanted: Volume, *, update: bool) -> Volume:
+        """Return a local volume with the options of a mount. Containers that run with the former ones keep them."""
+        if wanted.options == found.options:
+            return found
+        if not wanted.options:
+            # Most mounts without options refer to the volume by name. Only the stack that declared it can drop them.
+            if update and found.labels.get(STACK_LABEL, "") == wanted.labels.get(STACK_LABEL):
+                raise precondition(
+                    f"volume {found.name} mounts {found.options['device']} on this node, but the stack no longer gives"
+                    " it driver_opts: restore them, declare the volume external, or remove the stack and the volume"
+                )
+            return found
+        if not found.options:
+            users = (await self.users.usage()).by_path.get(str(self.local.place(found)), ())
+            if users or not await asyncio.to_thread(self.local.is_empty, found.name):
+                state = f"is used by {_some(users)}" if users else "holds data"
+                raise precondition(
+                    f"volume {found.name} {state} on this node's disk, which the new driver options would hide: give"
+                    " the new volume another name, or copy the data and remove the volume"
+                )
+        elif not update:
+            return found.with_options(wanted.options)
+        _log.info("volume_options_changed", volume=found.name)
+        return await asyncio.to_thread(self.local.set_options, found.name, wanted.options)
+
+    async def remove(self, name: str, *, ignoring: Collection[str] = (), force: bool = False) -> None:
+        """Delete a volume with its data.
+
+        Args:
+            ignoring: containers that are being removed, and so do not count as users.
+            force: forget a volume whose plugin does not respond; its data stays with the plugin.
+
+        Raises:
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION, containers use it, or its plugin refuses; UNAVAILABLE.
+        """
+        async with self._lock(name):
+            try:
+                found = await self.find(name)
+            except SwarmError:
+                if not force or (record := await asyncio.to_thread(self.records.get, name)) is None:
+                    raise
+                await self._refuse_used(Located(record, ""), ignoring)
+                await asyncio.to_thread(self.records.remove, name)
+                return
+            if found is None:
+                raise not_found(f"there is no volume {name!r} on this node")
+            await self._refuse_used(found, ignoring)
+            if found.volume.driver:
+                await self.drivers.get(found.volume.driver).remove(name)
+                await asyncio.to_thread(self.records.remove, name)
+            else:
+                await over_tree(self.local.remove, name)
+
+    async def _refuse_used(self, found: Located, ignoring: Collection[str]) -> None:
+        if users := (await self.users.usage()).of(*found).difference(ignoring):
+            raise precondition(f"volume {found.volume.name} is in use by {_some(users)}: remove what uses it first")
+
+    async def remove_unused(self, names: Iterable[str], *, ignoring: Collection[str]) -> None:
+        """Delete the anonymous volumes of a container that is being removed. One that cannot be deleted stays."""
+        for name in names:
+            try:
+                await self.remove(name, ignoring=ignoring)
+            except SwarmError as error:
+                if error.code is not Code.NOT_FOUND:
+                    _log.info("anonymous_volume_kept", volume=name, reason=error.message)
+
+    async def remove_of(self, task_id: str) -> None:
+        """Delete the anonymous volumes of a service's task; those that other containers use stay for good."""
+        if owned := await asyncio.to_thread(self._owned_by, task_id):
+            await self.remove_unused([volume.name for volume in owned], ignoring=(task_id,))
+            await self.keep_of(task_id)
+
+    async def keep_of(self, task_id: str) -> None:
+        """Make the anonymous volumes of a task outlive it.
+
+        Raises:
+            SwarmError: the disk is full or cannot be written.
+        """
+        for volume in await asyncio.to_thread(self._owned_by, task_id):
+            async with self._lock(volume.name):
+                if volume.driver:
+                    await asyncio.to_thread(self.records.save, replace(volume, shared=True))
+                else:
+                    await asyncio.to_thread(self.local.share, volume.name)
+
+    async def owners(self) -> set[str]:
+        """Return the ids of the tasks whose anonymous volumes are to be deleted with them."""
+        volumes = await asyncio.to_thread(lambda: [*self.local.list(), *self.records.list()])
+        return {volume.task_id for volume in volumes if volume.task_id and not volume.shared}
+
+    def _owned_by(self, task_id: str) -> list[Volume]:
+        volumes = (*self.local.list(f"{task_id}-*"), *self.records.list())
+        return [volume for volume in volumes if volume.task_id == task_id and not volume.shared]
+
+    def _lock(self, name: str) -> asyncio.Lock:
+        return self._locks.setdefault(name, asyncio.Lock())
+
+
+def _check_plugin_options(found: Volume, wanted: Volume) -> None:
+    """Refuse changed options: the plugin protocol has no call that applies them to an existing volume."""
+    if wanted.options and wanted.options != found.options:
+        names = sorted(
+            key for key in {*wanted.options, *found.options} if wanted.options.get(key) != found.options.get(key)
+        )
+        raise precondition(
+            f"volume {found.name} was created with other driver options ({', '.join(names)}), and its driver"
+            f" {found.driver} cannot change them: restore them, leave all of them out, or use another volume name"
+        )
+
+
+def _other_driver(found: Volume, driver: str) -> SwarmError:
+    return precondition(
+        f"volume {found.name} already exists with the driver {found.driver or LOCAL}, not {driver}: give the new volume"
+        " another name, or copy the data and remove the volume"
+    )
+
+
+def _some(users: Collection[str]) -> str:
+    shown = ", ".join(map(short_id, sorted(users)[:3]))
+    rest = f" and {len(users) - 3} more" if len(users) > 3 else ""
+    return f"container{'s' if len(users) > 1 else ''} {shown}{rest}"

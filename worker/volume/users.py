@@ -1,0 +1,85 @@
+"""The containers that use each volume. Derived on demand, so there is no reference count that a crash could spoil."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Protocol
+
+from swarmpy.errors import SwarmError
+from swarmpy.model.states import MountType
+from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.containerd.types import Container
+from swarmpy.worker.loop_turns import spread
+from swarmpy.worker.machine.node import NodeFacts
+from swarmpy.worker.templates import expand
+from swarmpy.worker.volume.store import Volume
+
+
+class ContainerRecords(Protocol):
+    """See `swarmpy.worker.containerd.containers.Containers`."""
+
+    async def list(self, *filters: str) -> tuple[Container, ...]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """Container ids by the directory that they mount and by the volume name that they ask for, and all ids."""
+
+    by_path: Mapping[str, Collection[str]]
+    by_name: Mapping[str, Collection[str]]
+    container_ids: Collection[str]
+
+    def of(self, volume: Volume, mountpoint: str) -> set[str]:
+        """Return the containers that use a volume, running or not."""
+        owner = [volume.task_id] if volume.task_id in self.container_ids else []
+        return {*self.by_path.get(mountpoint, ()), *self.by_name.get(volume.name, ()), *owner}
+
+
+class VolumeUsers:
+    """Reads volume usage from containerd's records and, for containers that were never started, from their specs."""
+
+    def __init__(
+        self, containers: ContainerRecords, tasks: Callable[[], Iterable[Assignment]], node: Callable[[], NodeFacts]
+    ) -> None:
+        """
+        Args:
+            tasks: returns the containers that this node is to have, of services and of users, started or not.
+        """
+        self._containers = containers
+        self._tasks = tasks
+        self._node = node
+
+    async def usage(self) -> Usage:
+        """Return the current usage.
+
+        Raises:
+            SwarmError: UNAVAILABLE, containerd is not reachable.
+        """
+        by_path, by_name = defaultdict[str, set[str]](set), defaultdict[str, set[str]](set)
+        for container in await self._containers.list():
+            for source in _sources(container):
+                by_path[source].add(container.id)
+        node, container_ids = self._node(), set()
+        async for task in spread(self._tasks()):
+            container_ids.add(task.id)
+            for name in _volume_names(task, node):
+                by_name[name].add(task.id)
+        return Usage(by_path, by_name, container_ids)
+
+
+def _sources(container: Container) -> Collection[str]:
+    mounts = container.spec.get("mounts")
+    if not isinstance(mounts, list):
+        return ()
+    return {str(mount["source"]) for mount in mounts if isinstance(mount, dict) and "source" in mount}
+
+
+def _volume_names(task: Assignment, node: NodeFacts) -> Collection[str]:
+    """Return the names of the volumes that a task asks for; none if its templates are invalid, as it cannot run."""
+    mounts = task.version.task.container.mounts
+    try:
+        return {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME} - {""}
+    except SwarmError:
+        return ()
