@@ -25,8 +25,7 @@ help: ## List what can be done
 $(STAMP): pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || \
 		{ echo "make: $(PYTHON) is not there, or older than Python 3.11: install that, and say PYTHON=python3.11"; exit 1; }
-	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "make: Python has no venv: install the Debian package python3-venv"; exit 1; }
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@test -x $(BIN)/pip || scripts/make_venv.sh $(PYTHON) $(VENV)
 	@echo "installing into $(VENV) ..."
 	@$(BIN)/pip install --quiet --disable-pip-version-check --constraint constraints.txt \
 		--config-settings editable_mode=compat --editable '.[dev]'
@@ -37,7 +36,7 @@ dev: $(STAMP) ## Make .venv with everything in it
 demo: $(STAMP) ## Start a cluster of five nodes on this machine and show what it does (KEEP=1 leaves it running)
 	@$(BIN)/python -m scripts.demo $(if $(filter-out 0,$(KEEP)),--keep) $(if $(DEMO_PORT),--port $(DEMO_PORT))
 
-test: $(STAMP) ## Run all tests, JOBS=6 at a time (what needs root or a missing program is skipped, saying so)
+test: $(STAMP) ## Run all tests, JOBS=6 at a time (the last line names what would enable the skipped ones)
 	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -q
 
 e2e: $(STAMP) ## Run only the tests with real processes
