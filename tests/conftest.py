@@ -14,13 +14,11 @@ from typing import Any, Final
 
 import pytest
 import structlog
-from hypothesis import HealthCheck, settings
-from hypothesis.internal.conjecture import providers
-from hypothesis.internal.constants_ast import Constants
+from hypothesis import HealthCheck, is_hypothesis_test, settings
 
+from scripts.cluster.fork_server import import_project
 from scripts.cluster.forks import shared_server
 from scripts.cluster.run import a_run
-from tests.support.needs import SEARCH_PATH
 from tests.support.needs_plugin import NeedsPlugin
 
 ROOT: Final = Path(__file__).parent.parent
@@ -31,10 +29,6 @@ settings.register_profile(
 )
 settings.register_profile("soak", deadline=None, max_examples=2000, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
-
-# Hypothesis would read every module for constants to try: ten seconds in each process, and other examples with each
-# module that happens to be loaded.
-providers._get_local_constants = Constants
 
 # Few tests run containers, and those say so (tests/support/container_node.py); all other nodes need none.
 os.environ.setdefault("SWARMPY_CONTAINERD", "off")
@@ -58,13 +52,23 @@ sys.dont_write_bytecode = False
 def pytest_configure(config: pytest.Config) -> None:
     """Have the tests be one run, which leaves nothing but pytest's own directories: these are to be looked at."""
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", tempfile.gettempdir())
-    os.environ["PATH"] = SEARCH_PATH
-    config.pluginmanager.register(NeedsPlugin())
+    trust_checkout()
     stack = contextlib.ExitStack()
     config.add_cleanup(stack.close)
     stack.enter_context(a_run(in_memory=not os.environ.get("SWARMPY_ON_DISK")))
+    programs = Path(tempfile.mkdtemp(prefix="path-"))
+    programs.chmod(0o755)  # for tasks that run as other users
+    config.pluginmanager.register(NeedsPlugin(programs))
     if config.getoption("dist", "no") != "no":
         stack.enter_context(shared_server())
+
+
+def trust_checkout() -> None:
+    """Let git read this checkout even if another user owns it, as with `sudo make test` or a mounted clone."""
+    count = int(os.environ.get("GIT_CONFIG_COUNT") or 0)
+    os.environ[f"GIT_CONFIG_KEY_{count}"] = "safe.directory"
+    os.environ[f"GIT_CONFIG_VALUE_{count}"] = str(ROOT.resolve())
+    os.environ["GIT_CONFIG_COUNT"] = str(count + 1)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -77,6 +81,22 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
         return (yield)
     finally:
         gc.freeze()
+        gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Pause garbage collection while pytest parses the source of a failure, to work around CPython's gh-106905.
+
+    Collecting a failed asyncio task logs its traceback, which calls `ast.parse` inside pytest's own `ast.parse`.
+    Before Python 3.11.8 that raises SystemError and aborts the whole run.
+    """
+    if sys.version_info >= (3, 11, 8) or not gc.isenabled():
+        return (yield)
+    gc.disable()
+    try:
+        return (yield)
+    finally:
         gc.enable()
 
 
@@ -93,3 +113,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Have long modules begin first where processes share the tests, so that none of them is left alone at the end."""
     if config.getoption("dist", "no") != "no" or hasattr(config, "workerinput"):
         items.sort(key=lambda item: ("e2e" not in item.keywords, "slow" not in item.keywords))
+    # Hypothesis draws examples from the constants of loaded modules. With all of them loaded, a property gets the same
+    # examples whichever tests ran before it.
+    if any(isinstance(item, pytest.Function) and is_hypothesis_test(item.obj) for item in items):
+        import_project()

@@ -6,6 +6,7 @@ import ast
 import functools
 import re
 import subprocess
+import tempfile
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -132,13 +133,13 @@ THIRD_PARTY: Final = frozenset({"grpc", "google", "msgspec", "structlog", "async
 
 def files(pattern: str) -> Iterator[Path]:
     """Yield the project's own files of that kind; not generated ones."""
-    listed = subprocess.run(
-        ["git", "ls-files", "--cached", "--others", "--exclude-standard", pattern],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=True,
-    )
+    with tempfile.TemporaryDirectory() as empty:
+        git = ["git"]
+        if not (ROOT / ".git").exists():  # an unpacked archive: an empty repository applies .gitignore just as well
+            subprocess.run(["git", "init", "--quiet", "--bare", empty], capture_output=True, check=True)
+            git += [f"--git-dir={empty}", f"--work-tree={ROOT}"]
+        command = [*git, "ls-files", "--cached", "--others", "--exclude-standard", pattern]
+        listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
     for name in listed.stdout.split():
         path = ROOT / name
         if not any(folder in name for folder in GENERATED) and path.exists():

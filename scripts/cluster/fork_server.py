@@ -15,7 +15,7 @@ import selectors
 import signal
 import socket
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -87,18 +87,17 @@ def _become(request: dict[str, Any], streams: Sequence[int]) -> NoReturn:
         os._exit(os.EX_SOFTWARE)  # a program does not return
 
 
-def _modules() -> Iterator[str]:
-    """Give the names of all modules of the project but those that are programs."""
+def import_project() -> None:
+    """Import every module of the project, except those that are programs."""
     package = importlib.import_module(_PACKAGE)
     for module in pkgutil.walk_packages(package.__path__, f"{_PACKAGE}."):
         if not module.name.endswith(".__main__"):
-            yield module.name
+            importlib.import_module(module.name)
 
 
 def main(descriptor: int) -> None:
     """Serve those who send to a socket of datagrams."""
-    for name in _modules():
-        importlib.import_module(name)
+    import_project()
     continuing.install(Path(sys.modules[_PACKAGE].__path__[0]).parent)
     huge_pages.collapse()
     with socket.socket(fileno=descriptor) as asked:

@@ -198,6 +198,7 @@ async def test_a_user_that_the_image_has_not_is_refused(worker: RigWorker) -> No
     assert "no user 'nobody-here'" in (await worker.state_of("who", REJECTED)).error
 
 
+@pytest.mark.needs("tini")
 async def test_user_groups_init_terminal_and_read_only_root(worker: RigWorker) -> None:
     text = await said(
         worker,

@@ -168,6 +168,7 @@ async def test_an_image_of_a_bare_file_tree(docker: Docker) -> None:
     assert "No such image: tree:1" in (await docker("rmi tree:1")).err
 
 
+@pytest.mark.needs("ps")
 async def test_processes_in_the_columns_that_were_asked_for(docker: Docker) -> None:
     await docker("run -d --name columns box sleep 1000")
     titles, row = (await docker("top columns -o pid,args")).out.splitlines()

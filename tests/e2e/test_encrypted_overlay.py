@@ -10,7 +10,7 @@ import pytest
 from swarmpy.docker_names import task_host
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, service
 
-pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "ipsec")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "ipsec", "nft")]
 
 IP = 0x0800
 UDP, ESP = 17, 50

@@ -12,7 +12,7 @@ import pytest
 
 from scripts.cluster import Cluster
 
-pytestmark = [pytest.mark.e2e, pytest.mark.needs("root")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("loop", "mkfs.ext4")]
 DISK_BYTES = 1 << 30
 
 

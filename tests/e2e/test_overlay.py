@@ -24,7 +24,7 @@ from swarmpy.model.task import Task
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, counts, service
 from tests.support.swarm import whoami
 
-pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "nft")]
 
 OUTSIDE: Final = "10.99.0.1"
 PUBLISHED: Final = 8080

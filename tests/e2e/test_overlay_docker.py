@@ -17,7 +17,7 @@ from swarmpy.docker_names import task_host
 from swarmpy.model.spec import EndpointSpec, PortSpec
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, service
 
-pytestmark = [pytest.mark.e2e, pytest.mark.needs("dockerd")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("dockerd", "nft", "sysctl")]
 
 PUBLISHED: Final = 8080
 WITH_RULES: Final = ("--iptables=true", "--ip6tables=false", "--storage-driver=vfs", "--bip=172.31.255.1/24")

@@ -27,7 +27,7 @@ from tests.support.load import Load
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, counts, service
 from tests.support.swarm import TARGET, whoami, with_env
 
-pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers")]
+pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers", "nft")]
 
 REPLICAS: Final = 4
 SOON_S: Final = 2.0

@@ -34,7 +34,7 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.xdist_group("publish_driver_hosts"),
-    pytest.mark.needs("containers"),
+    pytest.mark.needs("containers", "nft"),
 ]
 
 PORT, WEB_PORT, HOST_PORT, OWN_PORT = 8390, 8391, 8392, 8393

@@ -12,7 +12,7 @@ import pytest
 from tests.support.netlab import Lab
 from tests.support.pages import ROOT, blocks
 
-pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables", "curl")]
 
 
 def test_a_node_of_your_own(tmp_path: Path) -> None:

@@ -78,7 +78,7 @@ def test_a_start_that_fails_says_why(node: NodeProcess) -> None:
 
 
 def test_a_task_gets_what_was_asked_for_and_nothing_else(node: NodeProcess) -> None:
-    script = "umask; pwd; ulimit -n; cat /proc/self/oom_score_adj; ls /proc/self/fd; env | sort; ps -o sid= -p $$"
+    script = "umask; pwd; ulimit -n; cat /proc/self/oom_score_adj; ls /proc/self/fd; env | sort"
     env = {MARK: node.mark, "PATH": os.environ["PATH"], "ONE": "1"}
     limits = {"nofile": [123, 456]}
     said = output_of(node, script, env=env, cwd="/tmp", umask=0o27, ulimits=limits, oom_score_adj=500).split()

@@ -23,7 +23,7 @@ from tests.support.archives import extract
 from tests.support.heartbeats import PATIENT
 from tests.support.managers import running
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("git-history")]
 OLDER = {features.VARIABLE: "1"}
 RELEASES: Final = {5: "a12943c", 6: "89fe6634"}
 """The commit of each release, by its feature level."""
@@ -73,9 +73,7 @@ async def _is_at(cluster: Cluster, level: int) -> bool:
 def release(level: int, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The sources of the release with this feature level, from the project's history."""
     command = ["git", "archive", RELEASES[level], "swarmpy", "manager", "worker"]
-    packed = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
-    if packed.returncode:
-        pytest.skip(f"this clone does not reach back to {RELEASES[level]}")
+    packed = subprocess.run(command, cwd=ROOT, capture_output=True, check=True)
     directory = tmp_path_factory.mktemp("release")
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:
         extract(tar, directory, only="data")

@@ -14,16 +14,11 @@ from typing import Final
 
 from scripts.cluster import Node
 from scripts.cluster.command_line import Output
-from tests.support.needs import DOCKER_CLIENTS, SEARCH_PATH
+from tests.support.needs import locate
 
-
-def _find(program: str) -> str | None:
-    return shutil.which(program, path=f"{DOCKER_CLIENTS}:{SEARCH_PATH}")
-
-
-DOCKER: Final = _find("docker")
-COMPOSE: Final = _find("docker-compose")
-BUILDX: Final = _find("docker-buildx")
+DOCKER: Final = locate("docker")
+COMPOSE: Final = locate("docker-compose")
+BUILDX: Final = locate("docker-buildx")
 DEADLINE_S: Final = 60.0
 
 
@@ -35,6 +30,13 @@ def config_directory() -> Path:
     for plugin in filter(None, (COMPOSE, BUILDX)):
         (directory / "cli-plugins" / Path(plugin).name).symlink_to(plugin)
     return directory
+
+
+def _check_declared(program: str, line: str) -> None:
+    """The clients are run by their paths, so a test's restricted PATH would not catch an undeclared one."""
+    command = line.partition(" ")[0]
+    name = f"docker-{command}" if command in ("buildx", "compose") else Path(program).name
+    assert "PYTEST_CURRENT_TEST" not in os.environ or shutil.which(name), f'declare @pytest.mark.needs("{name}")'
 
 
 class Docker:
@@ -61,6 +63,7 @@ class Docker:
         self._environ = {"DOCKER_BUILDKIT": "0", "DOCKER_CONFIG": str(config_directory()), **(environ or {})}
 
     async def __call__(self, line: str, stdin: bytes = b"") -> Output:
+        _check_declared(self._program, line)
         pipe = asyncio.subprocess.PIPE
         process = await asyncio.create_subprocess_exec(
             self._program,

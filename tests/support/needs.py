@@ -1,6 +1,6 @@
 """Requirements that tests declare with `@pytest.mark.needs(...)`, and how to meet each.
 
-`python -m tests.support.needs apt` (or `conda`) prints the packages of the table, which `.ci/run` installs.
+For `.ci/run`, `python -m tests.support.needs apt|conda|base` prints the packages of the table, or the base programs.
 """
 
 from __future__ import annotations
@@ -23,7 +23,17 @@ from swarmpy.worker.network.link.ability import why_unsupported
 ROOT: Final = Path(__file__).parents[2]
 DOCKER_CLIENTS: Final = os.environ.get("SWARMPY_DOCKER_CLIENTS", "/opt/docker-clients/bin")
 """The directory with the newest Docker CLI, Compose and buildx. Tests of the Engine API prefer it to PATH."""
-SEARCH_PATH: Final = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin:{DOCKER_CLIENTS}"
+SEARCH_PATH: Final = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
+BASE_PROGRAMS: Final = frozenset(
+    """
+    git make python3 sh bash awk cmp diff find grep gzip sed tar xargs
+    [ base64 basename cat chgrp chmod chown chroot cp cut date dd df dirname du echo env expr false head id ln ls mkdir
+    mkfifo mktemp mv nice nohup printenv printf pwd readlink realpath rm rmdir seq sha256sum sleep sort stat stty sync
+    tail tee test timeout touch tr true truncate tty uname uniq wc whoami yes
+    fallocate findmnt flock fsfreeze losetup mount mountpoint nsenter prlimit setpriv setsid umount unshare
+    """.split()  # noqa: SIM905 (a literal would take a line for each name)
+)
+"""What every test may use: the prerequisites of the project, and programs that a minimal Debian has."""
 
 
 class Source(enum.Enum):
@@ -76,41 +86,67 @@ def _is_root() -> bool:
     return os.geteuid() == 0 and not why_unsupported()
 
 
+def _is_busybox_static() -> bool:
+    """Test images hold busybox without any library; for a static program, ldd fails."""
+    return not _succeeds("sh", "-c", "ldd /bin/busybox")
+
+
 def _has_history() -> bool:
     first_release = "a12943c"
-    return _succeeds("git", "-c", f"safe.directory={ROOT}", "cat-file", "-e", f"{first_release}^{{commit}}")
+    return _succeeds("git", "cat-file", "-e", f"{first_release}^{{commit}}")
 
 
+_IPTABLES: Final = [
+    f"{family}{backend}{tool}"
+    for family in ("iptables", "ip6tables")
+    for backend in ("", "-legacy", "-nft")
+    for tool in ("", "-restore", "-save")
+]
 NEEDS: Final = {
     "root": Need(Source.ROOT, "root with all capabilities", probe=_is_root),
     "git-history": Need(Source.GIT, "its full history", probe=_has_history),
     # Programs
-    "buildah": _apt("buildah", "buildah"),
-    "busybox": _apt("busybox-static", "busybox"),
+    "buildah": Need(Source.APT, "buildah", ("buildah",), includes=("runc", "iptables")),
+    "busybox": Need(Source.APT, "busybox-static", ("busybox",), _is_busybox_static),
     "containerd": _apt("containerd", "containerd", "containerd-shim-runc-v2", "ctr"),
     "crun": _apt("crun", "crun"),
+    "curl": _apt("curl", "curl"),
     "docker": _apt("docker.io", "docker"),
     "docker-buildx": Need(Source.CONDA, "docker-buildx", ("docker-buildx",), includes=("docker",)),
     "docker-compose": Need(Source.CONDA, "docker-compose", ("docker-compose",), includes=("docker",)),
     "docker-registry": _apt("docker-registry", "docker-registry"),
-    "dockerd": Need(Source.APT, "docker.io", ("dockerd",), includes=("containers", "netns")),
+    "dockerd": Need(
+        Source.APT,
+        "docker.io",
+        ("dockerd", "docker-init", "docker-proxy"),
+        includes=("containers", "iptables"),
+    ),
     "ip": _apt("iproute2", "ip", "bridge", "ss", "tc"),
-    "iptables": _apt("iptables", "iptables", "iptables-nft", "iptables-legacy"),
+    "iptables": _apt("iptables", *_IPTABLES),
+    "mkfs.ext4": _apt("e2fsprogs", "mkfs.ext4"),
     "nft": _apt("nftables", "nft"),
-    "ps": _apt("procps", "ps", "pgrep", "sysctl"),
+    "ps": _apt("procps", "ps", "pgrep"),
     "redis-server": _apt("redis-server", "redis-server", "redis-cli"),
     "runc": _apt("runc", "runc"),
+    "sysctl": _apt("procps", "sysctl"),
     "tini": _apt("tini", "tini", "tini-static"),
     "zstd": _apt("zstd", "zstd"),
     # Kernel features
     "fuse": _kernel("FUSE", Path("/dev/fuse").exists),
     "ipsec": _kernel("IPsec (xfrm_user, esp4)", lambda: not why_unencrypted(), "root"),
     "ipv6": _kernel("IPv6", Path("/proc/net/if_inet6").exists),
+    "loop": _kernel("loop devices", Path("/dev/loop-control").exists, "root"),
     "netns": _kernel("network namespaces", can_make_namespaces, "root", "ip"),
     "nftables": _kernel("nf_tables", lambda: _succeeds("unshare", "--net", "nft", "list", "ruleset"), "netns", "nft"),
     # Groups
-    "containers": _group("root", "containerd", "runc", "busybox"),
+    "containers": _group("netns", "containerd", "runc", "busybox"),
 }
+
+
+def locate(program: str) -> str | None:
+    """Return the path of a program, or None if it is not installed."""
+    is_docker_client = program in ("docker", "docker-buildx", "docker-compose")
+    return shutil.which(program, path=f"{DOCKER_CLIENTS}:{SEARCH_PATH}" if is_docker_client else SEARCH_PATH)
 
 
 def expand(names: Iterable[str]) -> set[str]:
@@ -126,7 +162,7 @@ def unmet(*names: str) -> list[str]:
 @functools.cache
 def _is_missing(name: str) -> bool:
     need = NEEDS[name]
-    if not all(shutil.which(program, path=SEARCH_PATH) for program in need.programs):
+    if not all(map(locate, need.programs)):
         return True
     return need.probe is not None and not unmet(*need.includes) and not need.probe()
 
@@ -143,5 +179,8 @@ def remedies(names: Iterable[str]) -> str:
 
 
 if __name__ == "__main__":
-    packages = {need.remedy for need in NEEDS.values() if need.source is Source[sys.argv[1].upper()]}
-    sys.stdout.write("".join(f"{package}\n" for package in sorted(packages)))
+    if sys.argv[1] == "base":
+        words = set(filter(None, map(locate, BASE_PROGRAMS)))
+    else:
+        words = {need.remedy for need in NEEDS.values() if need.source is Source[sys.argv[1].upper()]}
+    sys.stdout.write("".join(f"{word}\n" for word in sorted(words)))

@@ -1,9 +1,15 @@
-"""The pytest plugin behind `@pytest.mark.needs(...)`: skips tests, and ends the run with what would enable them."""
+"""The pytest plugin behind `@pytest.mark.needs(...)`.
+
+It skips tests whose requirements are not met, and ends the run with a line that names what would enable them. A test
+finds only the base programs and those that it declares on PATH, so a missing declaration fails on every machine.
+"""
 
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Generator
+from pathlib import Path
 from typing import Final
 
 import pytest
@@ -15,7 +21,14 @@ _UNMET: Final = "unmet_needs"
 
 
 class NeedsPlugin:
-    def __init__(self) -> None:
+    def __init__(self, directory: Path) -> None:
+        """
+        Args:
+            directory: an empty directory that becomes PATH. Its links change from test to test, so that a node which
+                the tests of a module share sees the programs of the current one.
+        """
+        self._directory = directory
+        self._linked: frozenset[str] = frozenset()
         # SWARMPY_REQUIRE=root,apt: a requirement from one of these sources fails its tests instead of skipping them.
         self._required = {needs.Source[word.upper()] for word in os.getenv("SWARMPY_REQUIRE", "").split(",") if word}
         self._skipped = 0
@@ -26,12 +39,33 @@ class NeedsPlugin:
         declared = {name for marker in item.iter_markers("needs") for name in marker.args}
         if unknown := sorted(declared - needs.NEEDS.keys()):
             pytest.fail(f"unknown requirement {', '.join(unknown)}: add it to tests/support/needs.py", pytrace=False)
-        if unmet := needs.unmet(*declared):
+        os.environ["PATH"] = needs.SEARCH_PATH  # for the probes
+        unmet = needs.unmet(*declared)
+        os.environ["PATH"] = str(self._directory)
+        if unmet:
             reason = f"needs {', '.join(unmet)}: {needs.remedies(unmet)}"
             if any(needs.NEEDS[name].source in self._required for name in unmet):
                 pytest.fail(f"{reason} (SWARMPY_REQUIRE forbids skipping it)", pytrace=False)
             item.user_properties.append((_UNMET, " ".join(unmet)))
             pytest.skip(reason)
+        self._link(needs.BASE_PROGRAMS.union(*(needs.NEEDS[name].programs for name in needs.expand(declared))))
+
+    def _link(self, programs: frozenset[str]) -> None:
+        for program in self._linked - programs:
+            (self._directory / program).unlink(missing_ok=True)
+        for program in programs - self._linked:
+            # The python3 on PATH may be a version manager's script, which needs programs of its own.
+            if path := os.path.realpath(sys.executable) if program == "python3" else needs.locate(program):
+                (self._directory / program).symlink_to(Path(path).absolute())
+        self._linked = programs
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        report = yield
+        if report.failed:
+            declared = " ".join(sorted(self._linked - needs.BASE_PROGRAMS)) or "none"
+            report.sections.append(("Optional programs on PATH (see tests/support/needs.py)", declared))
+        return report
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.skipped and (unmet := dict(report.user_properties).get(_UNMET)):
@@ -41,6 +75,7 @@ class NeedsPlugin:
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> Generator[None]:
         """Wrap the terminal reporter's hook, so that the line comes after pytest's own summary."""
+        os.environ["PATH"] = needs.SEARCH_PATH  # for the clean-up after the run
         yield
         terminal = session.config.pluginmanager.get_plugin("terminalreporter")
         if self._skipped and terminal is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import socket
 import subprocess
@@ -80,7 +81,8 @@ class OverlaySwarm(Swarm):
     def run_in(self, task: Task, *words: str, timeout_s: float = _COMMAND_S) -> subprocess.CompletedProcess[str]:
         """Run a program of busybox inside a task: its files, its network."""
         command = ["nsenter", "--target", str(task.status.pid), "--mount", "--net", "--root", "--wd", "busybox", *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
+        environ = {"PATH": os.defpath}  # it is searched inside the task, too
+        return subprocess.run(command, env=environ, capture_output=True, text=True, timeout=timeout_s, check=False)
 
     def pin(self, task: Task) -> Path:
         """Return where a task's network namespace is pinned."""

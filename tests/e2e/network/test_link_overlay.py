@@ -191,6 +191,7 @@ def test_a_restarted_worker_finds_everything_in_place(hosts: Hosts) -> None:
         again.links.close()
 
 
+@pytest.mark.needs("nft")
 def test_docker_on_the_same_hosts_changes_nothing(hosts: Hosts) -> None:
     one, two = hosts.add(), hosts.add()
     for host in (one, two):

@@ -41,6 +41,7 @@ def on_host(host: Host, *command: str) -> str:
     ).stdout
 
 
+@pytest.mark.needs("nft")
 def test_a_flushed_packet_filter_is_whole_again_at_the_next_look(host: Host) -> None:
     machine = host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), Surroundings()))
     with machine:
@@ -57,6 +58,7 @@ def test_a_flushed_packet_filter_is_whole_again_at_the_next_look(host: Host) -> 
         assert reaches(host.namespace, host.place.namespace("open"), machine.links.gateway().address.ip + 1)
 
 
+@pytest.mark.needs("nft", "sysctl")
 def test_a_machine_that_begins_to_forward_for_others_is_let_at_the_next_look(host: Host) -> None:
     on_host(host, "sysctl", "-qw", "net.ipv4.ip_forward=0")
     with host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), Surroundings())) as machine:

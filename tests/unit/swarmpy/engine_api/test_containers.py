@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Never, Self, cast
@@ -350,31 +348,6 @@ async def test_a_name_with_its_slash_is_found(http: TestClient[Any, Any]) -> Non
     """Clients put what the list calls a container into the path."""
     assert (await said(http, "GET", "/v1.44/containers//web/json?size=0"))[0] == 200
     assert await said(http, "DELETE", "/containers//web?force=1") == (204, None)
-
-
-async def test_processes_are_told_in_the_columns_that_are_asked_for(node: Node, http: TestClient[Any, Any]) -> None:
-    """Also by arguments that are about the processes of a terminal, unless others are named."""
-    async with at_a_terminal() as pid:
-        node.containers.pids = (pid,)
-        for asked in ("-o%20pid,args", "-eo%20pid,comm", "aux"):
-            _, told = await said(http, "GET", f"/containers/web/top?ps_args={asked}")
-            assert [row[told["Titles"].index("PID")] for row in told["Processes"]] == [str(pid)], asked
-
-
-@asynccontextmanager
-async def at_a_terminal() -> AsyncIterator[int]:
-    """Run a process at a terminal of its own; yields its pid."""
-    ours, its = os.openpty()
-    script = f"exec 0<>{os.ttyname(its)}; echo here >&0; exec sleep 60"
-    process = await asyncio.create_subprocess_exec("sh", "-c", script, start_new_session=True)
-    try:
-        await asyncio.to_thread(os.read, ours, 1)
-        yield process.pid
-    finally:
-        process.kill()
-        await process.wait()
-        os.close(its)
-        os.close(ours)
 
 
 async def test_a_browser_attaches_by_websocket(http: TestClient[Any, Any]) -> None:

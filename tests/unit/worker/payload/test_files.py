@@ -72,17 +72,6 @@ async def test_only_permissions_count_in_a_mode(node: Node) -> None:
     assert [found[path].stat().st_mode & 0o7777 for path in ("/a", "/b")] == [0o640, 0o777]
 
 
-@pytest.mark.needs("root")
-async def test_owners_and_modes_are_each_tasks_own(node: Node) -> None:
-    other = FileReference(source="a", payload="a.1", uid="1000", gid="1001", mode=0o640)
-    first, second = await node.provide("one", A), await node.provide("two", other)
-    assert node.fetched == ["a.1"]
-    stat = second["/a"].stat()
-    assert (stat.st_uid, stat.st_gid, stat.st_mode & 0o7777) == (1000, 1001, 0o640)
-    assert first["/a"].stat().st_uid == 0
-    assert second["/a"].read_bytes() == first["/a"].read_bytes()
-
-
 async def test_it_goes_with_the_last_task_that_needs_it(node: Node) -> None:
     await node.provide("one", A)
     await node.provide("two", A, B)

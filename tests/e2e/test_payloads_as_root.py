@@ -1,0 +1,34 @@
+"""The parts of a node's secret and config storage that only root has: file owners, and a tmpfs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from swarmpy.daemon.payloads import forget
+from swarmpy.model.spec import FileReference
+from swarmpy.worker.volume.mounting import mount
+from tests.unit.swarmpy.daemon.test_payloads import filled
+from tests.unit.worker.payload.test_files import A, Node
+
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("root")]
+
+
+async def test_each_task_gets_its_own_owner_and_mode(tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    other = FileReference(source="a", payload="a.1", uid="1000", gid="1001", mode=0o640)
+    first, second = await node.provide("one", A), await node.provide("two", other)
+    assert node.fetched == ["a.1"]
+    stat = second["/a"].stat()
+    assert (stat.st_uid, stat.st_gid, stat.st_mode & 0o7777) == (1000, 1001, 0o640)
+    assert first["/a"].stat().st_uid == 0
+    assert second["/a"].read_bytes() == first["/a"].read_bytes()
+
+
+def test_forgetting_payloads_unmounts_their_tmpfs(tmp_path: Path) -> None:
+    directory = tmp_path / "payloads"
+    directory.mkdir()
+    mount("tmpfs", str(directory), "tmpfs", 0, "")
+    assert forget(str(filled(directory))) == ""
+    assert not list(tmp_path.iterdir())
