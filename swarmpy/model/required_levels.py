@@ -70,6 +70,8 @@ def _task(task: TaskSpec) -> Iterator[Requirement]:
         yield "services with a runtime of their own", features.RUNTIMES
     if any(mount.driver_options for mount in container.mounts):
         yield "services with options of volumes", features.VOLUME_OPTIONS
+    if placement.volume_affinity:
+        yield "services with a volume affinity", features.VOLUME_AFFINITY
     if placement.preferences:
         yield "services with placement preferences", features.PREFERENCES
     if placement.strategy or not all(

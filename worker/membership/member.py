@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 
     from swarmpy.worker.containers.attachments import ManagerCalls
     from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
+    from swarmpy.worker.volume.store import Volumes
 
 log = structlog.get_logger()
 
@@ -156,6 +157,7 @@ class Member:
                 if self._engine.api is not None:
                     group.create_task(self._engine.api.joining.run(self._managers()))
                     group.create_task(self._follow_drivers(self._engine.api.containers.volume_drivers))
+                    group.create_task(self._report_volumes(self._engine.api.containers.volumes))
                 group.create_task(self._lag.measure())
 
     def _figures(self) -> CollectorRegistry:
@@ -203,6 +205,11 @@ class Member:
             new = frozenset(self._engine.reached_subnets()) - self._told_subnets
             if new and self.session.connected_to:
                 self.session.describe_anew(f"the machine reaches {', '.join(sorted(new))} now")
+
+    async def _report_volumes(self, volumes: Volumes) -> None:
+        from swarmpy.worker.volume.inventory import report_local_volumes  # only nodes that run containers need it
+
+        await report_local_volumes(volumes, self._engine.events, self._clock, self.session.report_volumes)
 
     async def _follow_drivers(self, drivers: VolumeDrivers) -> None:
         """Have the managers hear of volume drivers that have come or gone: tasks may wait for one."""

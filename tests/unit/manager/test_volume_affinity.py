@@ -18,6 +18,7 @@ from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, VOLUME_CLAIMS
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec
+from swarmpy.model.required_levels import required_levels
 from swarmpy.model.spec import Mount, Placement, Resources, UpdateConfig
 from swarmpy.model.states import Availability, MountType, NodeState, TaskState, UpdateOrder, VolumeAffinity
 from tests.support.clock import FakeClock
@@ -302,3 +303,8 @@ async def test_existing_services_get_affinity_during_an_upgrade():
         assert swarm.claims() == [("db-1", "c")]
         await swarm.set_node("c", availability=Availability.DRAIN)
         assert swarm.newest().state is TaskState.PENDING
+
+
+def test_an_explicit_affinity_needs_upgraded_managers():
+    assert max(level for _, level in required_levels(database(volume_affinity=VolumeAffinity.REQUIRE))) == 7
+    assert not [level for _, level in required_levels(database(PER_SLOT)) if level > 6]

@@ -1,0 +1,56 @@
+"""Which volumes a node reports as its own."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from swarmpy.worker.events import Events
+from swarmpy.worker.volume.inventory import local_names, report_local_volumes
+from swarmpy.worker.volume.store import Volume, Volumes
+from tests.support.clock import FakeClock
+
+MOUNTINFO = """\
+20 1 8:1 / / rw - ext4 /dev/sda1 rw
+21 20 0:40 / /mnt/shared rw - fuse.glusterfs server:/gv0 rw
+22 21 8:2 / /mnt/shared/disk rw - xfs /dev/sdb rw
+"""
+
+
+def bind(path):
+    return {"type": "none", "o": "bind", "device": path}
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_local"),
+    [
+        ({}, True),
+        ({"options": bind("/srv/db")}, True),
+        ({"options": bind("/mnt/shared-not")}, True),
+        ({"options": bind("/mnt/shared/disk/db")}, True),
+        ({"options": bind("/mnt/shared/db")}, False),
+        ({"options": {"type": "nfs", "device": ":/export"}}, False),
+        ({"options": {"type": "tmpfs", "device": "tmpfs"}}, False),
+        ({"driver": "nas"}, False),
+        ({"task_id": "task"}, False),
+    ],
+)
+def test_only_named_volumes_on_the_nodes_own_disks_are_local(tmp_path, fields, is_local):
+    names = local_names(Volumes(tmp_path, FakeClock()), [Volume(name="db", **fields)], MOUNTINFO)
+    assert names == ({"db"} if is_local else set())
+
+
+async def test_each_change_is_reported(tmp_path):
+    clock = FakeClock()
+    volumes, events, reports = Volumes(tmp_path, clock), Events(clock), asyncio.Queue()
+    volumes.ensure("old")
+    volumes.on_change = lambda action, name, driver: events.happened("volume", action, name)
+    async with asyncio.TaskGroup() as group:
+        reporter = group.create_task(report_local_volumes(volumes, events, clock, reports.put_nowait))
+        assert await reports.get() == {"old"}
+        volumes.ensure("new")
+        assert await reports.get() == {"old", "new"}
+        volumes.remove("old")
+        assert await reports.get() == {"new"}
+        reporter.cancel()

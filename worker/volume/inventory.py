@@ -1,0 +1,73 @@
+"""The list of named volumes whose data is on this node. Managers use it for volume affinity."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable
+from contextlib import aclosing
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
+from swarmpy.model.mounts import NETWORK_FILE_SYSTEMS, is_local_device
+from swarmpy.worker.events import Events
+from swarmpy.worker.volume.mounting import mount_points
+from swarmpy.worker.volume.store import Volume, Volumes
+
+RETRY_S: Final = 1.0
+_MOUNTINFO: Final = Path("/proc/self/mountinfo")
+
+Report = Callable[[Collection[str]], None]
+
+_log = structlog.get_logger()
+
+
+async def report_local_volumes(volumes: Volumes, events: Events, clock: Clock, report: Report) -> None:
+    """Call `report` with the names of all local volumes, now and after each change, until cancelled."""
+    while True:
+        try:
+            await _follow(volumes, events, clock.now(), report)
+        except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
+            _log.warning("volumes_not_listed", reason=str(error))
+            await clock.sleep(RETRY_S)
+
+
+def local_names(volumes: Volumes, candidates: Iterable[Volume], mountinfo: str) -> set[str]:
+    """Return the names of those named volumes that are on neither a plugin nor a network file system.
+
+    No path is touched, so a file server that is down blocks nothing.
+    """
+    lines = reversed(mountinfo.splitlines())
+    types = (line.partition(" - ")[2].partition(" ")[0].removeprefix("fuse.") for line in lines)
+    mounts = [(f"{point.rstrip('/')}/", kind) for point, kind in zip(mount_points(mountinfo), types, strict=True)]
+
+    def is_local(volume: Volume) -> bool:
+        path = volume.options.get("device", "") if volume.options else str(volumes.data(volume.name))
+        file_system = next((kind for point, kind in mounts if f"{path}/".startswith(point)), "")
+        return is_local_device(volume.options.get("type", ""), path) and file_system not in NETWORK_FILE_SYSTEMS
+
+    return {volume.name for volume in candidates if not volume.driver and not volume.is_anonymous and is_local(volume)}
+
+
+async def _follow(volumes: Volumes, events: Events, since: float, report: Report) -> None:
+    names = await asyncio.to_thread(lambda: _read_local_names(volumes, volumes.list()))
+    report(frozenset(names))
+    async with aclosing(events.follow(since, 0.0)) as changes:
+        async for event in changes:
+            if event.kind != "volume" or event.action not in ("create", "destroy"):
+                continue
+            if await asyncio.to_thread(_is_local, volumes, event.id) != (event.id in names):
+                names ^= {event.id}
+                report(frozenset(names))
+
+
+def _is_local(volumes: Volumes, name: str) -> bool:
+    volume = volumes.find(name)
+    return volume is not None and not volume.is_anonymous and bool(_read_local_names(volumes, [volume]))
+
+
+def _read_local_names(volumes: Volumes, candidates: Iterable[Volume]) -> set[str]:
+    return local_names(volumes, candidates, _MOUNTINFO.read_text(errors="surrogateescape"))
