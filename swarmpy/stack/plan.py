@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 import msgspec
 
+from swarmpy.model.endpoints import services_clash
+from swarmpy.model.job import has_failed
+from swarmpy.model.retries import has_given_up
 from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec import PortSpec, ServiceSpec
+from swarmpy.model.states import UpdateState
+from swarmpy.model.task import Task
+from swarmpy.notation.ports import without_doubles
 from swarmpy.stack.order import StackService, in_order
 from swarmpy.stack.same import ask_the_same
 
@@ -19,20 +26,30 @@ class Action(enum.Enum):
     UPDATE = "update"
     KEEP = "keep"
     REMOVE = "remove"
+    RETRY = "retry"
+    """Send an unchanged spec again, which resumes what the last deploy left unfinished."""
+    RELEASE = "release"
+    """Stop publishing ports that move to another service, which is deployed earlier."""
 
 
 @dataclass(frozen=True)
 class Step:
-    """One thing to do; `service` is the present one, `spec` the one to come."""
+    """One thing to do; `service` is the present one, `spec` the one to come; `reason` says why a retry is due."""
 
     action: Action
     name: str
     service: Service | None = None
     spec: ServiceSpec | None = None
+    reason: str = ""
 
 
-def plan(desired: Sequence[StackService], present: Sequence[Service], *, prune: bool) -> list[Step]:
+def plan(
+    desired: Sequence[StackService], present: Sequence[Service], *, prune: bool, tasks: Iterable[Task] = ()
+) -> list[Step]:
     """Return the steps from the stack's present services to the desired ones: removals, then in order of dependency.
+
+    Args:
+        tasks: those of the present services that run fewer than they should.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, services depend on each other in a circle.
@@ -42,15 +59,63 @@ def plan(desired: Sequence[StackService], present: Sequence[Service], *, prune: 
     removals = [
         Step(Action.REMOVE, name, service) for name, service in sorted(by_name.items()) if prune and name not in wanted
     ]
-    return [*removals, *(_step(service.spec, by_name) for service in in_order(desired))]
+    by_service: defaultdict[str, list[Task]] = defaultdict(list)
+    for task in tasks:
+        by_service[task.service_id].append(task)
+    steps = [_step(service.spec, by_name, by_service) for service in in_order(desired)]
+    return [*removals, *_with_releases(steps)]
 
 
-def _step(spec: ServiceSpec, present: Mapping[str, Service]) -> Step:
+def _step(spec: ServiceSpec, present: Mapping[str, Service], tasks: Mapping[str, Sequence[Task]]) -> Step:
     service = present.get(spec.name)
     if service is None:
         return Step(Action.CREATE, spec.name, spec=spec)
     # A forced update of before is not undone by a deploy that changes nothing.
     task = msgspec.structs.replace(spec.task, force_update=service.spec.task.force_update)
     spec = msgspec.structs.replace(spec, task=task)
-    action = Action.KEEP if ask_the_same(spec, service.spec) else Action.UPDATE
-    return Step(action, spec.name, service, spec)
+    if not ask_the_same(spec, service.spec):
+        return Step(Action.UPDATE, spec.name, service, spec)
+    if reason := _unfinished(service, tasks.get(service.id, ())):
+        return Step(Action.RETRY, spec.name, service, service.spec, reason)
+    return Step(Action.KEEP, spec.name, service, spec)
+
+
+def _unfinished(service: Service, tasks: Sequence[Task]) -> str:
+    """Return why a service will not reach its spec by itself; empty if it will."""
+    if service.spec.mode.kind.is_job:
+        failed = has_failed(service.runs) and service.spec.mode.schedule is None
+        return f"run {service.iteration} failed" if failed else ""
+    if service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
+        return "its update is paused"
+    latest = {task.place: task for task in sorted(tasks, key=lambda task: task.created_at)}
+    held = {task.place for task in tasks if task.is_wanted}
+    lost = [place for place, task in latest.items() if place not in held and has_given_up(task, service.spec.restart)]
+    return f"task {min(lost)} is no longer restarted" if lost else ""
+
+
+def _with_releases(steps: Sequence[Step]) -> Iterator[Step]:
+    """Yield the steps; before one that takes over ports from a service that is updated later, a release of them."""
+    pending = {step.name: step for step in steps if step.action is Action.UPDATE}
+    for step in steps:
+        pending.pop(step.name, None)
+        wanted = [port for port in step.spec.endpoint.ports if port.published] if step.spec else []
+        for holder in pending.values() if wanted else ():
+            assert holder.service is not None, "an update is of a present service"
+            if (spec := _without_ports(holder.service.spec, wanted)) is not None:
+                service = msgspec.structs.replace(holder.service, spec=spec)
+                pending[holder.name] = replace(holder, service=service)
+                yield Step(Action.RELEASE, holder.name, holder.service, spec, f"its port moves to {step.name}")
+        yield step
+
+
+def _without_ports(spec: ServiceSpec, wanted: Sequence[PortSpec]) -> ServiceSpec | None:
+    """Return a spec that only exposes the ports that clash with `wanted`, so that its tasks stay; None if none does."""
+    ports = tuple(
+        PortSpec(port.target, transport=port.transport, app_protocol=port.app_protocol, publish=False)
+        if any(services_clash(port, other) for other in wanted)
+        else port
+        for port in spec.endpoint.ports
+    )
+    if ports == spec.endpoint.ports:
+        return None
+    return msgspec.structs.replace(spec, endpoint=msgspec.structs.replace(spec.endpoint, ports=without_doubles(ports)))

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from swarmpy.model.job import Timetable, started
+from swarmpy.model.job import Timetable, has_failed, started
 from swarmpy.model.schedule import first_after
 from swarmpy.model.service import Service
 from swarmpy.model.states import RunState, TaskState
@@ -19,7 +19,8 @@ KEPT = 3
 
 def with_run(service: Service, before: Service | None = None) -> Service:
     """Return a job that begins anew as the API has it do: for each change, but for a forced one only by a schedule."""
-    if not service.spec.mode.kind.is_job or (before is not None and before.spec == service.spec):
+    is_unchanged = before is not None and before.spec == service.spec and not has_failed(service.runs)
+    if not service.spec.mode.kind.is_job or is_unchanged:
         return service
     schedule = service.spec.mode.schedule
     if schedule is not None:

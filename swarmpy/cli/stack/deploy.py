@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -31,9 +31,15 @@ if TYPE_CHECKING:
     from swarmpy.model.network import Network
     from swarmpy.model.service import Service
     from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.task import Task
     from swarmpy.stack.convert import Converted
     from swarmpy.stack.data import StackData
     from swarmpy.stack.order import StackService
+
+_INTERRUPTED: Final = (
+    "What was sent continues in the background: see `swarmpy stack ps {}`. Deploy again to finish the rest."
+)
+_CHANGES: Final = (Action.CREATE, Action.UPDATE, Action.RETRY)
 
 
 def deploy_stack(
@@ -56,11 +62,11 @@ def deploy_stack(
     Raises:
         SwarmError: a step was refused (those before it stay done), or a service will not converge.
     """
-    sent: list[str] = []
+    sent: list[Step] = []
     data = filled(desired.data)
 
     async def work(client: Client) -> None:
-        present = await present_services(client, name)
+        present, tasks = await present_state(client, name)
         await check_volumes(client, name, desired, present)
         desk = desk_of(client)
         before = {service.name: service.spec for service in present}
@@ -71,22 +77,21 @@ def deploy_stack(
             replace(service, spec=await desk.resolved(service.spec, before.get(service.spec.name)))
             for service in (with_payloads(one, payloads) for one in joined)
         ]
-        outcome: dict[Action, list[Service]] = {action: [] for action in Action}
         with _told(session) as warnings:
             ahead = _Ahead(session, client, services, warnings, detach=detach, quiet=quiet)
-            for step in plan(services, present, prune=prune):
-                if step.action in (Action.CREATE, Action.UPDATE):
+            for step in plan(services, present, prune=prune, tasks=tasks):
+                if step.action in _CHANGES:
                     await ahead.healthy(step.name)
-                done = await _carry_out(session, client, step, desk, warnings)
-                ahead.made[step.name] = done
-                outcome[step.action].append(done)
-                sent.append(step.name)
+                current = replace(step, service=ahead.made.get(step.name, step.service))  # a release has changed it
+                ahead.made[step.name] = await _carry_out(session, client, current, desk, warnings)
+                sent.append(step)
         if prune:
             await _remove_unused(session, client, name, desired, data)
         if not detach:
             session.out.flush()
-            changed = [*outcome[Action.CREATE], *outcome[Action.UPDATE]]
-            await _all_converged(session, client, changed, outcome[Action.KEEP], quiet=quiet)
+            changed = [ahead.made[step.name] for step in sent if step.action in _CHANGES]
+            kept = [ahead.made[step.name] for step in sent if step.action is Action.KEEP]
+            await _all_converged(session, client, changed, kept, quiet=quiet)
             await print_warnings(session, client, changed)
 
     try:
@@ -94,9 +99,7 @@ def deploy_stack(
     except click.Abort:
         if not sent:
             raise
-        raise click.Abort(
-            f"The deploy goes on in the background; see how far it is with `swarmpy stack ps {name}`."
-        ) from None
+        raise click.Abort(_INTERRUPTED.format(name)) from None
 
 
 async def _remove_unused(
@@ -111,6 +114,16 @@ async def present_services(client: Client, name: str) -> list[Service]:
     from swarmpy.client import ServiceFilter
 
     return [listed.service for listed in await client.services.list(ServiceFilter(labels={STACK_LABEL: name}))]
+
+
+async def present_state(client: Client, name: str) -> tuple[list[Service], list[Task]]:
+    """Return the services of a stack, and the tasks of those that run fewer than they should."""
+    from swarmpy.client import ServiceFilter, TaskFilter
+
+    found = await client.services.list(ServiceFilter(labels={STACK_LABEL: name}))
+    short = tuple(one.service.id for one in found if one.status.running < one.status.desired)
+    tasks = await client.tasks.list(TaskFilter(service_ids=short)) if short else []
+    return [one.service for one in found], tasks
 
 
 class _Warnings:
@@ -148,8 +161,8 @@ async def _carry_out(session: Session, client: Client, step: Step, desk: ImageDe
             session.echo(f"Creating service {name}")
             with _refusals_by_key(name, spec):
                 written = await client.services.create(spec, auth=await desk.credentials(spec))
-        case Step(Action.UPDATE, name, service, spec) if service is not None and spec is not None:
-            session.echo(f"Updating service {name} (id: {service.id})")
+        case Step(Action.UPDATE | Action.RETRY | Action.RELEASE, name, service, spec, reason) if service and spec:
+            session.echo(f"Updating service {name} (id: {service.id}){reason and ': '}{reason}")
             with _refusals_by_key(name, spec):
                 written = await client.services.update(service, spec, auth=await desk.credentials(spec))
         case Step(Action.KEEP, name, service) if service is not None:

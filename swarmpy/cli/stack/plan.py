@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.stack.data import data_of, make_data, present_data, unused_data, with_payloads
-from swarmpy.cli.stack.deploy import present_services
+from swarmpy.cli.stack.deploy import present_state
 from swarmpy.cli.stack.networks import check_external, networks_of, unused, with_ids
 from swarmpy.cli.stack.permissions import permitted
 from swarmpy.cli.stack.volumes import check_volumes
@@ -38,7 +38,7 @@ def show_plan(
     planned: list[str] = []
 
     async def work(client: Client) -> tuple[list[Step], list[Network], list[str]]:
-        present = await present_services(client, name)
+        present, tasks = await present_state(client, name)
         await check_volumes(client, name, desired, present)
         networks = await client.networks.list()
         check_external(desired, networks)
@@ -55,7 +55,7 @@ def show_plan(
         if prune:
             gone = [f"network {network.name}" for network in unused(await networks_of(client, name), desired)]
             gone += [f"{noun} {one}" for noun, one in sorted(unused_data(await data_of(client, name), data))]
-        return plan(services, present, prune=prune), networks, gone
+        return plan(services, present, prune=prune, tasks=tasks), networks, gone
 
     steps, networks, gone = session.run(work)
     there = {network.name for network in networks}
@@ -67,7 +67,12 @@ def show_plan(
     count = Counter(step.action for step in steps)
     for line in lines:
         session.echo(line)
-    words = {Action.CREATE: "to create", Action.UPDATE: "to change", Action.REMOVE: "to remove"}
+    words = {
+        Action.CREATE: "to create",
+        Action.UPDATE: "to change",
+        Action.RETRY: "to retry",
+        Action.REMOVE: "to remove",
+    }
     parts = [f"{count[action]} {said}" for action, said in words.items() if count[action]]
     session.echo(f"Services: {', '.join([*parts, f'{count[Action.KEEP]} up to date'])}")
     return bool(lines)
@@ -77,6 +82,8 @@ def _lines(step: Step, networks: Mapping[str, str]) -> Iterator[str]:
     match step:
         case Step(Action.CREATE, name, _, spec) if spec is not None:
             yield f"+ service {name}: {_tasks(spec)}"
+        case Step(Action.RETRY, name, reason=reason):
+            yield f"~ service {name}: is retried, as {reason}"
         case Step(Action.REMOVE, name):
             yield f"- service {name}"
         case Step(Action.UPDATE, name, service, spec) if service is not None and spec is not None:

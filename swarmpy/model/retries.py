@@ -1,0 +1,16 @@
+"""Slots whose restart policy has given up, and which a repeated deploy starts again. Pure."""
+
+from __future__ import annotations
+
+from swarmpy.model.spec import RestartPolicy
+from swarmpy.model.states import RestartCondition, TaskState
+from swarmpy.model.task import Task
+
+
+def has_given_up(latest: Task, policy: RestartPolicy) -> bool:
+    """Return whether the latest task of a slot ended without doing its work, and gets no successor."""
+    if latest.desired_state is not TaskState.SHUTDOWN:
+        return False
+    if latest.state is TaskState.COMPLETE:
+        return latest.is_settled and policy.condition is RestartCondition.ANY
+    return latest.is_settled or (policy.condition is RestartCondition.NONE and latest.state >= TaskState.STARTING)

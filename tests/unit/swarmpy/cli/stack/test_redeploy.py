@@ -1,0 +1,60 @@
+"""A repeated deploy drives the cluster to the file, whatever state the last one ended in."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from swarmpy.model.service import UpdateStatus
+from swarmpy.model.states import TaskState, UpdateState
+
+DEPLOY = "swarmpy stack deploy --resolve-image never -c - s"
+PLAN = "swarmpy stack plan --resolve-image never -c - s"
+FAST = "update_config: {monitor: 1ms}"
+
+
+def deployed(manager, cluster, service):
+    manager.stdin = f"services: {{a: {service}}}"
+    manager(DEPLOY)
+    (found,) = cluster.services.values()
+    return found
+
+
+@pytest.mark.parametrize("state", [UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED])
+def test_a_paused_update_is_resumed(manager, cluster, state):
+    service = deployed(manager, cluster, f"{{image: x, deploy: {{{FAST}}}}}")
+    cluster.put(msgspec.structs.replace(service, update_status=UpdateStatus(state, service.updated_at)))
+    planned = manager(PLAN)
+    assert (planned.status, planned.out.splitlines()[0]) == (2, "~ service s_a: is retried, as its update is paused")
+    assert manager(DEPLOY).status == 0
+    assert cluster.services[service.id].updated_at > service.updated_at
+
+
+def test_a_failed_job_runs_again_and_a_completed_one_does_not(manager, cluster):
+    job = deployed(manager, cluster, "{image: x, command: 'false', deploy: {mode: replicated-job}}")
+    assert "job s_a, run 2:" in manager(DEPLOY).err
+    manager.stdin = manager.stdin.replace("false", "true")
+    assert [manager(DEPLOY).status for _ in range(2)] == [0, 0]
+    assert cluster.services[job.id].iteration == 3
+
+
+@pytest.mark.parametrize(("state", "status"), [(TaskState.FAILED, 2), (TaskState.COMPLETE, 0)])
+def test_a_slot_that_gave_up_is_retried(manager, cluster, state, status):
+    deployed(manager, cluster, f"{{image: x, deploy: {{{FAST}, restart_policy: {{condition: none}}}}}}")
+    (task,) = cluster.tasks.values()
+    cluster.stop_task(task, "", state=state)
+    assert manager(PLAN).status == status
+    assert manager(DEPLOY).status == 0
+
+
+def test_services_can_swap_their_ports(manager, cluster):
+    def deploy(first, second):
+        manager.stdin = f"services: {{a: {{image: x, ports: ['{first}:1']}}, b: {{image: x, ports: ['{second}:2']}}}}"
+        assert manager(f"{DEPLOY} -d").status == 0
+
+    deploy(80, 90)
+    since = len(cluster.log)
+    deploy(90, 80)
+    services = [change.service.spec for entry in cluster.log[since:] for change in entry.changes]
+    written = [(spec.name, port.published) for spec in services for port in spec.endpoint.ports]
+    assert written == [("s_b", 0), ("s_a", 90), ("s_b", 80)]
