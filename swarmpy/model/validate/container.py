@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem
+from swarmpy.model.kernel import ULIMITS
 from swarmpy.model.spec import ContainerSpec, PortSpec, Ulimit
 from swarmpy.model.states import Runtime
 from swarmpy.model.validate.checks import duration, labels, text, unsupported
@@ -19,10 +20,6 @@ from swarmpy.signals import number_of
 MAX_ENTRY_BYTES: Final = 131_071
 """The kernel's limit for one argument or one variable of the environment."""
 
-ULIMITS: Final = (
-    *("as", "core", "cpu", "data", "fsize", "memlock", "msgqueue", "nice", "nofile", "nproc", "ofile", "rss"),
-    *("rtprio", "rttime", "sigpending", "stack"),
-)
 _CONTAINERS_ONLY: Final = (
     ("hostname", "a host name of its own is"),
     ("tty", "a terminal is"),
