@@ -121,8 +121,9 @@ class DataVersions(Generic[T]):
         for service in sorted(users, key=lambda one: one.name):
             if service.name in excepted:
                 continue
-            if service.spec.mode.kind.is_job:
-                warnings.append(_of_job(row, service, self._table.noun))
+            # An update would run a job at once, unless it has a schedule.
+            if service.spec.mode.kind.is_job and service.spec.mode.schedule is None:
+                warnings.append(_of_job(service, self._table.noun))
                 continue
             try:
                 if await self._services.take_newest(service.id, row.id, f"{request_id}/{service.id}"):
@@ -139,8 +140,8 @@ def _holds(view: View, row: Config | Secret, spec: ConfigSpec | SecretSpec) -> b
     return row.spec.template_driver == spec.template_driver and compare_digest(data_of(view, row), spec.data)
 
 
-def _of_job(row: Config | Secret, job: Service, noun: str) -> str:
+def _of_job(job: Service, noun: str) -> str:
     return (
         f"the job {job.name} is not run again for this, and keeps the {noun} that it has: "
-        f"`swarmpy service update --{noun}-add {row.name} {job.name}` runs it with the new one"
+        f"`swarmpy service update --force {job.name}` runs it with the new one"
     )

@@ -40,13 +40,13 @@ def with_payloads(view: View, spec: ServiceSpec) -> ServiceSpec:
     return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, container=changed))
 
 
-def with_newest(spec: ServiceSpec, object_id: str) -> ServiceSpec:
-    """Return the spec with the version of one secret or config left open, so that tasks get the newest."""
+def with_newest(spec: ServiceSpec, object_id: str | None = None) -> ServiceSpec:
+    """Return the spec with the version of one secret or config (None: all) left open, so that tasks get the newest."""
+    prefix = "" if object_id is None else f"{object_id}."
 
     def opened(references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
         return tuple(
-            msgspec.structs.replace(one, payload="") if one.payload.startswith(f"{object_id}.") else one
-            for one in references
+            msgspec.structs.replace(one, payload="") if one.payload.startswith(prefix) else one for one in references
         )
 
     container = spec.task.container

@@ -18,6 +18,7 @@ from swarmpy.manager.api.paging import Rows, named_by, read_page
 from swarmpy.manager.api.payloads import with_newest, with_payloads
 from swarmpy.manager.api.ports import check_ports
 from swarmpy.manager.api.resolve import find_service
+from swarmpy.manager.api.retries import resumed
 from swarmpy.manager.api.sequence import check_in_sequence
 from swarmpy.manager.api.status import service_status
 from swarmpy.manager.api.warnings import service_warnings
@@ -101,12 +102,15 @@ class Services:
             service = find_service(tx, service_id)
             check_in_sequence(f"service {service.name}", version, service.spec_revision)
             wanted = spec if spec is not None else _previous(service)
+            if spec is not None and spec.mode.kind.is_job:
+                wanted = with_newest(spec)  # a job may have been left out of a rotation
             check_credentials(tx, wanted, auth)
             require_levels(the_cluster(tx), wanted)
             resolved = with_payloads(tx, with_network_ids(tx, wanted))
             replaced = _replace_spec(tx, service, resolved, auth, now_s)
-            rolls = spec is None and not wanted.mode.kind.is_job
-            return tx.update(SERVICES, _rolled_back(replaced)) if rolls else replaced
+            if wanted.mode.kind.is_job:
+                return replaced
+            return tx.update(SERVICES, _rolled_back(replaced) if spec is None else resumed(tx, replaced, service.spec))
 
         service = await self._store.update(change, request_id=request_id)
         return service, service_warnings(self._store.view(), service.spec)
@@ -222,7 +226,16 @@ def _replace_spec(
         tx.create(SERVICE_VERSIONS, _version(service.id, number, spec, pull_auth, now_s))
         # What was said of the update before does not hold for this one, which places all tasks anew.
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())
+    elif spec.labels != service.spec.labels:
+        _relabel(tx, changed)
     return tx.update(SERVICES, with_run(tx, changed, service.spec))
+
+
+def _relabel(tx: Transaction, service: Service) -> None:
+    """Give future tasks the service's labels. Running tasks stay, so this needs no new version."""
+    version = tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+    assert version is not None, "each service has its version"
+    tx.update(SERVICE_VERSIONS, msgspec.structs.replace(version, labels=service.spec.labels))
 
 
 def _to_go_back_to(service: Service, spec: ServiceSpec) -> ServiceSpec:

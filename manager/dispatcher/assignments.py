@@ -51,7 +51,7 @@ class Assigning:
         self._dirty[task_id] = None
 
     def renew_version(self, version_id: str) -> None:
-        """Note that a service version has other credentials: it goes along with its next task."""
+        """Note that a service version has other credentials or labels: it goes along with its next task."""
         if version_id in self._versions:
             self._versions[version_id] = False
 

@@ -54,7 +54,10 @@ def expired(tasks: Sequence[Task], service: Service, limit: int, node_of: NodeOf
     rest = [task for task in tasks if task.desired_state is not TaskState.REMOVE]
     # The youngest says what became of the slot, and whether it is to be restarted: it always stays.
     old = [task for task in rest[:-1] if not task.is_wanted and is_gone(task, node_of)]
-    return removed + old[: max(0, len(rest) - limit)]
+    # Without the task that was replaced, a failing slot would not count as part of the update when that resumes.
+    replaced = [task.id for task in rest if task.spec_version != service.spec_version]
+    kept = replaced[-1:] if service.update_status.state in UNDER_WAY else []
+    return removed + [task for task in old[: max(0, len(rest) - limit)] if task.id not in kept]
 
 
 def unused_versions(

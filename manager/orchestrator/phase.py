@@ -11,6 +11,7 @@ from swarmpy.manager.orchestrator.restart import calls_for_restart, ended_by_its
 from swarmpy.manager.orchestrator.service_context import Fate, ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.manager.update_policy import policy
+from swarmpy.model.retries import is_retried
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
@@ -86,9 +87,15 @@ def standing(context: ServiceContext, tasks: Sequence[Task]) -> Standing | None:
 
 
 def _gave_up_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:
-    """Return whether the slot's last task with a node stopped during this update, although that node takes tasks."""
+    """Return whether the slot's last task with a node stopped during this update, although that node takes tasks.
+
+    That includes one that failed before the update was resumed, and is being retried.
+    """
     last = next((task for task in reversed(tasks) if task.node_id), None)
-    return last is not None and last.version >= context.service.spec_revision and context.is_on_available_node(last)
+    if last is None or not context.is_on_available_node(last):
+        return False
+    service = context.service
+    return last.version >= service.spec_revision or (is_retried(last, service) and not context.is_outdated(last))
 
 
 def _failure(context: ServiceContext, tasks: Sequence[Task]) -> Task | None:

@@ -70,7 +70,9 @@ class Update:
             self.rollout.put(place, None, context.now)
             return
         stands = standing(context, plan.foresee(tasks))
-        if plan.starts and stands is not None and stands.phase in (Phase.IDLE, Phase.OUTDATED):
+        is_empty = not any(task.is_wanted for task in tasks)  # so its next task has yet to prove itself
+        unproven = (Phase.IDLE, Phase.OUTDATED, *([Phase.DONE] if is_empty else []))
+        if plan.starts and stands is not None and stands.phase in unproven:
             stands = Standing(Phase.SWITCHING, since=context.now)
         self.rollout.put(place, stands, context.now)
 

@@ -8,7 +8,7 @@ serves on until the head has proved itself (start-first updates, drained nodes),
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import msgspec
@@ -20,6 +20,7 @@ from swarmpy.manager.pending_reasons import ends_with_older
 from swarmpy.manager.update_policy import policy
 from swarmpy.model.endpoints import HELD_PORT
 from swarmpy.model.place import Place
+from swarmpy.model.retries import is_retried
 from swarmpy.model.states import RestartCondition, TaskState, UpdateOrder
 from swarmpy.model.task import Task
 
@@ -203,6 +204,8 @@ def _successor(
     if head is youngest:
         leaving = context.fate(head) is Fate.LEAVING
         return replacement(context, tasks, waits=context.is_exclusive(head)) if leaving else None
+    if head is None and is_retried(youngest, context.service) and not context.is_outdated(youngest):
+        return replace(replacement(context, tasks, waits=True), restarts=0, attempts=0, attempts_since=0.0)
     outdated = head is not None and context.is_outdated(head)
     leaving = head is not None and context.fate(head) is Fate.LEAVING
     if ended_by_itself(youngest):

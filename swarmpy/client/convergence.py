@@ -11,6 +11,7 @@ from swarmpy.client.progress import OUTDATED, Progress, SlotProgress, state_word
 from swarmpy.client.results import Change
 from swarmpy.model.node import Node
 from swarmpy.model.place import Place
+from swarmpy.model.retries import is_retried
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import RestartCondition, TaskState, UpdateState
@@ -37,7 +38,8 @@ class Convergence:
     def __init__(self, service: Service, *, rollback: bool = False) -> None:
         self._service = service
         self._before: UpdateStatus = service.update_status
-        self._rollback = rollback
+        # A rollback that had begun before is not caused by this mutation.
+        self._rollback = rollback or service.update_status.state in _ROLLED_BACK
         self._run = begun(service)
         self._removed = False
         self._tasks: dict[str, Task] = {}
@@ -140,6 +142,8 @@ class Convergence:
     def _is_over(self, newest: Task) -> bool:
         """Whether no other task will follow the newest one of a slot until somebody changes the service."""
         if newest.is_wanted or newest.desired_state <= TaskState.RUNNING or not self._is_current(newest):
+            return False
+        if is_retried(newest, self._service):
             return False
         policy = self._service.spec.task.restart
         if policy.condition is RestartCondition.NONE:

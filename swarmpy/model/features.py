@@ -92,6 +92,9 @@ AUTOLOCK: Final = 6
 CLOSED_PORTS: Final = 7
 """The level from which on tasks are stored with the target ports on which they do not listen."""
 
+RETRIES: Final = 7
+"""The level from which on services are stored with the revision at which their failed slots were to start again."""
+
 VOLUME_AFFINITY: Final = 7
 """The level from which on volume claims are stored, and services may choose their volume affinity."""
 

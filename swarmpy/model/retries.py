@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmpy.model.service import Service
 from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
@@ -14,3 +15,8 @@ def has_given_up(latest: Task, policy: RestartPolicy) -> bool:
     if latest.state is TaskState.COMPLETE:
         return latest.is_settled and policy.condition is RestartCondition.ANY
     return latest.is_settled or (policy.condition is RestartCondition.NONE and latest.state >= TaskState.STARTING)
+
+
+def is_retried(latest: Task, service: Service) -> bool:
+    """Return whether the latest task of a slot gave up before the service was deployed again."""
+    return latest.version < service.retry_revision and has_given_up(latest, service.spec.restart)

@@ -66,7 +66,8 @@ class Service(Model, frozen=True):
     `version` is the store revision of the last change, `spec_revision` that of the last change of the spec: an
     update built on anything at or after it is in sequence. `spec_version` counts task templates from 1.
     `allocated_for` is the EndpointSpec that `endpoint` answers: the allocator sees by it what is left to do. `runs` are
-    those of a job that are remembered, in order: see `swarmpy.model.job`.
+    those of a job that are remembered, in order: see `swarmpy.model.job`. Slots that gave up before
+    `retry_revision`, which the API writes, start again: see `swarmpy.model.retries`.
     """
 
     id: str
@@ -85,6 +86,7 @@ class Service(Model, frozen=True):
     timetable: Timetable = Timetable()
     moves: tuple[Move, ...] = ()
     data_left_behind: DataLeftBehind | None = None
+    retry_revision: int = 0
 
     @property
     def iteration(self) -> int:
@@ -127,7 +129,8 @@ class ServiceVersion(Model, frozen=True):
     """One immutable task template of a service: what a task with this `(service_id, spec_version)` runs.
 
     Kept while the service exists or a task refers to it. Sent once to each worker that needs it. `pull_auth` is what
-    the image is pulled with; it may be renewed, and no user is ever answered with it.
+    the image is pulled with; it may be renewed, and no user is ever answered with it. `labels` follow the service's
+    while this is its current version.
     """
 
     id: str

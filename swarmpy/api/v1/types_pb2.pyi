@@ -1916,6 +1916,7 @@ class Service(_message.Message):
     TIMETABLE_FIELD_NUMBER: _builtins.int
     MOVES_FIELD_NUMBER: _builtins.int
     DATA_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
+    RETRY_REVISION_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -1923,6 +1924,8 @@ class Service(_message.Message):
     updated_at: _builtins.float
     allocation_problem: _builtins.str
     spec_revision: _builtins.int
+    retry_revision: _builtins.int
+    """slots that gave up before this revision start again"""
     @_builtins.property
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
@@ -1962,10 +1965,11 @@ class Service(_message.Message):
         timetable: Global___Timetable | None = ...,
         moves: _abc.Iterable[Global___Move] | None = ...,
         data_left_behind: Global___DataLeftBehind | None = ...,
+        retry_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "previous_spec", b"previous_spec", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "id", b"id", "moves", b"moves", "previous_spec", b"previous_spec", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "id", b"id", "moves", b"moves", "previous_spec", b"previous_spec", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015

@@ -14,7 +14,7 @@ from swarmpy.manager.orchestrator.payloads import unneeded
 from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model.config import Config
 from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import ContainerSpec, FileReference, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.spec import ContainerSpec, FileReference, Schedule, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.wire.convert import from_proto
@@ -111,6 +111,18 @@ async def test_jobs_are_not_run_again_and_excluded_services_are_left_alone() -> 
         assert (list(answer.service_ids), numbers(service_of(made, "mine"))) == ([], [1])
         [warning] = answer.warnings
         assert warning.startswith("the job job is not run again for this, and keeps the config that it has: ")
+        job = service_of(made, "job")
+        assert numbers(await made.update(job, job.spec)) == [2], "its next run has the new version"
+
+
+async def test_a_scheduled_job_takes_a_new_version_without_running():
+    async with upgraded() as made:
+        await add_config(made, "a", b"x")
+        mode = ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1, schedule=Schedule(cron="@daily"))
+        job = await made.create(msgspec.structs.replace(seeing(FileReference(source="a")), mode=mode))
+        assert await change_config(made, b"y") == (2, [job.id])
+        changed = service_of(made, job.name)
+        assert (numbers(changed), changed.runs, changed.timetable) == ([2], (), job.timetable)
 
 
 async def test_labels_change_without_a_new_version() -> None:

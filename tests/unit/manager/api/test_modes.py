@@ -6,7 +6,7 @@ import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
-from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model import features
 from swarmpy.model.job import Timetable
 from swarmpy.model.node import Node, NodeDescription, NodeSpec
@@ -143,3 +143,21 @@ async def test_a_schedule_that_never_fires_is_refused() -> None:
         never = msgspec.structs.replace(job().mode, schedule=Schedule(cron="0 0 30 2 *"))
         error = await refused(a.create(msgspec.structs.replace(job(), mode=never)))
         assert "the schedule '0 0 30 2 *' never comes due" in error.message
+
+
+async def test_an_unchanged_update_runs_a_job_again_only_if_it_failed():
+    async with api() as a:
+        await at_level(a, features.MODES)
+        service = await a.create(job())
+        for state, iteration in ((RunState.FAILED, 2), (RunState.COMPLETE, 2)):
+            runs = (msgspec.structs.replace(service.runs[-1], state=state),)
+            await put(a.store, SERVICES, msgspec.structs.replace(service, runs=runs))
+            service = await a.update(service, job())
+            assert service.iteration == iteration
+
+
+async def test_new_tasks_get_changed_labels_without_a_new_version():
+    async with api() as a:
+        service = await a.create(msgspec.structs.replace(web(), labels={"zone": "a"}))
+        await a.update(service, msgspec.structs.replace(web(), labels={"zone": "b"}))
+        assert [(one.number, one.labels) for one in a.store.view().all(SERVICE_VERSIONS)] == [(1, {"zone": "b"})]

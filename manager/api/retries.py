@@ -1,0 +1,35 @@
+"""Resuming what an earlier update of a service left unfinished."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from swarmpy.manager.api.cluster import the_cluster
+from swarmpy.manager.store.view import View
+from swarmpy.model import features
+from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import UpdateState
+
+_RESUMED: Final = {
+    UpdateState.PAUSED: (UpdateState.UPDATING, "update resumed"),
+    UpdateState.ROLLBACK_PAUSED: (UpdateState.ROLLBACK_STARTED, "rollback resumed"),
+}
+
+
+def resumed(view: View, service: Service, before: ServiceSpec) -> Service:
+    """Return a service that a user has just updated, with its paused update resumed and its failed slots to retry.
+
+    The status changes in the same write, as a client that polls it would otherwise see the old pause as its result.
+    Slots are retried only by what can be a deploy: an update of a stack's service, or one that changes nothing.
+    """
+    if service.update_status.state in _RESUMED:
+        state, message = _RESUMED[service.update_status.state]
+        status = UpdateStatus(state=state, started_at=service.updated_at, message=message)
+        service = msgspec.structs.replace(service, update_status=status)
+    is_deploy = bool(service.stack) or service.spec == before
+    if is_deploy and the_cluster(view).feature_level >= features.RETRIES:
+        service = msgspec.structs.replace(service, retry_revision=service.spec_revision)
+    return service
