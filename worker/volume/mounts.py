@@ -16,11 +16,11 @@ import os
 import shutil
 import socket
 import threading
-from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
+from weakref import WeakValueDictionary
 
 import structlog
 
@@ -81,7 +81,7 @@ class VolumeMounts:
         self._machine = machine or Kernel()
         self.parts = VolumeParts(volumes.mounted.parent / "parts", self._machine)
         self._used = volumes.mounted.parent / "used"
-        self._alone: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+        self._alone: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
 
     async def use(self, volume: Volume, task_id: str) -> None:
         """Mount a volume unless it is mounted, until the task leaves it. Nobody looks into it: root may not be let.
@@ -95,7 +95,7 @@ class VolumeMounts:
             mark.touch()
         except OSError as error:
             raise _refused(volume, error) from error
-        work = partial(self._mount, volume, mark, self._alone[volume.mount_name])
+        work = partial(self._mount, volume, mark, self._lock(volume.mount_name))
         try:
             await in_thread_of_its_own(work, MOUNT_S)
         except TimeoutError as error:
@@ -124,9 +124,13 @@ class VolumeMounts:
         for place in _entries(self.volumes.mounted):
             await self._settle(place.name)
 
+    def _lock(self, name: str) -> threading.Lock:
+        """Return the volume's lock, which exists for as long as a mount or unmount refers to it."""
+        return self._alone.setdefault(name, threading.Lock())
+
     async def _settle(self, name: str) -> None:
         try:
-            await in_thread_of_its_own(partial(self._unmount, name, self._alone[name]), UNMOUNT_S)
+            await in_thread_of_its_own(partial(self._unmount, name, self._lock(name)), UNMOUNT_S)
         except TimeoutError:
             _log.warning("volume is still being unmounted", volume=name)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import gc
 import socket
 from pathlib import Path
 from socket import AF_INET, AF_INET6
@@ -103,3 +104,11 @@ def test_a_server_with_several_addresses_is_asked_by_ipv4(tmp_path: Path, monkey
     places.pop()
     volume_mounts.Kernel().mount(Wanted("nas:/export", "nfs", 0, (), "nas"), tmp_path)
     assert told == ["soft,addr=10.0.0.9", "addr=fd00::9"]
+
+
+async def test_nothing_is_kept_of_a_volume_that_is_no_longer_used(node: Node) -> None:
+    for number in range(10):
+        await node.mounts.use(node.volume(f"data{number}"), "task")
+        await node.mounts.leave("task")
+    gc.collect()
+    assert len(node.mounts._alone) <= 2, "only threads that are still ending may hold their locks"
