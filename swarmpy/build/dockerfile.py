@@ -6,7 +6,10 @@ import posixpath
 import re
 import shlex
 from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Final
+
+from swarmpy.registry.platforms import Platform
 
 _BACKTICK: Final = re.compile(r"(?:#[^\n=]*=[^\n]*\n)*#\s*escape\s*=\s*`", re.IGNORECASE)
 _HEREDOC: Final = re.compile(r"(?:^|\s)\d*<<-?([\"']?)(\w+)\1(?=\s|$)")
@@ -16,42 +19,123 @@ _MAX_VALUE_CHARACTERS: Final = 4096
 """No image name is longer, and a chain of ARGs could otherwise double a value on every line."""
 _MOUNT: Final = "--mount="
 _FROM: Final = "--from="
+_PLATFORM: Final = "--platform="
+_PLATFORM_SUFFIXES: Final = ("PLATFORM", "OS", "ARCH", "VARIANT")
+_PREDEFINED: Final = frozenset(prefix + suffix for prefix in ("BUILD", "TARGET") for suffix in _PLATFORM_SUFFIXES)
 _SCRATCH: Final = "scratch"
 IMAGE: Final = "docker-image://"
 """Begins the place of a further context that is an image."""
 
 
+@dataclass(frozen=True, slots=True)
+class ImageUse:
+    """An instruction's reference to an image or a stage. A variable without a known value stays in `name`.
+
+    Only FROM has the other fields: its `--platform`, the name of its stage, and its lines, counted from 0.
+    """
+
+    name: str
+    platform: str = ""
+    stage: str = ""
+    lines: range = range(0)
+
+    @property
+    def is_resolved(self) -> bool:
+        return "$" not in self.name + self.platform
+
+
 def base_images(dockerfile: str, arguments: Mapping[str, str], contexts: Collection[str] = ()) -> tuple[str, ...]:
-    """Return the images that a Dockerfile takes from elsewhere, each once.
+    """Return the names of the images that any stage of a Dockerfile uses, each once. Arguments as for `image_uses`."""
+    return tuple(dict.fromkeys(use.name for use in image_uses(dockerfile, arguments, contexts) if use.is_resolved))
+
+
+def image_uses(
+    dockerfile: str, arguments: Mapping[str, str], contexts: Collection[str] = (), *, target: str | None = None
+) -> tuple[ImageUse, ...]:
+    """Return a Dockerfile's references to images, in order.
 
     Args:
-        arguments: values of `--build-arg`, which come before the defaults of ARG.
+        arguments: values of `--build-arg`, which come before the defaults of ARG, and `platform_arguments`.
         contexts: names that stand for something else.
+        target: limits the result to what this stage needs; empty is the last stage, None all stages.
     """
-    values: dict[str, str] = {}
-    stages = {_SCRATCH, *(name.lower() for name in contexts)}
-    found: list[str] = []
-    in_stage = False
-    for word, rest in _instructions(dockerfile):
+    stages = _stages(dockerfile, arguments)
+    numbers: dict[str, int] = {}
+    needs: list[set[int]] = []
+    images: list[list[ImageUse]] = []
+    no_images = {_SCRATCH, *(name.lower() for name in contexts)}
+    for number, uses in enumerate(stages):
+        needs.append({numbers[use.name.lower()] for use in uses if use.name.lower() in numbers})
+        images.append([use for use in uses if use.name.lower() not in numbers and use.name.lower() not in no_images])
+        numbers |= {str(number): number, uses[0].stage.lower() or str(number): number}
+    needed = set(range(len(stages)))
+    if target is not None and all(use.is_resolved for uses in stages for use in uses):
+        needed = {numbers.get(target.lower(), len(stages) - 1)}
+        for number in reversed(range(len(stages))):
+            needed |= needs[number] if number in needed else set()
+    return tuple(
+        use for number, uses in enumerate(images) if number in needed for use in uses if not use.name.isdigit()
+    )
+
+
+def platform_arguments(build: Platform, target: Platform) -> dict[str, str]:
+    """Return the predefined arguments, such as TARGETARCH, of a build on one platform for another."""
+    return {
+        f"{prefix}{suffix}": value
+        for prefix, platform in (("BUILD", build), ("TARGET", target))
+        for suffix, value in zip(
+            _PLATFORM_SUFFIXES, (str(platform), platform.os, platform.architecture, platform.variant), strict=True
+        )
+    }
+
+
+def with_explicit_bases(dockerfile: str, arguments: Mapping[str, str], aliases: Mapping[ImageUse, str]) -> str:
+    """Return a Dockerfile whose FROM instructions have no variables and all state their platform, if that matters.
+
+    buildah 1.28 does not define the platform arguments for FROM, and applies one stage's `--platform` to later stages.
+
+    Args:
+        arguments: as for `image_uses`.
+        aliases: other names for the images of some instructions.
+    """
+    bases = [uses[0] for uses in _stages(dockerfile, arguments)]
+    given = {name: value for name, value in arguments.items() if name not in _PREDEFINED}
+    if not any(use.platform for use in bases) and bases == [uses[0] for uses in _stages(dockerfile, given)]:
+        return dockerfile
+    lines = dockerfile.split("\n")
+    platforms: dict[str, str] = {}
+    for use in bases:
+        platform = platforms.get(use.name.lower()) or use.platform or arguments["TARGETPLATFORM"]
+        platforms[use.stage.lower()] = platform
+        if use.is_resolved:
+            text = f"FROM {_PLATFORM}{platform} {aliases.get(use, use.name)}" + (
+                f" AS {use.stage}" if use.stage else ""
+            )
+            lines[use.lines.start : use.lines.stop] = [text, *[""] * (len(use.lines) - 1)]
+    return "\n".join(lines)
+
+
+def _stages(dockerfile: str, arguments: Mapping[str, str]) -> list[list[ImageUse]]:
+    """Return the references of each stage, beginning with that of its FROM."""
+    values = {name: value for name, value in arguments.items() if name in _PREDEFINED}
+    stages: list[list[ImageUse]] = []
+    for word, rest, lines in _instructions(dockerfile):
         words = rest.split()
-        named: list[str] = []
         match word:
-            case "ARG" if not in_stage:  # those of a stage mean nothing to FROM
+            case "ARG" if not stages:  # those of a stage mean nothing to FROM
                 for each in _unquoted(rest):
                     name, _, default = each.partition("=")
                     values[name] = arguments.get(name, _filled_in(default, values))
             case "FROM":
-                in_stage = True
                 image, *alias = [word for word in words if not word.startswith("--")] or [_SCRATCH]
-                named = [_filled_in(image, values)]
-            case "RUN":
-                named = [mount["from"] for mount in _mounts(words) if mount.get("from")]
-            case "COPY" | "ADD":
-                named = [word.removeprefix(_FROM) for word in words if word.startswith(_FROM)]
-        found += [name for name in named if name.lower() not in stages and not name.isdigit() and "$" not in name]
-        if word == "FROM" and len(alias) == 2:  # FROM image AS stage
-            stages.add(alias[1].lower())
-    return tuple(dict.fromkeys(found))
+                platform = next((word.removeprefix(_PLATFORM) for word in words if word.startswith(_PLATFORM)), "")
+                image, platform = (_filled_in(text, values).replace('"', "") for text in (image, platform))
+                stages.append([ImageUse(image, platform, alias[1] if len(alias) == 2 else "", lines)])
+            case "RUN" if stages:
+                stages[-1] += [ImageUse(mount["from"]) for mount in _mounts(words) if mount.get("from")]
+            case "COPY" | "ADD" if stages:
+                stages[-1] += [ImageUse(word.removeprefix(_FROM)) for word in words if word.startswith(_FROM)]
+    return stages
 
 
 def mounted(dockerfile: str, kind: str) -> tuple[str, ...]:
@@ -59,7 +143,7 @@ def mounted(dockerfile: str, kind: str) -> tuple[str, ...]:
     places = ("target", "dst", "destination")
     names = (
         mount.get("id") or next((posixpath.basename(mount[key]) for key in places if key in mount), "default")
-        for word, rest in _instructions(dockerfile)
+        for word, rest, _ in _instructions(dockerfile)
         if word == "RUN"
         for mount in _mounts(rest.split())
         if mount.get("type") == kind
@@ -67,24 +151,25 @@ def mounted(dockerfile: str, kind: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(names))
 
 
-def _instructions(dockerfile: str) -> Iterator[tuple[str, str]]:
-    """Yield the word, in capitals, and the rest of each instruction; without comments and here-documents."""
+def _instructions(dockerfile: str) -> Iterator[tuple[str, str, range]]:
+    """Yield the word, in capitals, the rest and the lines of each instruction; without comments and here-documents."""
     goes_on = "`" if _BACKTICK.match(dockerfile) else "\\"
-    lines = iter(dockerfile.splitlines())
-    begun = ""
-    for line in lines:
+    lines = enumerate(dockerfile.split("\n"))
+    begun, first = "", 0
+    for number, line in lines:
         text = line.rstrip()
         if not text or text.lstrip().startswith("#"):
             continue
+        first = first if begun else number
         if text.endswith(goes_on):
             begun += text.removesuffix(goes_on)
             continue
         word, *others = f"{begun}{text}".split(maxsplit=1)
         rest = " ".join(others)
         begun = ""
-        yield word.upper(), rest
+        yield word.upper(), rest, range(first, number + 1)
         for _, end in _HEREDOC.findall(rest) if word.upper() in _MAY_HAVE_HEREDOCS else ():
-            while next(lines, end).strip("\t") != end:
+            while next(lines, (0, end))[1].strip("\t\r") != end:
                 pass
 
 

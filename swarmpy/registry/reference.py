@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
 from typing import Final
 
 from swarmpy.errors import SwarmError, invalid
@@ -107,6 +108,19 @@ def tags_in(repository: str, names: Iterable[str]) -> list[str]:
     """
     short = without_tag(parse_reference(repository).familiar())
     return sorted(name for name in names if without_tag(name) == short)
+
+
+def matches_pattern(name: str, pattern: str) -> bool:
+    """Return whether an image name fits a `reference` filter, in its short or full form, with or without its tag.
+
+    As in Docker, wildcards do not match a slash.
+    """
+    wanted = pattern.replace("[^", "[!").split("/")
+    found = parse_reference(name)
+    forms = (found.familiar(), without_tag(found.familiar()), str(found), found.repository)
+    return any(
+        len(parts) == len(wanted) and all(map(fnmatchcase, parts, wanted)) for parts in (f.split("/") for f in forms)
+    )
 
 
 def is_digest(text: str) -> bool:

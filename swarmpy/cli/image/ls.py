@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from fnmatch import fnmatch
 from typing import Any, Final
 
 import click
@@ -19,6 +18,7 @@ from swarmpy.ids import short_id
 from swarmpy.model.image import NAMELESS, LocalImage
 from swarmpy.model.labels import has_labels, label_filter
 from swarmpy.notation.choices import parse_switch
+from swarmpy.registry.reference import matches_pattern
 
 FILTERS: Final = ("before", "dangling", "label", "reference", "since")
 COLUMNS: Final = {"REPOSITORY": "Repository", "TAG": "Tag"}
@@ -94,9 +94,9 @@ def _split(name: str) -> tuple[str, str]:
 
 
 def _matches(row: Mapping[str, Any], repository: str, wanted: Mapping[str, Sequence[str]]) -> bool:
-    name = f"{row['Repository']}:{row['Tag']}"
+    name = row["Repository"] + (f"@{row['Digest']}" if row["Tag"] == NONE else f":{row['Tag']}")
     patterns = (*((repository,) if repository else ()), *wanted["reference"])
-    if patterns and not any(fnmatch(name, p) or fnmatch(row["Repository"], p) for p in patterns):
+    if patterns and (row["Repository"] == NONE or not any(matches_pattern(name, p) for p in patterns)):
         return False
     dangling = [parse_switch(value) for value in wanted["dangling"]]
     return not dangling or (row["Tag"] == NONE) in dangling

@@ -6,7 +6,6 @@ import json
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from aiohttp import web
@@ -34,6 +33,7 @@ from swarmpy.ids import short_id
 from swarmpy.model.image import NAMELESS, LocalImage
 from swarmpy.model.labels import PRUNING
 from swarmpy.notation.images import is_repository, named, with_tag, without_tag
+from swarmpy.registry.reference import matches_pattern
 from swarmpy.units import is_whole_number
 
 AUTH_HEADER: Final = "X-Registry-Auth"
@@ -67,11 +67,7 @@ def _called(image: LocalImage, patterns: Sequence[str]) -> LocalImage:
     """Return an image with those of its names that are asked for, with or without their tags."""
     if not patterns:
         return image
-    fitting = (
-        name
-        for name in image.names
-        if any(fnmatchcase(text, pattern) for pattern in patterns for text in (name, without_tag(name)))
-    )
+    fitting = (name for name in image.names if any(matches_pattern(name, pattern) for pattern in patterns))
     return replace(image, names=tuple(fitting))
 
 

@@ -26,13 +26,16 @@ from swarmpy.engine_api.log_request import AskedLogs
 from swarmpy.engine_api.profiles import Profile
 from swarmpy.engine_api.registry_auth import image_auth
 from swarmpy.engine_api.service_changes import narrow_update, with_allowed_changes
-from swarmpy.errors import Code
-from swarmpy.model.service import Service
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.service import RegistryAuth, Service
+from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import word
 from swarmpy.notation.names import service_name
 
 FILTERS: Final = ("id", "label", "mode", "name", "runtime")
 _ONLY_ALLOWED: Final = "only image, replicas and ForceUpdate of a service may be changed on this socket"
+_CLIENTS_PIN: Final = (1, 30)
+"""From this API version on, clients resolve the digest of a service's image themselves."""
 _WORDS: Final = {"rollback": ("none", "previous"), "registryAuthFrom": ("spec", "previous-spec")}
 """What parameters of an update may say. Credentials are kept by registry, whichever spec they came with."""
 
@@ -100,9 +103,10 @@ async def create(call: Call) -> web.Response:
     if not spec.name:
         spec = msgspec.structs.replace(spec, name=service_name(spec.task.container.image, secrets.token_hex(3)))
     auth = image_auth(call.request.headers.get(AUTH_HEADER, ""), spec.task.container.image)
+    spec, unpinned = await _pinned(call, spec, auth)
     with saying(Code.ALREADY_EXISTS, 409, f"service {spec.name} already exists"):
         written = await call.client.services.create(spec, auth=auth)
-    return answer({"ID": written.service.id, "Warnings": _warnings(body, written)}, 201)
+    return answer({"ID": written.service.id, "Warnings": _warnings(body, written, unpinned)}, 201)
 
 
 async def update(call: Call) -> web.Response:
@@ -133,12 +137,26 @@ async def update(call: Call) -> web.Response:
     if spec.mode.kind is not service.spec.mode.kind:
         raise ApiError(501, "rpc error: code = Unimplemented desc = service mode change is not allowed")
     auth = image_auth(call.request.headers.get(AUTH_HEADER, ""), spec.task.container.image)
+    spec, unpinned = await _pinned(call, spec, auth)
     written = await call.client.services.update(service, spec, auth=auth)
-    return answer({"Warnings": _warnings(body, written)})
+    return answer({"Warnings": _warnings(body, written, unpinned)})
 
 
-def _warnings(body: Fields, written: Written) -> list[str] | None:
-    return [*adjustment_warnings(body), *service_warnings(body), *written.warnings] or None
+async def _pinned(call: Call, spec: ServiceSpec, auth: RegistryAuth | None) -> tuple[ServiceSpec, list[str]]:
+    """Return the spec with its image's digest if the client leaves that to the engine, and a warning if that fails."""
+    image = spec.task.container.image
+    if call.version >= _CLIENTS_PIN or not image or "@" in image:
+        return spec, []
+    try:
+        pinned = await call.client.images.resolve(image, auth=auth)
+    except SwarmError as error:
+        return spec, [f"the digest of {image} is unknown, so nodes may run different versions of it: {error.message}"]
+    container = msgspec.structs.replace(spec.task.container, image=pinned)
+    return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, container=container)), []
+
+
+def _warnings(body: Fields, written: Written, others: list[str]) -> list[str] | None:
+    return [*adjustment_warnings(body), *service_warnings(body), *written.warnings, *others] or None
 
 
 async def remove(call: Call) -> web.Response:

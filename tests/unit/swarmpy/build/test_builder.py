@@ -2,70 +2,136 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+import json
 from pathlib import Path
 from types import SimpleNamespace
-from typing import cast
 
-from swarmpy.build.buildah import Buildah
+import pytest
+
+from swarmpy.build.bases import with_full_history
 from swarmpy.build.builder import Recipe, build
-from swarmpy.client import Client
 from swarmpy.daemon.address import primary_address
+from swarmpy.errors import SwarmError, not_found
+from swarmpy.registry.manifests import digest_of
 from swarmpy.registry.platforms import host_platform
 
-ID = "5" * 64
-
-
-def _write(path: str, text: str) -> None:
-    Path(path).write_text(text)
+CONFIG = b'{"config": {}}'
+ID = digest_of(CONFIG).removeprefix("sha256:")
+HOST = str(host_platform())
+BOX = "docker.io/library/box:latest"
 
 
 class Program:
-    """A buildah that knows the image `box` already, and builds at once."""
+    """A buildah that builds at once, and records its arguments and the files that they name."""
 
-    def __init__(self) -> None:
-        self.asked: Sequence[str] = ()
+    def __init__(self):
+        self.asked = ()
+        self.tagged = []
+        self.ignored = ""
 
-    async def answer(self, *words: str) -> str:
+    async def answer(self, *words):
         if words[0] == "push":
             _write(words[-1].split(":")[1], "")
-        return ID
+        if words[0] == "tag":
+            self.tagged.append(words[-1])
+        return ""
 
-    async def work(self, *words: str) -> None:
+    async def work(self, *words):
         self.asked = words
+        self.ignored = "".join(_read(word.partition("=")[2]) for word in words if word.startswith("--ignorefile="))
         _write(words[words.index("--iidfile") + 1], f"sha256:{ID}")
 
 
-class Images:
-    async def get(self, _name: str) -> SimpleNamespace:
-        return SimpleNamespace(image=SimpleNamespace(id=f"sha256:{ID}"))
+def _write(path, text):
+    Path(path).write_text(text)
 
-    async def load(self, pieces: AsyncIterator[bytes], **_: object) -> list[str]:
+
+def _read(path):
+    return Path(path).read_text()
+
+
+class Images:
+    """A node that has `box` for its own platform."""
+
+    def __init__(self):
+        self.here = {(BOX, HOST), ("built", HOST)}
+        self.pulled = []
+        self.saved = []
+
+    async def get(self, name, *, platform=""):
+        if (name, platform or HOST) not in self.here:
+            raise not_found(name)
+        return SimpleNamespace(image=SimpleNamespace(id=f"sha256:{ID}"), config=CONFIG, layers=())
+
+    async def resolve(self, name, *, auth):
+        return f"{name}@digest"
+
+    async def pull(self, name, *, platform, auth):
+        self.pulled.append((name, platform))
+        self.here.add((name, platform))
+
+    async def save(self, names, *, platform):
+        self.saved += [(name, platform) for name in names]
+        yield b""
+
+    async def load(self, pieces, **_):
         return ["built"]
 
 
-async def test_registries_are_asked_for_nothing_that_the_node_has(tmp_path: Path) -> None:
-    (tmp_path / "Dockerfile").write_text("FROM box\n")
-    program, client = Program(), cast(Client, SimpleNamespace(images=Images()))
+async def built(context, dockerfile, **recipe):
+    (context / "Dockerfile").write_text(dockerfile)
+    program, images = Program(), Images()
 
-    async def nobody(_image: str) -> None: ...
+    async def anonymous(_image): ...
 
-    assert await build(client, cast(Buildah, program), Recipe(tmp_path), nobody, tmp_path) == f"sha256:{ID}"
-    assert "--pull=false" in program.asked
-    for refresh, expected in ((False, "--pull=false"), (True, "--pull-always")):
-        recipe = Recipe(tmp_path, platform="s390x", refresh=refresh)
-        await build(client, cast(Buildah, program), recipe, nobody, tmp_path)
-        assert expected in program.asked
-        assert program.asked[program.asked.index("--platform") + 1] == "linux/s390x"
-    await build(client, cast(Buildah, program), Recipe(tmp_path, platform=str(host_platform())), nobody, tmp_path)
-    assert ("--platform" in program.asked, "--pull=false" in program.asked) == (False, True)
+    client = SimpleNamespace(images=images)
+    assert await build(client, program, Recipe(context, **recipe), anonymous, context) == f"sha256:{ID}"
+    return program, images
 
 
-async def test_a_host_may_be_the_node(tmp_path: Path) -> None:
-    program, client = Program(), cast(Client, SimpleNamespace(images=Images()))
+async def test_a_local_base_is_handed_over_by_its_full_name_and_nothing_is_pulled(tmp_path):
+    program, images = await built(tmp_path, "FROM box\n", platform=HOST)
+    assert (images.pulled, images.saved, program.tagged) == ([], [(BOX, HOST)], [BOX])
+    assert "--pull=never" in program.asked and "--platform" not in program.asked
 
-    async def nobody(_image: str) -> None: ...
 
-    recipe = Recipe(tmp_path, options=["--add-host=node:host-gateway", "--add-host=host-gateway:10.0.0.1"])
-    await build(client, cast(Buildah, program), recipe, nobody, tmp_path)
+async def test_refresh_pulls_a_local_base(tmp_path):
+    _, images = await built(tmp_path, "FROM box\n", refresh=True)
+    assert images.pulled == [(BOX, HOST)]
+
+
+async def test_buildah_pulls_what_the_node_cannot_name(tmp_path):
+    program, _ = await built(tmp_path, "FROM box${A:+:1}\n")
+    assert "--pull=missing" in program.asked
+
+
+async def test_a_base_of_another_platform_does_not_replace_the_local_tag(tmp_path):
+    dockerfile = "FROM --platform=$BUILDPLATFORM box AS b\nFROM box\nCOPY --from=b /x /\n"
+    program, images = await built(tmp_path, dockerfile, platform="wasm")
+    assert images.pulled == [(f"{BOX}@digest", "linux/wasm")]
+    assert images.saved == [(f"{BOX}@digest", "linux/wasm"), (BOX, HOST)]
+    assert program.tagged[0] == BOX != program.tagged[1]
+    assert program.asked[program.asked.index("--platform") + 1] == "linux/wasm"
+
+
+async def test_several_platforms_are_refused(tmp_path):
+    with pytest.raises(SwarmError, match="several platforms"):
+        await built(tmp_path, "FROM box\n", platform="arm64,amd64")
+
+
+async def test_ignore_patterns_are_normalized(tmp_path):
+    (tmp_path / ".dockerignore").write_text("d\n! d/b\n!/d/c\n")
+    program, _ = await built(tmp_path, "FROM scratch\n")
+    assert program.ignored == "d\n!d/b\n!d/c"
+
+
+async def test_a_host_may_be_the_node(tmp_path):
+    options = ["--add-host=node:host-gateway", "--add-host=host-gateway:10.0.0.1"]
+    program, _ = await built(tmp_path, "FROM scratch\n", options=options)
     assert {f"--add-host=node:{primary_address()}", "--add-host=host-gateway:10.0.0.1"} <= set(program.asked)
+
+
+@pytest.mark.parametrize("history", [None, [], [{}], [{}, {"empty_layer": True}, {}], [{}, {}, {}]])
+def test_history_gets_one_entry_for_each_layer(history):
+    config = json.loads(with_full_history(json.dumps({"history": history}).encode(), 2))
+    assert [entry.get("empty_layer", False) for entry in config["history"]].count(False) == 2

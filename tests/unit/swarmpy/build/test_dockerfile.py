@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.build.dockerfile import base_images, mounted
+from swarmpy.build.dockerfile import base_images, image_uses, mounted, platform_arguments, with_explicit_bases
+from swarmpy.registry.platforms import Platform
 
 
 @pytest.mark.parametrize(
@@ -48,3 +49,40 @@ def test_agents_are_known_by_their_name() -> None:
         "# RUN --mount=type=ssh,id=no x\nRUN --mount=type=ssh a\nRUN --mount=type=ssh,id=work \\\n --mount=type=cache b"
     )
     assert mounted(lines, "ssh") == ("default", "work")
+
+
+CROSS = platform_arguments(Platform("linux", "amd64"), Platform("linux", "arm", "v7"))
+STAGES = """
+FROM a AS for-amd64
+FROM b:$TARGETVARIANT AS for-arm
+FROM tools AS tools
+FROM for-${TARGETARCH}
+COPY --from=2 /x /
+"""
+
+
+@pytest.mark.parametrize(
+    ("target", "names"), [("", ["b:v7", "tools"]), ("For-amd64", ["a"]), (None, ["a", "b:v7", "tools"])]
+)
+def test_only_the_stages_of_the_target_need_their_images(target: str | None, names: list[str]) -> None:
+    assert [use.name for use in image_uses(STAGES, CROSS, target=target)] == names
+
+
+def test_all_stages_count_if_a_reference_is_unknown() -> None:
+    assert [use.name for use in image_uses("FROM a AS one\nFROM $WHICH", CROSS, target="")] == ["a", "$WHICH"]
+
+
+def test_platforms_are_made_explicit_without_moving_lines() -> None:
+    lines = "FROM --platform=$BUILDPLATFORM \\\n go AS b\nRUN make\nFROM b AS c\nFROM box:$TARGETARCH\n"
+    assert with_explicit_bases(lines, CROSS, {image_uses(lines, CROSS)[0]: "alias"}).splitlines() == [
+        "FROM --platform=linux/amd64 alias AS b",
+        "",
+        "RUN make",
+        "FROM --platform=linux/amd64 b AS c",
+        "FROM --platform=linux/arm/v7 box:arm",
+    ]
+
+
+def test_a_dockerfile_without_platforms_is_not_rewritten() -> None:
+    lines = "ARG V=1\nFROM box:$V\nARG TARGETARCH\n"
+    assert with_explicit_bases(lines, CROSS, {}) == lines

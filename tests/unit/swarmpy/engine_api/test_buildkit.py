@@ -26,9 +26,10 @@ from swarmpy.engine_api.call import Engine
 from swarmpy.engine_api.server import make_app, make_runner
 from swarmpy.errors import precondition
 from tests.support.buildkit_client import Files, asking, build, serving, sharing
-from tests.support.images import Entry, tar_bytes
+from tests.support.images import Entry, digest_of, tar_bytes
 
-ID = "5" * 64
+CONFIG = b"{}"
+ID = digest_of(CONFIG).removeprefix("sha256:")
 OUTPUT = """STEP 1/3: FROM box
 STEP 2/3: COPY . /
 --> Using cache 123
@@ -87,8 +88,8 @@ class Images:
     def __init__(self) -> None:
         self.tagged: list[str] = []
 
-    async def get(self, _name: str) -> SimpleNamespace:
-        return SimpleNamespace(image=SimpleNamespace(id=f"sha256:{ID}"))
+    async def get(self, _name: str, *, platform: str = "") -> SimpleNamespace:
+        return SimpleNamespace(image=SimpleNamespace(id=f"sha256:{ID}"), config=CONFIG, layers=())
 
     async def load(self, _pieces: object, **_: object) -> list[str]:
         return ["built"]

@@ -344,3 +344,18 @@ async def test_a_network_of_a_service_is_not_dangling(api: Api) -> None:
     await make_web(api, Networks=[{"Target": ids[0]}])
     _, found = await api('GET /networks?filters={"dangling":["true"]}')
     assert [one["Name"] for one in found] == ["back"]
+
+
+async def test_the_engine_pins_the_image_for_clients_before_api_1_30(api: Api, cluster: FakeCluster) -> None:
+    cluster.digests["web:1"] = digest = "sha256:" + "a" * 64
+    cluster.unresolved.add("local:1")
+    for name, version, image, stored in (
+        ("old", "1.29", "web:1", f"web:1@{digest}"),
+        ("new", "1.30", "web:1", "web:1"),
+        ("local", "1.29", "local:1", "local:1"),
+    ):
+        template = {"ContainerSpec": {"Image": image}}
+        _, made = await api(f"POST /v{version}/services/create", Name=name, TaskTemplate=template)
+        assert bool(made["Warnings"]) is (name == "local")
+        _, shown = await api(f"GET /services/{name}")
+        assert shown["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] == stored

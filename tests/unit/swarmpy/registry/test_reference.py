@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.registry.reference import DEFAULT_DOMAIN, domain_of, endpoint_of, parse_reference
+from swarmpy.registry.reference import DEFAULT_DOMAIN, domain_of, endpoint_of, matches_pattern, parse_reference
 
 DIGEST = "sha256:" + "a1" * 32
 
@@ -86,3 +86,21 @@ def test_only_the_registry_of_short_names_answers_elsewhere() -> None:
 )
 def test_registries_as_clients_write_them(address: str, domain: str) -> None:
     assert domain_of(address) == domain
+
+
+@pytest.mark.parametrize(
+    ("pattern", "names"),
+    [
+        ("app*", ["app:1", "apple:2"]),
+        ("app?other", []),
+        ("app/*", ["app/other:1"]),
+        ("*:1", ["app:1"]),
+        ("*/*:1", ["app/other:1", "127.0.0.1:5000/app:1"]),
+        ("app*:[^1]", ["apple:2"]),
+        ("docker.io/library/app", ["app:1"]),
+        ("docker.io/app/other:1", ["app/other:1"]),
+    ],
+)
+def test_reference_filters_match_as_in_docker(pattern: str, names: list[str]) -> None:
+    images = ("app:1", "apple:2", "app/other:1", "127.0.0.1:5000/app:1")
+    assert [name for name in images if matches_pattern(name, pattern)] == names
