@@ -15,7 +15,7 @@ from scripts.cluster import Node, until
 from scripts.cluster.command_line import Output
 from swarmpy.worker.volume.mounting import mount_points
 from tests.support.docker_registry import USER, DockerRegistry
-from tests.support.images import ImageBuilder, busybox_entries, busybox_image, push
+from tests.support.images import Entry, ImageBuilder, busybox_entries, busybox_image, push
 from tests.support.single_node import single_node
 
 pytestmark = [
@@ -134,7 +134,7 @@ async def test_a_dockerfile_is_built(node: Node, registry: DockerRegistry, tmp_p
     assert document["Config"]["Labels"]["a"] == "b"
     assert document["Config"]["Healthcheck"]["Test"] == ["CMD-SHELL", "true"]
     # What is built here, and what a registry without HTTPS has, may be built on: the node hands it over.
-    base = ImageBuilder().layer(busybox_entries()).build({"Cmd": ["sh"]}, history=[{"created_by": "a test"}])
+    base = ImageBuilder().layer(busybox_entries()).build({"Cmd": ["sh"]})  # without history
     push(registry.url, "base", "1", base)
     (context / "App").write_text(
         f"FROM {registry.host}/base:1 AS tools\nFROM my/built:1\nCOPY --from=tools /etc/passwd /passwd\n"
@@ -143,6 +143,11 @@ async def test_a_dockerfile_is_built(node: Node, registry: DockerRegistry, tmp_p
     app = await build("-t", "app", "-f", str(context / "App"), str(context))
     assert app.status == 0, app
     assert (await node.cli("run", "--rm", "app", "cat", "/passwd")).out.startswith("root:")
+    push(registry.url, "base", "s390x", ImageBuilder().layer([Entry("x")]).build(platform="linux/s390x"))
+    (context / "Foreign").write_text(f"FROM {registry.host}/base:$TARGETARCH\nCOPY Bad /\n")
+    foreign = await build("-t", "foreign", "--platform", "linux/s390x", "-f", str(context / "Foreign"), str(context))
+    assert foreign.status == 0, foreign
+    assert (await node.cli("image", "inspect", "-f", "{{.Architecture}}", "foreign")).out == "s390x\n"
     failed = await build("-t", "bad", "-f", str(context / "Bad"), str(context))
     assert (failed.status, "nothere" in failed.err, "buildah has failed" in failed.err) == (1, True, True), failed
     missing = await build("-t", "bad", "-f", str(context / "None"), str(context))
