@@ -322,7 +322,8 @@ async def test_events_are_told_in_order(docker: Docker) -> None:
     ]
     told = (await docker(since)).out.splitlines()
     told = told[told.index("container create") :]  # tasks of the swarm that was just left may still go
-    assert told[2:7] == ["volume create", "network connect", "volume mount", "container start", "container die"]
+    assert told[1:3] == ["volume create", "container attach"]
+    assert told[3:7] == ["network connect", "volume mount", "container start", "container die"]
     assert told[7:] == ["network disconnect", "volume unmount", "volume destroy", "container destroy"]
 
 

@@ -64,4 +64,5 @@ async def test_a_service_has_its_data_by_a_plugin(tmp_path: Path) -> None:
             await node.cli("volume", "rm", "gv0/db")
             assert plugin.users["gv0/db"] == 0
             await node.cli("volume", "create", "--driver", "nas", "-o", "size=2g", "other")
-            assert [path.name for path in data.iterdir()] == ["other"]
+            await node.cli("run", "--rm", "-v", "other:/data", "box", "touch", "/data/by-name")
+            assert [str(path.relative_to(data)) for path in data.rglob("*")] == ["other", "other/by-name"]

@@ -74,8 +74,9 @@ class Local:
 
         path = Path(os.path.abspath(text))  # noqa: PTH100 (like Docker, drop `..` without resolving links)
         try:
-            through = follow or text.endswith(("/", "/."))
-            found = path.stat() if through else path.lstat()
+            is_directory = text.endswith(("/", "/."))
+            through = follow or is_directory
+            found = os.stat(f"{path}/" if is_directory else path, follow_symlinks=through)  # noqa: PTH116 (the slash)
             real = path.resolve() if through else path
         except OSError as error:
             sentence = f"cannot copy {text}: {(error.strerror or str(error)).lower()}"

@@ -168,7 +168,8 @@ class ContainerExecutor:
         self._preparation.check(assignment.version.task.container)
         async with self._ending.alone(assignment.id):
             image = await self._image(assignment)
-            await self._images.snapshot(assignment.id, image)
+            root = await self._images.snapshot(assignment.id, image)
+            await self._preparation.mounts.create_volumes(assignment, image, root.mounts)
             await self._preparation.record(assignment, image, {})
         return image
 

@@ -10,7 +10,7 @@ import re
 import ssl
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -18,6 +18,7 @@ import structlog
 
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.tls_client import client_context
+from swarmpy.worker.volume.plugins.volume import go_fields
 
 _KINDS: Final = (".sock", ".spec", ".json")
 _SCHEMES: Final = ("unix", "tcp", "http", "https")
@@ -28,11 +29,15 @@ _DOCKERS_OWN: Final = re.compile("[0-9a-f]{64}")
 _log = structlog.get_logger()
 
 
-class Certificates(msgspec.Struct, frozen=True, rename="pascal"):
+def _go_key(field: str) -> str:
+    return field.replace("_", "")
+
+
+class Certificates(msgspec.Struct, frozen=True, rename=_go_key):
     """`TLSConfig` of a plugin's file: paths of files, all empty for an address without TLS."""
 
     insecure_skip_verify: bool = False
-    ca_file: str = msgspec.field(default="", name="CAFile")
+    ca_file: str = ""
     cert_file: str = ""
     key_file: str = ""
 
@@ -51,9 +56,9 @@ class Address(NamedTuple):
     certificates: Certificates | None = None
 
 
-class _File(msgspec.Struct, frozen=True, rename="pascal"):
+class _File(msgspec.Struct, frozen=True, rename=_go_key):
     addr: str
-    tls: Certificates | None = msgspec.field(default=None, name="TLSConfig")
+    tls_config: dict[str, Any] | None = None
 
 
 def find_plugins(folders: Iterable[Path]) -> dict[str, Address]:
@@ -99,8 +104,9 @@ def _address(path: Path) -> Address:
         return Address(str(path))
     if path.suffix == ".spec":
         return parse_address(path.read_text(encoding="utf-8").strip(), None)
-    read = msgspec.json.decode(path.read_bytes(), type=_File)
-    return parse_address(read.addr, read.tls)
+    read = msgspec.convert(go_fields(msgspec.json.decode(path.read_bytes(), type=dict[str, Any])), _File)
+    tls = None if read.tls_config is None else msgspec.convert(go_fields(read.tls_config), Certificates)
+    return parse_address(read.addr, tls)
 
 
 def parse_address(text: str, certificates: Certificates | None) -> Address:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.worker.volume.mounting import unmount_all
+from swarmpy.worker.volume.mounting import is_shared, unmount_all
 
 
 def mountinfo(directory: Path, device: int, point: Path) -> Path:
@@ -29,3 +29,12 @@ def test_one_that_stays_in_sight_is_an_error(tmp_path: Path) -> None:
     seen.mkdir()
     with pytest.raises(OSError, match=r"cannot unmount .*/a b: "):
         unmount_all("proc", mountinfo(tmp_path, seen.stat().st_dev, seen))
+
+
+def test_a_path_is_shared_if_the_topmost_mount_above_it_is() -> None:
+    text = """\
+1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw
+2 1 0:2 / /srv rw shared:2 - tmpfs tmpfs rw
+3 2 0:3 / /srv rw master:1 - tmpfs shared:name rw
+"""
+    assert [is_shared(path, text) for path in ("/", "/srv", "/srv/a", "/srv2")] == [True, False, False, True]

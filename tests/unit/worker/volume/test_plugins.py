@@ -46,7 +46,7 @@ def test_plugins_are_found_by_sockets_and_files(tmp_path: Path) -> None:
         "vieux/sshfs.sock": "",
         f"{'0' * 64}/own.sock": "",
         "c.spec": "tcp://localhost:8080",
-        "d.json": json.dumps({"Name": "d", "Addr": "https://nas/x/", "TLSConfig": {"CAFile": "/ca.pem"}}),
+        "d.json": json.dumps({"Name": "d", "addr": "https://nas/x/", "TLSConfig": {"CAFile": "/ca.pem"}}),
         "broken.json": "{",
         "odd.spec": "ftp://x",
         "notes.txt": "",

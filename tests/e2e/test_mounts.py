@@ -1,7 +1,10 @@
-"""Bind mounts on a real kernel, through Docker's CLI: mounts below them, propagation, and what `cp` may write."""
+"""Mounts on a real kernel, through Docker's CLI: nested mounts, propagation, `cp`, and anonymous volumes."""
 
 from __future__ import annotations
 
+import json
+import os
+import signal
 import subprocess
 import tarfile
 from collections.abc import AsyncIterator, Iterator
@@ -10,6 +13,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from scripts.cluster import until
 from scripts.cluster.command_line import Output
 from swarmpy.worker.volume import mounting
 from tests.support.docker_cli import Docker
@@ -76,7 +80,7 @@ async def test_an_empty_subpath_gets_the_images_files(docker: Docker) -> None:
 
 
 async def test_files_of_a_running_container(docker: Docker, tmp_path: Path) -> None:
-    assert (await docker("run -d --name web --network none -u 7:8 -v /data box sleep 1000")).err == ""
+    assert (await docker("run -d --name web --network none -u 7:8 --stop-timeout 0 -v /data box sleep 1000")).err == ""
     assert (await docker(f"cp -a {__file__} web:/mine")).err == ""
     assert await docker("exec web stat -c %u:%g /mine") == Output(0, "7:8\n", "")
     assert (await docker("cp - web:/")).status == 0, "no bytes are an empty archive"
@@ -87,3 +91,40 @@ async def test_files_of_a_running_container(docker: Docker, tmp_path: Path) -> N
     await docker(f"export -o {tmp_path}/c.tar web")
     with tarfile.open(tmp_path / "c.tar") as exported:
         assert {"mine", "dev/null"} & set(exported.getnames()) == {"mine"}
+
+
+async def volume_of(docker: Docker, container: str) -> Path:
+    """Return the directory of a container's only volume."""
+    return Path((await docker(f"inspect -f '{{{{(index .Mounts 0).Source}}}}' {container}")).out.strip())
+
+
+async def test_rm_keeps_an_anonymous_volume_of_an_earlier_release(docker: Docker) -> None:
+    await docker("run --name old --network none -v /data box true")
+    data = await volume_of(docker, "old")
+    record = data.with_name("volume.json")
+    record.write_text(
+        json.dumps({key: value for key, value in json.loads(record.read_text()).items() if key != "shared"})
+    )
+    await docker("rm old")
+    assert json.loads(record.read_text())["shared"] and (data / "seed").exists()
+
+
+async def test_a_services_anonymous_volume_goes_with_its_task_unless_it_is_used(docker: Docker) -> None:
+    await docker.node.cli("swarm", "init")
+    flags = "--no-resolve-image --replicas 2 --stop-grace-period 0s --update-monitor 1ms --mount dst=/data"
+    await docker.node.cli("service", "create", "--name", "db", *flags.split(), "box", "sleep", "1000")
+    tasks = (await docker("ps -q -f name=db.")).out.split()
+    used, unused = [await volume_of(docker, task) for task in tasks]
+    await docker(f"create --name backup --volumes-from {tasks[0]} box true")
+    await docker("service rm db")
+    os.kill(docker.node.pid("worker"), signal.SIGKILL)
+
+    async def is_gone() -> bool:
+        return not unused.exists() and not any(
+            (docker.node.state_dir / "worker" / "tasks").glob(f"{used.parent.name[:25]}*")
+        )
+
+    await until(is_gone, what="the tasks are removed")
+    assert (used / "seed").exists()
+    await docker("rm -v backup")
+    assert not used.exists()
