@@ -215,12 +215,14 @@ def _merged(old: Assignment | None, new: Assignment) -> Assignment | None:
     # The template of a task is immutable, and the manager's view of its state is ours by now. A task was withdrawn
     # when its desired state changed; later batches name later revisions.
     withdrawn_at = old.withdrawn_at if old.must_stop and old.withdrawn_at else new.withdrawn_at
+    # An empty history may only mean that the predecessor has been deleted.
+    history = old.port_history if new.port_history in (None, PortHistory()) else new.port_history
     kept = msgspec.structs.replace(
         old,
         desired_state=new.desired_state,
         desired_reason=new.desired_reason,
         withdrawn_at=withdrawn_at,
         node_id=new.node_id,  # what an earlier release has stored lacks it
-        port_history=old.port_history or new.port_history,  # the predecessor may have been deleted since
+        port_history=history or new.port_history,
     )
     return None if kept == old else kept

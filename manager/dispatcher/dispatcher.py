@@ -274,6 +274,8 @@ class Dispatcher:
 
     def _take_task(self, change: Change[Task]) -> None:
         before, after = change.before, change.after
+        if before is not None and after is not None and after.ready and before.closed_ports != after.closed_ports:
+            self._resend_port_history(after)
         task = after or before
         session = None if task is None else self._sessions.get(task.node_id)
         if session is None:
@@ -285,6 +287,12 @@ class Dispatcher:
             session.forget_stopped(after.id)
         if before is None or before.node_id != after.node_id or before.desired_state != after.desired_state:
             self._pacing.mark(session, after.id, is_urgent=is_urgent(after, self.view))
+
+    def _resend_port_history(self, predecessor: Task) -> None:
+        """Make a task's starting successor wait for a port that the task has only now begun to serve."""
+        for task in self.view.find(TASKS, "place", predecessor.place_key):
+            if task.is_wanted and not task.ready and task.node_id in self._sessions:
+                self._pacing.mark(self._sessions[task.node_id], task.id, is_urgent=True)
 
     def _take_node(self, change: Change[Node]) -> None:
         if change.after is None:

@@ -1,8 +1,11 @@
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.endpoints import PortHistory, TargetPort
 from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.model.states import TaskState
 from swarmpy.worker.assignments import AssignedRow, Assignment, Batch, Changes, Known, OnNetwork, diff, resolve
@@ -99,3 +102,15 @@ def test_a_task_knows_its_node() -> None:
     (found,), known = resolve(Batch(complete=True, tasks=(row("a"),), versions=(VERSION,)), Known(node_id="n1"))
     assert (found.node_id, known.node_id) == ("n1", "n1")
     assert [task.node_id for task in diff(held(row("a")), Batch(tasks=(row("a"),)), (found,)).put] == ["n1"]
+
+
+def test_port_history_is_updated_but_not_forgotten() -> None:
+    unused, served = PortHistory(unused=(TargetPort(80),)), PortHistory(served=(TargetPort(80),))
+
+    def merged(old: PortHistory | None, new: PortHistory | None) -> list[PortHistory | None]:
+        batch = Batch(tasks=(replace(row("a"), port_history=new),))
+        return [task.port_history for task in changes(held(replace(row("a"), port_history=old)), batch).put]
+
+    assert merged(unused, served) == [served]
+    assert merged(None, PortHistory()) == [PortHistory()]
+    assert merged(served, PortHistory()) == merged(served, None) == []

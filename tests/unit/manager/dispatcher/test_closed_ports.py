@@ -12,16 +12,17 @@ from swarmpy.client.convergence import Convergence
 from swarmpy.manager.dispatcher.assignments import port_history
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.statuses import Batch, Report, StatusWriter
-from swarmpy.manager.store.tables import CLUSTERS, NODES, TASKS
+from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, TASKS
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
-from swarmpy.model.endpoints import HostPort, PortHistory, TargetPort, decoder
+from swarmpy.model.endpoints import HostPort, PortHistory, ServicePort, TargetPort, decoder
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from tests.support.clock import settle
+from tests.support.dispatching import dispatching
 from tests.support.store import put, running_store
 
 HTTP, HTTPS = TargetPort(80), TargetPort(443)
@@ -67,6 +68,18 @@ def test_port_history_is_that_of_the_newest_task_that_became_ready():
     crashed = replace(STARTING, id="crashed", created_at=3.0, state=TaskState.FAILED)
     assert port_history(STARTING, [STARTING, crashed]) == PortHistory()
     assert port_history(STARTING, [older, READY, crashed, STARTING]) == PortHistory(served=(HTTP,), unused=(HTTPS,))
+
+
+async def test_port_history_is_sent_again_when_the_predecessor_begins_to_listen(tmp_path):
+    async with dispatching(tmp_path) as desk:
+        version = desk.store.view().get(SERVICE_VERSIONS, "s.1")
+        await put(desk.store, SERVICE_VERSIONS, replace(version, ports=(ServicePort(80), ServicePort(443))))
+        await put(desk.store, TASKS, replace(READY, service_id="s", slot=desk.task().slot))
+        async with desk.worker() as worker:
+            (first,) = (await worker.next("assignments")).tasks
+            await desk.change_task("b", lambda task: replace(task, closed_ports=()))
+            (second,) = (await worker.next("assignments")).tasks
+    assert [[row.port for row in task.port_history.served] for task in (first, second)] == [[80], [80, 443]]
 
 
 def test_a_ready_task_with_a_closed_port_converges_with_a_warning():
