@@ -390,8 +390,8 @@ class ContainerApi:
 
     def _asked(self, container_id: str, seen: Seen) -> Seen:
         """Return what is seen of a container with its last answers to its health check."""
-        answers = self.runner.vitals.answers.get(container_id)
-        return seen if answers is None else replace(seen, checks=tuple(answers.last), failed_checks=answers.failures)
+        log = self.runner.health_log(container_id)
+        return seen if log is None else replace(seen, checks=log.results, failed_checks=log.failures)
 
     async def _settle(self, record: Record) -> None:
         """Have a container's place on its networks before it starts; one that goes by itself goes if it has none."""

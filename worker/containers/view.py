@@ -59,7 +59,8 @@ def of_user(record: Record, status: TaskStatus | None, seen: Seen) -> Container:
     """
     config = record.config
     passes = status is not None and status.state is TaskState.RUNNING and status.ready
-    health, output = health_of(status, has_check=record.is_running and record.has_check, passes=passes)
+    has_check = record.has_check and (record.is_running or bool(record.started_run))
+    health, output = health_of(status, has_check=has_check, passes=passes, ended=not record.is_running)
     return Container(
         id=record.id,
         name=record.name,
@@ -142,14 +143,19 @@ def status_of(record: Record) -> ContainerStatus:
     return ContainerStatus.EXITED if record.started_run else ContainerStatus.CREATED
 
 
-def health_of(status: TaskStatus | None, *, has_check: bool, passes: bool) -> tuple[HealthState, str]:
-    """Return what the health check of a running container says, and its last words if it fails for good.
+def health_of(
+    status: TaskStatus | None, *, has_check: bool, passes: bool, ended: bool = False
+) -> tuple[HealthState, str]:
+    """Return what the health check of a container says, and its last words if it fails for good.
 
     Args:
         passes: whether it has passed, and has not failed for good since.
+        ended: whether the container has exited; Docker reports every such container as unhealthy.
     """
     if not has_check:
         return HealthState.NONE, ""
+    if ended:
+        return HealthState.UNHEALTHY, ""
     if status is not None and status.not_ready_reason.startswith("unhealthy"):
         return HealthState.UNHEALTHY, status.not_ready_reason.partition(": ")[2]
     return HealthState.HEALTHY if passes else HealthState.STARTING, ""
@@ -164,8 +170,8 @@ def of_service(task: Assignment, status: TaskStatus, seen: Seen) -> Container:
     container = msgspec.structs.replace(task.version.task.container, labels=labels)
     spec = msgspec.structs.replace(task.version.task, container=container)
     image_check = seen.image.healthcheck if seen.image is not None else None
-    has_check = running and plan(container, (), image=image_check, any_port=True).health is not None
-    health, output = health_of(status, has_check=has_check, passes=status.state is TaskState.RUNNING)
+    has_check = (running or ended) and plan(container, (), image=image_check, any_port=True).health is not None
+    health, output = health_of(status, has_check=has_check, passes=status.state is TaskState.RUNNING, ended=ended)
     return Container(
         id=task.id,
         name=task.name,

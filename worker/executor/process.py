@@ -29,7 +29,7 @@ from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.executor.protocol import Listener, Started
 from swarmpy.worker.file_trees import over_tree
 from swarmpy.worker.health.checks import Check, CheckKind, HealthPlan, plan
-from swarmpy.worker.health.probe import ProbeResult
+from swarmpy.worker.health.probe import ProbeResult, timed_out
 from swarmpy.worker.health.probers import probe
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.store import LogStore, TaskLog
@@ -219,7 +219,7 @@ class ProcessExecutor:
             return ProbeResult(False, f"the check could not be run: {error.message}")
         output = result.output.strip()
         if result.timed_out:
-            return ProbeResult(False, output or f"the check took longer than {check.timeout_s:g} s", code=-1)
+            return timed_out(check, output)
         said = output or f"the check exited with code {result.exit_code}"
         return ProbeResult(result.exit_code == 0, said, code=result.exit_code)
 

@@ -13,6 +13,8 @@ from typing import Final
 from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.worker.health.checks import Check
 
+TIMED_OUT: Final = -1
+"""The exit code of a check that timed out."""
 _FIRST_S: Final = 0.050
 
 
@@ -41,6 +43,12 @@ class ProbeResult:
     @property
     def exit_code(self) -> int:
         return self.code if self.code is not None else int(not self.passed)
+
+
+def timed_out(check: Check, output: str = "") -> ProbeResult:
+    """Return the result of a command that exceeded its check's timeout, with what it had printed."""
+    message = f"the check took longer than {check.timeout_s:g} s"
+    return ProbeResult(False, f"{message}: {output}" if output else message, code=TIMED_OUT)
 
 
 class ProbeMachine:

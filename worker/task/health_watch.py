@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Final
 
 import structlog
@@ -21,12 +20,9 @@ from swarmpy.worker.health.monitor import watch
 from swarmpy.worker.health.port_wait import PortWait
 from swarmpy.worker.health.probe import ProbeMachine, ProbeResult, Verdict
 from swarmpy.worker.task.boundary import contained
-from swarmpy.worker.task.held import Held
+from swarmpy.worker.task.held import HealthLog, Held
 from swarmpy.worker.task.operations import Operations
 from swarmpy.worker.task.state import Process
-
-KEPT: Final = 5
-"""Answers to a health check that are remembered, as Docker does."""
 
 AGAIN_S: Final = 5.0
 """After which a task's checks are read again, where that has failed; then after twice as long each time."""
@@ -43,18 +39,6 @@ _HEALTH: Final = {
 _log = structlog.get_logger()
 
 
-@dataclass(slots=True)
-class Answers:
-    """The last answers to a task's health check, and what they come to.
-
-    `failures` are those in a row that count against it.
-    """
-
-    last: deque[CheckResult] = field(default_factory=lambda: deque(maxlen=KEPT))
-    failures: int = 0
-    health: HealthState = HealthState.STARTING
-
-
 class HealthWatch:
     """Starts and ends the monitors of tasks. `group` must be set before the first `watch`."""
 
@@ -63,7 +47,6 @@ class HealthWatch:
         self._clock = clock
         self._poke = poke
         self.group: asyncio.TaskGroup | None = None
-        self.answers: dict[str, Answers] = {}
         self.on_health: Callable[[Assignment, HealthState], None] = _nobody_listens
 
     def watch(self, held: Held, *, again_s: float = AGAIN_S) -> None:
@@ -101,13 +84,8 @@ class HealthWatch:
         self.watch(held, again_s=min(2 * pause_s, _RAREST_S))
         self._tell(held)
 
-    def unwatch(self, held: Held) -> None:
-        """Stop probing, and forget the answers; safe to call at any time."""
-        self.ask_no_more(held)
-        self.answers.pop(held.id, None)
-
     def ask_no_more(self, held: Held) -> None:
-        """Stop probing a task that is about to be ended: its checks fail by that, and are killed with it."""
+        """Stop probing a task that has exited or is being stopped, which would make its checks fail."""
         for monitor in held.monitors:
             monitor.cancel()
         held.monitors = ()
@@ -123,22 +101,22 @@ class HealthWatch:
         assert self.group is not None, "monitors run while the runner does"
 
         machine = ProbeMachine(check, self._clock.monotonic(), passed=passed)
-        answers = self.answers.setdefault(held.id, Answers()) if tell == self._health else Answers()
+        log = held.health_log if tell == self._health else HealthLog()
         if passed:
-            answers.health = HealthState.HEALTHY
+            log.health = HealthState.HEALTHY
 
         async def ask() -> ProbeResult:
             began = self._clock.now()
             result = await self._probe(executor, held, check)
-            answers.last.append(CheckResult(began, self._clock.now(), result.exit_code, result.output))
+            log.add(CheckResult(began, self._clock.now(), result.exit_code, result.output))
             return result
 
         def told(verdict: Verdict, output: str) -> None:
-            answers.failures = machine.failures
+            log.failures = machine.failures
             tell(held, verdict, output)
-            if answers is self.answers.get(held.id) and answers.health is not _HEALTH[verdict]:
-                answers.health = _HEALTH[verdict]
-                self.on_health(held.assignment, answers.health)
+            if log is held.health_log and log.health is not _HEALTH[verdict]:
+                log.health = _HEALTH[verdict]
+                self.on_health(held.assignment, log.health)
 
         return self.group.create_task(watch(machine, ask, self._clock, told))
 

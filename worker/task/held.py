@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Final
 
+from swarmpy.model.container import CheckResult, HealthState
 from swarmpy.model.endpoints import PublishMode, TargetPort
 from swarmpy.model.states import Runtime, TaskState, word
 from swarmpy.model.task import TaskStatus
@@ -14,6 +16,20 @@ from swarmpy.worker.executor.exit import Exit
 from swarmpy.worker.task.journal import TaskRecord
 from swarmpy.worker.task.state import Facts, Process
 from swarmpy.worker.timers import Timer
+
+KEPT_CHECKS: Final = 5
+
+
+@dataclass(slots=True)
+class HealthLog:
+    """The last `KEPT_CHECKS` results of a task's health check, as in Docker; `failures` are the consecutive ones."""
+
+    results: tuple[CheckResult, ...] = ()
+    failures: int = 0
+    health: HealthState = HealthState.STARTING
+
+    def add(self, result: CheckResult) -> None:
+        self.results = (*self.results, result)[-KEPT_CHECKS:]
 
 
 @dataclass(slots=True)
@@ -36,6 +52,7 @@ class Held:
 
     healthy: bool = False  # a health check has passed, or there is none
     unhealthy: str = ""  # why it is not well, such as a failing check; a task of a service is ended for it
+    health_log: HealthLog = field(default_factory=HealthLog)
     ready: bool = False
     not_ready_reason: str = ""
     closed_ports: tuple[TargetPort, ...] = ()  # no listener yet; only where readiness is inferred from ports
@@ -73,6 +90,7 @@ class Held:
 
     def record(self) -> TaskRecord:
         """Return what the journal is to remember."""
+        has_ended = self.status.state.is_stopped
         return TaskRecord(
             assignment=self.assignment,
             status=self.status,
@@ -80,6 +98,8 @@ class Held:
             data_addr=self.data_addr,
             start_time=self.start_time,
             removed=self.removed,
+            checks=self.health_log.results if has_ended else (),
+            failed_checks=self.health_log.failures if has_ended else 0,
         )
 
     def facts(self, *, settled: int, busy: frozenset[str]) -> Facts:
@@ -163,6 +183,7 @@ def recovered(
     runtime = record.assignment.version.task.runtime
     held = Held(record.assignment, record.status, record.boot_id, record.data_addr, removed=record.removed)
     held.start_time = record.start_time
+    held.health_log = HealthLog(record.checks, record.failed_checks)
     held.acknowledged = record.assignment.local
     held.ready, held.closed_ports = record.status.ready, record.status.closed_ports
     held.was_discoverable = held.ready or bool(held.closed_ports)

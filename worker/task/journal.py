@@ -15,6 +15,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
+from swarmpy.model.container import CheckResult
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
@@ -29,6 +30,7 @@ class TaskRecord(Model, frozen=True):
     """One task as it is remembered.
 
     `boot_id` names the boot in which its process was started, `data_addr` the address at which it was told to listen.
+    `checks` and `failed_checks` are the health log of a task that has ended.
     """
 
     assignment: Assignment
@@ -37,6 +39,8 @@ class TaskRecord(Model, frozen=True):
     data_addr: str = ""
     start_time: int = 0
     removed: bool = False
+    checks: tuple[CheckResult, ...] = ()
+    failed_checks: int = 0
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(TaskRecord)

@@ -26,7 +26,7 @@ from swarmpy.worker.executor.protocol import Executor, Found
 from swarmpy.worker.task.boundary import contained
 from swarmpy.worker.task.draining import Connections, Draining, nobody_is_connected
 from swarmpy.worker.task.health_watch import HealthWatch
-from swarmpy.worker.task.held import Assignments, Held, recovered
+from swarmpy.worker.task.held import Assignments, HealthLog, Held, recovered
 from swarmpy.worker.task.journal import Journal
 from swarmpy.worker.task.operations import GIVE_UP_S, Operations, ServiceListener
 from swarmpy.worker.task.outcome import lost_without_memory
@@ -122,6 +122,11 @@ class TaskRunner:
     def operations(self) -> Operations:
         """What was done so far, in counts, for the metrics."""
         return self._operations
+
+    def health_log(self, task_id: str) -> HealthLog | None:
+        """Return the results of a task's health check, also after its exit; None if the task is not held."""
+        held = self._held.get(task_id)
+        return None if held is None else held.health_log
 
     def is_live(self, task_id: str) -> bool:
         """Whether the task is held and has not stopped: its log may still grow."""
@@ -295,7 +300,7 @@ class TaskRunner:
         if held.process is not Process.EXITED:
             held.process = Process.EXITED
             held.ended = ended
-        self.vitals.unwatch(held)
+        self.vitals.ask_no_more(held)
 
     def _acknowledged(self, task_id: str) -> None:
         held = self._held.get(task_id)

@@ -19,7 +19,7 @@ from swarmpy.worker.executor.container.failures import start_failure
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.parts import Tasks
 from swarmpy.worker.health.checks import Check
-from swarmpy.worker.health.probe import ProbeResult
+from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult, timed_out
 from swarmpy.worker.oci.spec import exec_process
 
 MOST_STARTS: Final = 16
@@ -111,7 +111,7 @@ class Probes:
         finally:
             output.close()
             files.remove_fifos(exec_id)
-        return replace(result, output=said or result.output)
+        return timed_out(check, said) if result.code == TIMED_OUT else replace(result, output=said or result.output)
 
     async def _judge(
         self, task_id: str, exec_id: str, process: dict[str, Any], check: Check, fifos: tuple[str, str]
@@ -122,7 +122,7 @@ class Probes:
                 turn.close()
                 exited = await self._tasks.wait(task_id, exec_id)
         except TimeoutError:
-            return ProbeResult(False, f"the check took longer than {check.timeout_s:g} s", code=-1)
+            return timed_out(check)
         except SwarmError as error:
             if error.code is Code.UNAVAILABLE:
                 raise _AwayError(error.code, error.message) from error

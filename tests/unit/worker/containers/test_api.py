@@ -305,3 +305,7 @@ async def test_a_paused_container_is_not_asked_how_it_is(tmp_path: Path) -> None
         state = node.api.get("one").state
         assert (state.health, state.failed_checks, len(state.checks)) == (HealthState.UNHEALTHY, 11, 5)
         assert (state.checks[-1].exit_code, state.checks[-1].output) == (1, "no answer")
+        executor.exit("c1", 0)
+        await node.clock.advance(1.0)
+        ended = node.api.get("one").state
+        assert (ended.status, ended.health, ended.checks) == (ContainerStatus.EXITED, state.health, state.checks)

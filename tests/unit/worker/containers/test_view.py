@@ -77,7 +77,7 @@ def test_how_a_services_container_is_and_how_it_ended() -> None:
     assert shown(TaskState.RUNNING, reason="the readiness check fails").health is HealthState.HEALTHY
     assert shown(TaskState.RUNNING, reason="unhealthy: exit 1").health is HealthState.UNHEALTHY
     lost = shown(TaskState.FAILED)
-    assert (lost.status, lost.exit_code, lost.health) == (ContainerStatus.EXITED, 255, HealthState.NONE)
+    assert (lost.status, lost.exit_code, lost.health) == (ContainerStatus.EXITED, 255, HealthState.UNHEALTHY)
     assert shown(TaskState.REJECTED, pid=0).status is ContainerStatus.CREATED
 
 

@@ -224,3 +224,14 @@ async def test_a_restarted_worker_continues_to_probe_closed_ports(monkeypatch, r
         results.append(ProbeResult(True))
         await desk.clock.advance(READY_INTERVAL_S)
         assert (desk.status().ready, desk.status().closed_ports) == (True, ())
+
+
+async def test_the_health_log_outlives_the_task_and_the_worker() -> None:
+    async with open_desk() as desk:
+        await begin(desk)
+        desk.executor.probes["/health"] = UNWELL
+        await desk.clock.advance(100.0)
+        assert desk.status().state is TaskState.FAILED
+    async with open_desk(journal=desk.journal) as restarted:
+        log = restarted.runner.health_log("a")
+        assert (log.failures, log.results[-1].output) == (HEALTH.retries, "no answer")

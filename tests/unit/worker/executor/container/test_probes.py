@@ -181,3 +181,20 @@ async def test_checks_that_hang_hold_up_no_other_containers(tmp_path: Path) -> N
     for task in hanging:
         task.cancel()
     await asyncio.wait(hanging)
+
+
+class PrintsThenHangs(BusyTasks):
+    async def exec(self, _task: str, exec_id: str, _process: Mapping[str, object], **paths: str) -> None:
+        descriptor = os.open(paths["stdout"], os.O_WRONLY)
+        os.write(descriptor, b"logs\n")
+        os.close(descriptor)
+
+    async def wait(self, _task: str, _exec_id: str) -> Exited:
+        return await asyncio.Future()
+
+
+async def test_a_timeout_is_reported_with_the_output_so_far(tmp_path: Path) -> None:
+    tasks = PrintsThenHangs(0)
+    check = Check(CheckKind.COMMAND, argv=("x",), timeout_s=0.01)
+    result = await Probes(cast(Tasks, tasks), tasks.ended_groups.append, tasks.greet).run("one", spec(tmp_path), check)
+    assert (result.exit_code, result.output) == (-1, "the check took longer than 0.01 s: logs")
