@@ -120,6 +120,7 @@ PURE: Final = (
     "worker/dataplane/proxy/rotation.py",
     "worker/dataplane/dns/zone.py",
     "worker/health/monitor.py",
+    "worker/health/port_wait.py",
     "worker/task/state.py",
     "worker/volume/options.py",
 )
