@@ -359,7 +359,7 @@ class ContainerApi:
                 f'cannot remove container "{record.name}": container is {state}:'
                 " stop the container before removing or force remove"
             )
-        if not record.goes:
+        if volumes or not record.goes:
             self.keeper.note(record, remove_volumes=volumes)  # before the kill, which sets off the removal by `--rm`
         if record.is_live:
             self.keeper.withdraw(record.id, grace_s=0.0, stop_signal="SIGKILL", removes=True)
