@@ -19,6 +19,7 @@ from swarmpy.api.v1 import (
     attachments_pb2_grpc,
     control_pb2_grpc,
     dispatcher_pb2_grpc,
+    events_pb2_grpc,
     membership_pb2_grpc,
     node_pb2,
     node_pb2_grpc,
@@ -35,6 +36,7 @@ from swarmpy.manager.allocator.keys import NetworkKeys
 from swarmpy.manager.api.consensus import ConsensusReport
 from swarmpy.manager.api.containers import Containers
 from swarmpy.manager.api.containers_servicer import AttachmentsServicer
+from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.payloads import Payloads
 from swarmpy.manager.api.payloads_servicer import PayloadsServicer
 from swarmpy.manager.api.relay import FORWARDED_KEY, LeaderCalls, Relay
@@ -181,6 +183,7 @@ class Manager:
         self._lag = LoopLag()
         self._channels = Channels(self._live.current)
         self._lead = Lead(self._store, self._raft.read_barrier, self._raft.status, self._address)
+        self._events = EventHistory(self._store, clock, self._lead.read_barrier)
         self._calls = LeaderCalls(self._lead, self._channels.to, clock)
         self._dispatcher = Dispatcher(self._store, clock, lambda: self._lead.leader_addr, lambda: self._lead.addresses)
         self._broker = LogBroker(self._dispatcher, random_bytes)
@@ -220,6 +223,7 @@ class Manager:
                 group.create_task(self._lock.run())
                 group.create_task(LevelGuard(self._store, self._settings.feature_level).run())
                 group.create_task(self._compaction.run())
+                group.create_task(self._events.run())
                 group.create_task(garbage.collect_by_size(lambda: len(self._dispatcher.connected()), self._clock))
                 bootstrap_server = BootstrapServer(self._authority.root, self._admit, self._clock)
                 joining = bootstrap_address(self._settings.listen)
@@ -304,6 +308,7 @@ class Manager:
         path.unlink(missing_ok=True)
         server = grpc.aio.server(interceptors=(Boundary(), self._relay()), options=SERVER)
         self._add_control(server)
+        events_pb2_grpc.add_EventHistoryServicer_to_server(self._events, server)
         # Managers whose certificates have run out cannot talk to each other: each renews its own by what it has stored.
         renewals = CAServicer(self._authority, lambda _: self._settings.identity.name, _as_stored)
         node_pb2_grpc.add_CAServicer_to_server(renewals, server)

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from swarmpy.client.services import Services
     from swarmpy.client.tasks import Tasks
     from swarmpy.client.volumes import Volumes
+    from swarmpy.model.event import NodeEvent
     from swarmpy.model.service import Service
 
 
@@ -101,6 +102,20 @@ class Client:
         from swarmpy.client import streams
 
         return streams.watch(self._control, self._call, kinds=kinds, since=since, service_id=service_id)
+
+    async def recent_events(self, *, since: float, until: float = 0.0) -> tuple[list[NodeEvent], int]:
+        """Return the events of the swarm's objects that this node's manager remembers, and the revision reached.
+
+        Args:
+            since, until: wall seconds; 0 is no limit.
+        """
+        from swarmpy.api.v1 import events_pb2
+        from swarmpy.model.event import NodeEvent
+
+        stub = self._transport.control(events_pb2, "EventHistory")
+        response = await self._call(stub.ListEvents, events_pb2.ListEventsRequest(since=since, until=until))
+        events = [NodeEvent(one.kind, one.action, one.id, one.at, dict(one.attributes)) for one in response.events]
+        return events, response.revision
 
     def logs(
         self,

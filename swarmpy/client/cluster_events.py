@@ -3,20 +3,84 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+import heapq
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from operator import itemgetter
 from typing import Any, Final
 
 from swarmpy.client.client import Client
 from swarmpy.client.results import Change, ObjectKind
-from swarmpy.docker.events import cluster_event
+from swarmpy.docker.events import cluster_event, node_event, swarm_event
 from swarmpy.errors import Code, SwarmError
+from swarmpy.failure_groups import ungrouped
+from swarmpy.model.event import NodeEvent
 from swarmpy.model.states import NodeRole
 
 _WATCHED: Final = (ObjectKind.NODE, ObjectKind.SERVICE, ObjectKind.CONFIG, ObjectKind.NETWORK, ObjectKind.SECRET)
+_FROM_NOW: Final = ("", 0)
+
+
+async def follow_events(
+    client: Client,
+    emit: Callable[[dict[str, Any]], Awaitable[None]],
+    *,
+    since: float,
+    until: float,
+    now: Callable[[], float],
+    pause_s: float,
+    on_interruption: Callable[[str], None],
+) -> None:
+    """Emit the events of this node and, on a manager, of the swarm: past ones in order of time, then new ones.
+
+    Args:
+        since, until: wall seconds; 0 is from now on, and without end.
+        now, pause_s, on_interruption: see `follow_cluster`.
+    """
+    started_at, position, local = now(), _FROM_NOW, list[NodeEvent]()
+    if since:
+        of_swarm, position = await _history(client, since, until, on_interruption)
+        local = [one async for one in client.containers.events(since=since, until=min(until or started_at, started_at))]
+        for document in heapq.merge(map(node_event, local), map(swarm_event, of_swarm), key=itemgetter("timeNano")):
+            await emit(document)
+    if until and until <= started_at:
+        return
+    emitted = {(one.at, one.id, one.action) for one in local}
+
+    async def follow_swarm() -> None:
+        async for document in follow_cluster(client, now, pause_s, on_interruption, position):
+            await emit(document)
+
+    with ungrouped():
+        async with asyncio.TaskGroup() as group:
+            swarm = group.create_task(follow_swarm())
+            # From `since` again, so that nothing falls between the two calls.
+            async for event in client.containers.events(since=since, until=until):
+                if (event.at, event.id, event.action) not in emitted:
+                    await emit(node_event(event))
+            swarm.cancel()
+
+
+async def _history(
+    client: Client, since: float, until: float, on_interruption: Callable[[str], None]
+) -> tuple[list[NodeEvent], tuple[str, int]]:
+    """Return the swarm's past events, none unless this node is a manager, and the position at which they end."""
+    try:
+        node = await client.node.info()
+        if not node.cluster_id or node.role is not NodeRole.MANAGER:
+            return [], _FROM_NOW
+        events, revision = await client.recent_events(since=since, until=until)
+    except SwarmError as error:
+        on_interruption(error.message)
+        return [], _FROM_NOW
+    return events, (node.cluster_id, revision)
 
 
 async def follow_cluster(
-    client: Client, now: Callable[[], float], pause_s: float, on_interruption: Callable[[str], None]
+    client: Client,
+    now: Callable[[], float],
+    pause_s: float,
+    on_interruption: Callable[[str], None],
+    position: tuple[str, int] = _FROM_NOW,
 ) -> AsyncGenerator[dict[str, Any], None]:
     """Yield events whenever this node is a manager of a swarm: now, later, or again after a failure.
 
@@ -24,15 +88,17 @@ async def follow_cluster(
         now: returns wall seconds.
         pause_s: how long to wait before looking again where there is no manager.
         on_interruption: told why none come, once until they do again.
+        position: the cluster id and the store revision after which to start.
     """
-    cluster_id, reached, known, fails = "", 0, dict[str, Any](), False
+    cluster_id, reached = position
+    known, fails = dict[str, Any](), False
     while True:
         try:
             node = await client.node.info()
             if node.cluster_id != cluster_id:
                 cluster_id, reached = node.cluster_id, 0
             if cluster_id and node.role is NodeRole.MANAGER:
-                known = known if reached else await _known(client)
+                known = known if reached and known else await _known(client)
                 async for changes in client.watch(kinds=_WATCHED, since=reached):
                     reached, fails = changes.revision, False
                     for change in changes.changes:

@@ -7,23 +7,16 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.docker.optional_fields import Named, Sparse
 from swarmpy.docker.parts import Document, nanos
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.config import Config
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.labels import has_labels, label_filter
 from swarmpy.model.network import Network
 from swarmpy.model.node import Node
-from swarmpy.model.secret import Secret
+from swarmpy.model.object_events import object_event
 from swarmpy.model.service import Service
-from swarmpy.model.states import word
-from swarmpy.model.task import Task
 from swarmpy.notation.images import without_tag
 
 if TYPE_CHECKING:
     from swarmpy.client.results import Change
-
-_KINDS: Final = {Node: "node", Service: "service", Config: "config", Secret: "secret", Network: "network"}
-
 
 OBJECTS: Final = ("config", "container", "image", "network", "node", "secret", "service", "volume")
 FILTERS: Final = ("event", "label", "scope", "type", *OBJECTS)
@@ -40,37 +33,13 @@ def cluster_event(change: Change, before: Service | Node | Network | None, now: 
     Args:
         before: the object as it was, where that is known.
     """
-    one = change.object
-    if isinstance(one, Cluster | Task):
-        return None
-    is_new = before is None and one.created_at == one.updated_at
-    if isinstance(one, Network) and not is_new and not change.removed:
-        return None  # which addresses it gives next
-    action = "remove" if change.removed else "create" if is_new else "update"
-    attributes = {"name": one.name}
-    if isinstance(one, Service):
-        attributes |= _service(one, before if isinstance(before, Service) else None)
-        left = one.data_left_behind
-        if left is not None and isinstance(before, Service) and left != before.data_left_behind:
-            action = "data-left-behind"
-            attributes |= {"slot": str(left.slot), "source": left.source, "task": left.task_id}
-            attributes |= {"node.old": left.old_node, "node.new": left.new_node}
-    if isinstance(one, Node):
-        attributes |= {"state.new": word(one.state), "availability.new": word(one.spec.availability)}
-    return _document(_KINDS[type(one)], action, one.id, attributes, now, "swarm")
+    event = object_event(change.object, before, now, removed=change.removed)
+    return None if event is None else swarm_event(event)
 
 
-def _service(after: Service, before: Service | None) -> dict[str, str]:
-    found: dict[str, str] = {}
-    pairs = {
-        "replicas": (after.spec.mode.replicas, before.spec.mode.replicas if before else None),
-        "image": (after.spec.task.container.image, before.spec.task.container.image if before else None),
-        "updatestate": (word(after.update_status.state), word(before.update_status.state) if before else None),
-    }
-    for name, (new, old) in pairs.items():
-        if old is not None and old != new:
-            found |= {f"{name}.old": str(old), f"{name}.new": str(new)}
-    return found
+def swarm_event(event: NodeEvent) -> Document:
+    """Return an event of one of the swarm's objects."""
+    return _document(event.kind, event.action, event.id, dict(event.attributes), event.at, "swarm")
 
 
 def _document(kind: str, action: str, object_id: str, attributes: dict[str, str], at: float, scope: str) -> Document:

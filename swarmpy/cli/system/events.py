@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -11,13 +10,11 @@ import click
 from swarmpy.cli.flags.times import moment
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.session import Session
-from swarmpy.docker.events import FILTERS, node_event, passes
+from swarmpy.docker.events import FILTERS, passes
 from swarmpy.docker.text import timestamp
-from swarmpy.failure_groups import ungrouped
 from swarmpy.template.values import as_json
 
 if TYPE_CHECKING:
-    from swarmpy.client import Client
     from swarmpy.docker.parts import Document
 
 _LOOK_S: Final = 1.0
@@ -38,31 +35,24 @@ def events(session: Session, since: str, until: str, format_: str, filters: Sequ
     until_at = moment("until", until, now) if until else 0.0
     line = _lines(format_)
 
-    def show(document: Document, at: float) -> None:
+    from swarmpy.client.cluster_events import follow_events
+
+    async def show(document: Document) -> None:
         if passes(document, wanted):
-            session.echo(line(document, at))
+            session.echo(line(document, document["timeNano"] / 1e9))
             session.out.flush()
 
-    session.run(lambda client: _follow(client, session, show, since_at, until_at))
-
-
-async def _follow(
-    client: Client, session: Session, show: Callable[[Document, float], None], since_at: float, until_at: float
-) -> None:
-    """Show what happens on this node and, where it is a manager, in the swarm."""
-    from swarmpy.client.cluster_events import follow_cluster
-
-    async def of_swarm() -> None:
-        async for document in follow_cluster(client, session.now, _LOOK_S, session.warn_once):
-            show(document, document["timeNano"] / 1e9)
-
-    with ungrouped():
-        async with asyncio.TaskGroup() as group:
-            changes = [group.create_task(of_swarm())] if not until_at or until_at > session.now() else []
-            async for event in client.containers.events(since=since_at, until=until_at):
-                show(node_event(event), event.at)
-            for task in changes:
-                task.cancel()
+    session.run(
+        lambda client: follow_events(
+            client,
+            show,
+            since=since_at,
+            until=until_at,
+            now=session.now,
+            pause_s=_LOOK_S,
+            on_interruption=session.warn_once,
+        )
+    )
 
 
 def _lines(format_: str) -> Callable[[Document, float], str]:

@@ -10,14 +10,13 @@ from typing import Any, Final
 import structlog
 from aiohttp import web
 
-from swarmpy.client.cluster_events import follow_cluster
+from swarmpy.client.cluster_events import follow_events
 from swarmpy.docker.events import FILTERS, node_event, passes
 from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.call import JSON, Call, line
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.profiles import Profile
 from swarmpy.engine_api.visible import EVENT
-from swarmpy.model.event import NodeEvent
 
 _log = structlog.get_logger()
 _MOST_WAITING: Final = 4096
@@ -30,26 +29,24 @@ async def events(call: Call) -> web.StreamResponse:
         raise ApiError(400, f"`since` time ({since:g}) cannot be after `until` time ({until:g})")
     queue: asyncio.Queue[dict[str, Any] | None] = asyncio.Queue(_MOST_WAITING)
 
-    async def of_node() -> None:
-        async for event in call.client.containers.events(since=since, until=until):
-            await queue.put(_shown(event))
+    async def of_node_and_swarm() -> None:
+        await follow_events(
+            call.client,
+            lambda document: queue.put(_shown(document)),
+            since=since,
+            until=until,
+            now=call.engine.now,
+            pause_s=call.engine.pause_s,
+            on_interruption=lambda reason: _log.warning("events_of_swarm_interrupted", reason=reason),
+        )
         await queue.put(None)
 
     async def of_prunes() -> None:
         async for event in call.engine.prunes.follow(since, until):
             await queue.put(node_event(event))
 
-    async def of_cluster() -> None:
-        def interrupted(reason: str) -> None:
-            _log.warning("events_of_swarm_interrupted", reason=reason)
-
-        async for document in follow_cluster(call.client, call.engine.now, call.engine.pause_s, interrupted):
-            await queue.put(document)
-
     async with call.stream(JSON) as response, asyncio.TaskGroup() as group:
-        sides = [group.create_task(of_prunes()), group.create_task(of_node())]
-        if not until or until > call.engine.now():
-            sides.append(group.create_task(of_cluster()))
+        sides = [group.create_task(of_prunes()), group.create_task(of_node_and_swarm())]
         while (document := await queue.get()) is not None:
             if call.profile in (Profile.READ, Profile.SERVICES):
                 document = EVENT(document)  # first, or filters would reveal what is masked
@@ -72,12 +69,11 @@ def told(kind: str, prune: Callable[[Call], Awaitable[web.Response]]) -> Callabl
     return handle
 
 
-def _shown(event: NodeEvent) -> dict[str, Any]:
+def _shown(document: dict[str, Any]) -> dict[str, Any]:
     """Return an event with the ids of containers that Docker's clients know."""
-    document = node_event(event)
-    actor = document["Actor"]
-    if event.kind == "container" and event.id:
-        actor["ID"] = document["id"] = container_ids.to_docker(event.id)
-    if "container" in actor["Attributes"] and event.kind in ("network", "volume"):
+    kind, actor = document["Type"], document["Actor"]
+    if kind == "container" and actor["ID"]:
+        actor["ID"] = document["id"] = container_ids.to_docker(actor["ID"])
+    if "container" in actor["Attributes"] and kind in ("network", "volume"):
         actor["Attributes"]["container"] = container_ids.to_docker(actor["Attributes"]["container"])
     return document

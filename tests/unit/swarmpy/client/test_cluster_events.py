@@ -6,12 +6,15 @@ import asyncio
 import itertools
 from contextlib import aclosing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from swarmpy.client import Client
-from swarmpy.client.cluster_events import follow_cluster
+from swarmpy.client.cluster_events import follow_cluster, follow_events
 from swarmpy.model.config import ConfigSpec
+from swarmpy.model.event import NodeEvent
+from swarmpy.model.states import NodeRole
 from tests.support.control import FakeCluster
 from tests.support.control_server import FakeServer
 
@@ -37,3 +40,27 @@ async def test_events_come_whenever_this_node_manages_a_swarm(tmp_path: Path, tr
                     break
             assert (event.result()["Type"], event.result()["Action"]) == ("config", "create")
     assert len(interruptions) == (trouble == "no manager answers")
+
+
+@pytest.mark.parametrize(("until", "expected"), [(4.0, "abc"), (9.0, "abcd")])
+async def test_past_events_of_node_and_swarm_come_once_and_in_order(until: float, expected: str) -> None:
+    async def info():
+        return SimpleNamespace(cluster_id="c", role=NodeRole.MANAGER)
+
+    async def recent_events(**_):
+        return [NodeEvent("service", "create", "b", 2.0)], 7
+
+    async def of_node(since, until):
+        for name, at in (("a", 1.0), ("c", 3.0), ("d", 6.0)):
+            if since <= at <= until:
+                yield NodeEvent("container", "start", name, at)
+
+    async def emit(document):
+        ids.append(document["Actor"]["ID"])
+
+    ids = []
+    client = SimpleNamespace(
+        node=SimpleNamespace(info=info), recent_events=recent_events, containers=SimpleNamespace(events=of_node)
+    )
+    await follow_events(client, emit, since=0.5, until=until, now=lambda: 5.0, pause_s=0.0, on_interruption=ids.append)
+    assert "".join(ids) == expected

@@ -136,7 +136,7 @@ class Nothing:
     async def known(self) -> Never:
         raise precondition("this node runs no containers")
 
-    list = known
+    list = info = known
 
     async def create(self, spec: object) -> Never:
         raise invalid("subnet 10.0.0.0/24 overlaps 10.0.0.0/8 of network lan: choose another one")
@@ -144,7 +144,7 @@ class Nothing:
 
 class Node:
     def __init__(self) -> None:
-        self.local_networks = self.networks = Nothing()
+        self.local_networks = self.networks = self.node = Nothing()
         self.containers = Containers()
         self.images = Images()
 

@@ -1,0 +1,53 @@
+"""Converts changes of the swarm's objects to the events that users see. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarmpy.model.config import Config
+from swarmpy.model.event import NodeEvent
+from swarmpy.model.network import Network
+from swarmpy.model.node import Node
+from swarmpy.model.secret import Secret
+from swarmpy.model.service import Service
+from swarmpy.model.states import word
+
+_KINDS: Final = {Node: "node", Service: "service", Config: "config", Secret: "secret", Network: "network"}
+
+
+def object_event(one: object, before: object, at: float, *, removed: bool = False) -> NodeEvent | None:
+    """Return the event for a stored object that was created, updated or removed; None if users get none.
+
+    Args:
+        before: the object as it was; None if it is new or that is not known.
+    """
+    if not isinstance(one, Node | Service | Config | Secret | Network):
+        return None
+    is_new = before is None and one.created_at == one.updated_at
+    if isinstance(one, Network) and not is_new and not removed:
+        return None  # which addresses it gives next
+    action = "remove" if removed else "create" if is_new else "update"
+    attributes = {"name": one.name}
+    if isinstance(one, Service):
+        attributes |= _service(one, before if isinstance(before, Service) else None)
+        left = one.data_left_behind
+        if left is not None and isinstance(before, Service) and left != before.data_left_behind:
+            action = "data-left-behind"
+            attributes |= {"slot": str(left.slot), "source": left.source, "task": left.task_id}
+            attributes |= {"node.old": left.old_node, "node.new": left.new_node}
+    if isinstance(one, Node):
+        attributes |= {"state.new": word(one.state), "availability.new": word(one.spec.availability)}
+    return NodeEvent(_KINDS[type(one)], action, one.id, at, attributes)
+
+
+def _service(after: Service, before: Service | None) -> dict[str, str]:
+    found: dict[str, str] = {}
+    pairs = {
+        "replicas": (after.spec.mode.replicas, before.spec.mode.replicas if before else None),
+        "image": (after.spec.task.container.image, before.spec.task.container.image if before else None),
+        "updatestate": (word(after.update_status.state), word(before.update_status.state) if before else None),
+    }
+    for name, (new, old) in pairs.items():
+        if old is not None and old != new:
+            found |= {f"{name}.old": str(old), f"{name}.new": str(new)}
+    return found
