@@ -8,7 +8,7 @@ from swarmpy.wire.convert import fill
 
 
 def update_request(ref: str, restart: RestartRule | None, config: ContainerConfig | None) -> pb.UpdateContainerRequest:
-    """Return the request for another restart rule, and for the limits of `config`; None leaves them as they are."""
+    """Return the request for another restart rule, and for the limits and `given` of `config`; None keeps them."""
     request = pb.UpdateContainerRequest(ref=ref)
     if restart is not None:
         request.restart.SetInParent()
@@ -17,6 +17,7 @@ def update_request(ref: str, restart: RestartRule | None, config: ContainerConfi
         for name, part in (("limits", config.task.limits), ("reservations", config.task.reservations)):
             getattr(request, name).SetInParent()
             fill(getattr(request, name), part)
+        request.given = config.given
         request.fitting.SetInParent()
         fill(request.fitting, config.fitting)
     return request

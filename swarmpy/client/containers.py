@@ -147,7 +147,7 @@ class Containers:
     async def update(
         self, ref: str, restart: RestartRule | None = None, *, config: ContainerConfig | None = None
     ) -> Container:
-        """Give a container another restart rule, or the limits of `config`, of which all else is passed over."""
+        """Give a container another restart rule, or the limits and `given` of `config`; the rest is ignored."""
         return await self._change(self._stub.Update, update_request(ref, restart, config), START_TIMEOUT_S)
 
     async def connect(

@@ -111,6 +111,8 @@ def host_config(one: Container) -> Document:
     config, task, spec = one.config, one.config.task, one.config.task.container
     given = given_fields(one).fields("HostConfig")
     bound, elsewhere = _bound(one), said_elsewhere(one)
+    # Earlier releases stored the field without validating it.
+    annotations = given.raw("Annotations") if isinstance(given.raw("Annotations"), dict) else {}
     log_options = given.fields("LogConfig").pairs("Config") or task.log_driver.options
     document = {
         **{name: given.raw(name) if given.has(name) else unset for name, unset in _WITHOUT_EFFECT.items()},
@@ -144,7 +146,7 @@ def host_config(one: Container) -> Document:
         "Runtime": spec.isolation.runtime or RUNC,
         **_joined(config.fitting, given),
     }
-    return Sparse(document, _NULLS, Tmpfs=Named(given.pairs("Tmpfs")))
+    return Sparse(document, _NULLS, Tmpfs=Named(given.pairs("Tmpfs")), Annotations=Named(annotations))
 
 
 def _joined(fitting: Fitting, given: Fields) -> dict[str, str]:

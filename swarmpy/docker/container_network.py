@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from swarmpy.docker.fields import Fields
-from swarmpy.docker.network_request import asked_links
+from swarmpy.docker.network_request import asked_links, attachment_warnings
 from swarmpy.docker.optional_fields import Named
 from swarmpy.docker.parts import Document
 from swarmpy.docker_names import task_host
@@ -101,6 +101,17 @@ def network_documents(one: Container) -> dict[str, Document]:
             for name, network in found.items()
         }
     )
+
+
+def given_with_endpoint(one: Container, network: str, endpoint: Fields) -> str:
+    """Return `ContainerConfig.given` after a `network connect`, so that `inspect` shows the settings without effect."""
+    given = given_fields(one)
+    endpoints = given.fields("NetworkingConfig").named("EndpointsConfig")
+    old_and_new = (endpoints.get(network, Fields({})), endpoint)
+    if not one.config.given or not any(attachment_warnings(network, fields) for fields in old_and_new):
+        return one.config.given
+    documents = {name: dict(fields.document) for name, fields in (endpoints | {network: endpoint}).items()}
+    return json.dumps({**given.document, "NetworkingConfig": {"EndpointsConfig": documents}}, separators=(",", ":"))
 
 
 def _as_given(place: Document, endpoint: Fields) -> Document:

@@ -100,6 +100,7 @@ def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool 
         log_driver=asked_log(log.text("Type"), log.pairs("Config")),
     )
     _check_host(host)
+    width, height = asked_terminal_size(host) or (0, 0)
     restart = asked_restart(host.fields("RestartPolicy"))
     if host.flag("AutoRemove") and restart != RestartRule():
         raise invalid("can't create 'AutoRemove' container with restart policy")
@@ -115,7 +116,9 @@ def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool 
         open_stdin=body.flag("OpenStdin"),
         stdin_once=body.flag("StdinOnce"),
         given=json.dumps(dict(body.document), separators=(",", ":")),
-        fitting=Fitting(pid_of=_other(host, "PidMode"), ipc_of=_other(host, "IpcMode")),
+        fitting=Fitting(
+            pid_of=_other(host, "PidMode"), ipc_of=_other(host, "IpcMode"), terminal_width=width, terminal_height=height
+        ),
     )
     config = with_limits(config, host)
     warnings = _warnings(body, host, lacking)

@@ -101,6 +101,7 @@ class Fitting(Model, frozen=True):
 
     `cpus` and `memory_nodes` are lists such as `0-2,4`. `swap_bytes` is memory and swap together, -1 for no limit.
     `pid_of` and `ipc_of` are containers whose processes and shared memory it has for its own.
+    `terminal_width` and `terminal_height` are the initial size of its terminal, in cells.
     """
 
     cpu_shares: int = 0
@@ -114,6 +115,8 @@ class Fitting(Model, frozen=True):
     blkio_weight: int = 0
     pid_of: str = ""
     ipc_of: str = ""
+    terminal_width: int = 0
+    terminal_height: int = 0
 
 
 USUAL: Final = Fitting()

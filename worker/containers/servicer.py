@@ -98,7 +98,7 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
             if request.HasField("reservations"):
                 task = replace(task, reservations=from_proto(request.reservations, Resources))
             fitting = from_proto(request.fitting, Fitting) if request.HasField("fitting") else config.fitting
-            return replace(config, task=task, fitting=fitting)
+            return replace(config, task=task, fitting=fitting, given=request.given or config.given)
 
         return _answer(await changing.update(await self._api(), request.ref, changed))
 

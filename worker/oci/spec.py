@@ -83,6 +83,8 @@ def _process(task: TaskSpec, image: ImageDefaults, bundle: Bundle, abilities: Ab
         "noNewPrivileges": isolation.no_new_privileges,
         "oomScoreAdj": container.oom_score_adj,
     }
+    if container.tty and bundle.fitting.terminal_width:
+        process["consoleSize"] = {"width": bundle.fitting.terminal_width, "height": bundle.fitting.terminal_height}
     if limits := rlimits(container.ulimits, abilities.open_files):
         process["rlimits"] = limits
     confined = isolation.apparmor or ("" if isolation.privileged else abilities.apparmor)

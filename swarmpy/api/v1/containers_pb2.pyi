@@ -183,6 +183,8 @@ class Fitting(_message.Message):
     BLKIO_WEIGHT_FIELD_NUMBER: _builtins.int
     PID_OF_FIELD_NUMBER: _builtins.int
     IPC_OF_FIELD_NUMBER: _builtins.int
+    TERMINAL_WIDTH_FIELD_NUMBER: _builtins.int
+    TERMINAL_HEIGHT_FIELD_NUMBER: _builtins.int
     cpu_shares: _builtins.int
     cpu_period_us: _builtins.int
     cpu_quota_us: _builtins.int
@@ -194,6 +196,8 @@ class Fitting(_message.Message):
     blkio_weight: _builtins.int
     pid_of: _builtins.str
     ipc_of: _builtins.str
+    terminal_width: _builtins.int
+    terminal_height: _builtins.int
     def __init__(
         self,
         *,
@@ -208,10 +212,12 @@ class Fitting(_message.Message):
         blkio_weight: _builtins.int = ...,
         pid_of: _builtins.str = ...,
         ipc_of: _builtins.str = ...,
+        terminal_width: _builtins.int = ...,
+        terminal_height: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_swappiness", b"_swappiness", "swappiness", b"swappiness"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_swappiness", b"_swappiness", "blkio_weight", b"blkio_weight", "cpu_period_us", b"cpu_period_us", "cpu_quota_us", b"cpu_quota_us", "cpu_shares", b"cpu_shares", "cpus", b"cpus", "ipc_of", b"ipc_of", "memory_nodes", b"memory_nodes", "no_oom_kill", b"no_oom_kill", "pid_of", b"pid_of", "swap_bytes", b"swap_bytes", "swappiness", b"swappiness"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_swappiness", b"_swappiness", "blkio_weight", b"blkio_weight", "cpu_period_us", b"cpu_period_us", "cpu_quota_us", b"cpu_quota_us", "cpu_shares", b"cpu_shares", "cpus", b"cpus", "ipc_of", b"ipc_of", "memory_nodes", b"memory_nodes", "no_oom_kill", b"no_oom_kill", "pid_of", b"pid_of", "swap_bytes", b"swap_bytes", "swappiness", b"swappiness", "terminal_height", b"terminal_height", "terminal_width", b"terminal_width"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__swappiness: _TypeAlias = _typing.Literal["swappiness"]  # noqa: Y015
     _WhichOneofArgType__swappiness: _TypeAlias = _typing.Literal["_swappiness", b"_swappiness"]  # noqa: Y015
@@ -788,7 +794,10 @@ class UpdateContainerRequest(_message.Message):
     LIMITS_FIELD_NUMBER: _builtins.int
     RESERVATIONS_FIELD_NUMBER: _builtins.int
     FITTING_FIELD_NUMBER: _builtins.int
+    GIVEN_FIELD_NUMBER: _builtins.int
     ref: _builtins.str
+    given: _builtins.str
+    """replaces ContainerConfig.given unless empty"""
     @_builtins.property
     def restart(self) -> Global___RestartRule: ...
     @_builtins.property
@@ -805,10 +814,11 @@ class UpdateContainerRequest(_message.Message):
         limits: _types_pb2.Resources | None = ...,
         reservations: _types_pb2.Resources | None = ...,
         fitting: Global___Fitting | None = ...,
+        given: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fitting", b"fitting", "limits", b"limits", "reservations", b"reservations", "restart", b"restart"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fitting", b"fitting", "limits", b"limits", "ref", b"ref", "reservations", b"reservations", "restart", b"restart"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fitting", b"fitting", "given", b"given", "limits", b"limits", "ref", b"ref", "reservations", b"reservations", "restart", b"restart"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

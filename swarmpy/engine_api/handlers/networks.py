@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import structlog
 from aiohttp import web
+from msgspec.structs import replace
 
 from swarmpy.client.known_networks import (
     containers_here,
@@ -18,7 +19,7 @@ from swarmpy.client.known_networks import (
     with_addresses,
 )
 from swarmpy.client.selection import TaskFilter
-from swarmpy.docker.container_network import mac_address, network_names
+from swarmpy.docker.container_network import given_with_endpoint, mac_address, network_names
 from swarmpy.docker.network import Listed, as_asked, network_document
 from swarmpy.docker.network_members import members_document
 from swarmpy.docker.network_request import (
@@ -180,7 +181,7 @@ async def connect(call: Call) -> web.Response:
     if await _stays_alone(call, container, one):
         return done(200)
     with _joined_already(body.text("Container"), one):
-        await call.client.containers.connect(
+        connected = await call.client.containers.connect(
             container,
             asked.target,
             asked.aliases,
@@ -188,6 +189,8 @@ async def connect(call: Call) -> web.Response:
             links=asked.links,
             mac_address=asked.mac_address,
         )
+    if (given := given_with_endpoint(connected, one.name, endpoint)) != connected.config.given:
+        await call.client.containers.update(container, config=replace(connected.config, given=given))
     return done(200)
 
 

@@ -312,6 +312,13 @@ def test_a_port_without_a_protocol_is_tcps() -> None:
     assert shown(one, "{{range $port, $_ := .NetworkSettings.Ports}}{{$port}} {{end}}") == "5432/tcp 81/tcp 9187/tcp "
 
 
+def test_annotations_are_shown_and_the_terminal_size_is_applied() -> None:
+    host = {"Annotations": {"a": "b"}, "ConsoleSize": [24, 80]}
+    config = asked_container(Fields({"Image": "box", "Tty": True, "HostConfig": host})).config
+    assert (config.fitting.terminal_width, config.fitting.terminal_height) == (80, 24)
+    assert shown(msgspec.structs.replace(DB, config=config), "{{json .HostConfig.Annotations}}") == '{"a":"b"}'
+
+
 def test_a_row_of_the_list() -> None:
     row = container_summary(DB, 100.0)
     assert row["Names"] == ["/db"]

@@ -31,6 +31,7 @@ __all__ = ["http", "node"]  # fixtures
         ("POST /containers/web/exec", {"Cmd": ["sh"], "ConsoleSize": [-1, 80]}),
         ("POST /containers/web/exec", {"Cmd": ["sh"], "WorkingDir": "relative"}),
         ("POST /containers/create", {"Image": "box", "HostConfig": {"Annotations": ["a"]}}),
+        ("POST /containers/create", {"Image": "box", "HostConfig": {"ConsoleSize": [70_000, 1]}}),
         ("POST /containers/create", {"Image": "box", "HostConfig": {"Isolation": "hyperv"}}),
     ],
     ids=lambda value: str(value)[:50],
