@@ -25,7 +25,7 @@ services:
     volumes: [/a, "store:/b"]
 volumes: {store: }
 """
-CONTAINERS: Final = ("c1", "c2", "c3", "c4")
+CONTAINERS: Final = ("c_1", "c_2", "c_3", "c_4")  # never the prefix of an id, which a missing name would then match
 VOLUMES: Final = ("v1", "v2", "f" * 64)
 _PATHS: Final = ("/a", "/b", "/data")
 
