@@ -19,6 +19,12 @@ METHODS = ("match", "fullmatch", "search", "sub", "subn", "split", "findall", "f
 
 # Patterns that the check rejects or cannot evaluate, by module and source text, and why they are harmless.
 EXEMPT = {
+    ("swarmpy/stack/files/dotenv.py", "_LINE"): "the end of the line always matches after an unquoted value",
+    ("swarmpy/stack/files/look_alikes.py", "_TEXT"): "sees at most 500 characters of one line",
+    ("swarmpy/stack/files/syntax.py", r"':\\s.*:(\\s|$)'"): "sees at most 500 characters of one line",
+    ("swarmpy/stack/files/syntax.py", "pattern"): "constants, matched against a message of PyYAML",
+    ("swarmpy/stack/origins.py", "_FIELD"): "starts only after a space, and cannot cross one",
+    ("swarmpy/stack/origins.py", "_STEP"): "sees at most 1024 characters",
     ("worker/executor/container/failures.py", "pattern"): "constants, each of which starts with a literal",
     ("worker/image/amending.py", "_PART"): "an unclosed quote matches to the end of the text, so it is scanned once",
     ("swarmpy/cli/output/filters.py", "pattern"): "to be replaced by RE2",
@@ -52,7 +58,7 @@ def uses(path):
 
 def test_no_pattern_takes_super_linear_time():
     problems = {}
-    for path in (path for path in LIBRARY if "stack" not in path.parts[-3:]):
+    for path in LIBRARY:
         for label, pattern, method in uses(path):
             if pattern is None:
                 problems[relative(path), label] = "is computed at run time; use swarmpy.model.pattern for user input"

@@ -79,7 +79,7 @@ def _with_types(node: Node, keys: Typed) -> Node:
             return replace(node, value=[_with_types(item, keys[_EACH]) for item in items])
         case "true" | "false" as word:
             return replace(node, value=word == "true")
-        case str() as text if re.fullmatch(r"-?(?:0|[1-9]\d*)", text, re.ASCII):
+        case str() as text if re.fullmatch(r"-?(?:0|[1-9]\d{0,30})", text, re.ASCII):
             return replace(node, value=int(text))
         case str() as text if re.fullmatch(r"\d*\.\d+", text, re.ASCII):
             return replace(node, value=float(text))

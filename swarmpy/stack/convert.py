@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -54,7 +55,7 @@ from swarmpy.units import format_duration
 
 Keys = dict[str, Node]
 
-_STACK_NAME: Final = re.compile(r"[a-z0-9A-Z](?:[-_]*[A-Za-z0-9]+)*")
+_STACK_NAME: Final = re.compile(r"[a-z0-9A-Z](?:[-_A-Za-z0-9]*[A-Za-z0-9])?")
 
 
 @dataclass(frozen=True)
@@ -80,6 +81,7 @@ def convert(
     found: Iterable[Fault] = (),
     strict: bool = False,
     compose_volumes: Mapping[str, Node] | None = None,
+    shell: Mapping[str, str] | None = None,
 ) -> Converted:
     """Return what a merged document stands for, as the stack `stack` names it.
 
@@ -89,13 +91,14 @@ def convert(
         environ: where variables without a value take theirs from.
         strict: whether a remark is a fault.
         compose_volumes: repeated volume declarations as Compose would merge them.
+        shell: the caller's environment, if `environ` also holds the variables of `.env`.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, with every fault by file and line.
     """
     if not _STACK_NAME.fullmatch(stack) or len(stack) > 63:
         raise invalid(f'invalid stack name "{stack}": use letters, digits, - and _, at most 63')
-    faults = Faults((*found, *check(document), *rewritten_numbers(document)))
+    faults = Faults(chain(found, check(document), rewritten_numbers(document)))
     faults.raise_if_structural()
     services = below(document.mapping, "services")
     if not services and not any(below(document.mapping, kind.key) for kind in KINDS):
@@ -109,6 +112,7 @@ def convert(
     context = Context(
         *(stack, directory, environ, runtime, networks, stack_volumes(document, stack, faults), data),
         frozenset(services),
+        shell=environ if shell is None else shell,
     )
     converted = [_service(name, node, context, faults) for name, node in services.items()]
     converted = with_order(converted, services, faults)
@@ -200,6 +204,7 @@ def _service(name: str, node: Node, context: Context, faults: Faults) -> StackSe
         after=tuple(before),
         after_healthy=tuple(short for short, condition in before.items() if condition != values.STARTED),
         after_completed=tuple(short for short, condition in before.items() if condition == values.COMPLETED),
+        docker_env=context.docker_env[path],
     )
 
 

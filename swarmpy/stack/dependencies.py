@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
 from swarmpy.model.states import ModeKind, word
 from swarmpy.stack.faults import Faults
@@ -16,6 +17,8 @@ from swarmpy.stack.files.tree import Node
 from swarmpy.stack.order import StackService, circle
 from swarmpy.stack.origins import node_at
 from swarmpy.stack.values import COMPLETED
+
+_MAX_CYCLES: Final = 20
 
 
 def with_jobs(services: Mapping[str, Node], faults: Faults) -> dict[str, Node]:
@@ -80,29 +83,34 @@ def with_order(converted: Sequence[StackService], services: dict[str, Node], fau
                 path = f"services.{service.short}.depends_on.{before}"
                 sentence = f"{before} does not end by itself: give it `deploy: {{mode: {word(kind)}-job}}`"
                 faults.add(node_at(services[service.short], f"depends_on.{before}"), path, sentence)
+    cycles = 0
     while names := circle({service.short: service.after for service in found}):
+        cycles += 1
         path = f"services.{names[0]}.depends_on"
         node = node_at(services[names[0]], "depends_on")
         if not all(_is_list(services[name]) for name in names):
             faults.add(node, path, f"these services wait for each other: {', '.join(names)}")
             break
         faults.remark(node, path, f"is left out: these services wait for each other: {', '.join(names)}")
-        found = [replace(service, after=()) if service.short == names[0] else service for service in found]
+        # Each search costs a pass over all services: after many, drop the order of every list at once.
+        dropped = {names[0]} if cycles < _MAX_CYCLES else {name for name in services if _is_list(services[name])}
+        found = [replace(service, after=()) if service.short in dropped else service for service in found]
     return found
 
 
 def _after_present(service: StackService, services: dict[str, Node], faults: Faults) -> StackService:
     node, path = services[service.short], f"services.{service.short}.depends_on"
     said = _named(node)
+    absent = set()
     for before in [name for name in service.after if name not in services]:
         if before in said and not is_optional(said[before]):
             faults.add(node_at(node, "depends_on"), path, f"there is no service {before}")
             continue
         faults.remark(node_at(node, "depends_on"), path, f"is taken without {before}: there is no such service")
-        waits = (service.after, service.after_healthy, service.after_completed)
-        after, healthy, completed = (tuple(name for name in names if name != before) for names in waits)
-        service = replace(service, after=after, after_healthy=healthy, after_completed=completed)
-    return service
+        absent.add(before)
+    waits = (service.after, service.after_healthy, service.after_completed)
+    after, healthy, completed = (tuple(name for name in names if name not in absent) for names in waits)
+    return replace(service, after=after, after_healthy=healthy, after_completed=completed)
 
 
 def _is_list(service: Node) -> bool:

@@ -6,13 +6,18 @@ import difflib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import TypeVar
+from itertools import islice
+from typing import Final, TypeVar
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.stack.files.limits import MAX_ERRORS, LimitError
 from swarmpy.stack.files.look_alikes import look_alike
 from swarmpy.stack.files.tree import Node, Place
 
 T = TypeVar("T")
+
+_LONGEST_NAME: Final = 64
+_MAX_CANDIDATES: Final = 200
 
 
 @dataclass(frozen=True)
@@ -52,7 +57,7 @@ def reading(node: Node) -> Iterator[None]:
     """
     try:
         yield
-    except PartError:
+    except (PartError, LimitError):
         raise
     except (SwarmError, ValueError) as error:
         raise PartError(node, str(error)) from error
@@ -60,7 +65,8 @@ def reading(node: Node) -> Iterator[None]:
 
 def meant(name: str, known: Iterable[str]) -> str:
     """Return a question about a name that is not known, if one that is resembles it."""
-    close = difflib.get_close_matches(name, known, n=1)
+    candidates = [one for one in islice(known, _MAX_CANDIDATES) if len(one) <= _LONGEST_NAME]
+    close = difflib.get_close_matches(name[:_LONGEST_NAME], candidates, n=1)
     return f"; did you mean {close[0]}?" if close else ""
 
 
@@ -68,8 +74,21 @@ class Faults:
     """Collects faults and remarks; what a faulty value would have been is None until they are raised."""
 
     def __init__(self, found: Iterable[Fault] = ()) -> None:
-        self._found = list(found)
-        self._read = tuple(self._found)
+        self._found: list[Fault] = []
+        self._errors: list[Fault] = []
+        self._unset: dict[tuple[str, int], dict[str, None]] = {}
+        for fault in found:
+            self._append(fault)
+        self._read = tuple(self._errors)
+
+    def _append(self, fault: Fault) -> None:
+        if not fault.is_remark:
+            if len(self._errors) == MAX_ERRORS:
+                raise LimitError(self._report(f"more than {MAX_ERRORS}"))
+            self._errors.append(fault)
+        if fault.variable:
+            self._unset.setdefault((fault.place.file, fault.place.line), {})[fault.variable] = None
+        self._found.append(fault)
 
     def remark(self, node: Node, path: str, sentence: str) -> None:
         """Note what a person is to know of a value that is no fault; the sentence goes on after the path."""
@@ -87,13 +106,13 @@ class Faults:
         for one in self._read:
             is_there = f"{path}.".startswith(f"{one.path}.")
             is_the_item = one.place == node.place and one.path.startswith(f"{path}[")
-            if one.path and not one.is_remark and (is_there or is_the_item):
+            if one.path and (is_there or is_the_item):
                 return
-        self._found.append(Fault(node.place, path, f": {sentence}"))
+        self._append(Fault(node.place, path, f": {sentence}"))
 
     def concern(self, path: str) -> bool:
         """Tell whether a fault was found at `path`, or below it."""
-        return any(not f.is_remark and f"{f.path}.".replace("[", ".").startswith(f"{path}.") for f in self._found)
+        return any(f"{f.path}.".replace("[", ".").startswith(f"{path}.") for f in self._errors)
 
     def read(
         self, parent: dict[str, Node], key: str, path: str, parser: Callable[[Node], T | None], *, idle: bool = False
@@ -108,6 +127,8 @@ class Faults:
             return None
         try:
             return parser(node)
+        except LimitError as error:
+            raise LimitError(f"{node.place}: {f'{path}.{key}'.lstrip('.')}: {error.message}") from error
         except (SwarmError, ValueError) as error:
             part = error.node if isinstance(error, PartError) else node
             if idle:
@@ -131,6 +152,7 @@ class Faults:
     def make_strict(self) -> None:
         """Take each remark for a fault."""
         self._found = [replace(fault, is_remark=False) for fault in self._found]
+        self._errors = list(self._found)
 
     def raise_if_structural(self) -> None:
         """Raise what there is, if reading on makes no sense."""
@@ -142,8 +164,7 @@ class Faults:
         why = look_alike(f"{fault.path} {fault.sentence}", "it")
         if why and why not in fault.sentence:
             fault = replace(fault, sentence=f"{fault.sentence} ({why})")
-        line = (fault.place.file, fault.place.line)
-        unset = {one.variable: None for one in self._found if (one.place.file, one.place.line) == line and one.variable}
+        unset = list(islice(self._unset.get((fault.place.file, fault.place.line), ()), MAX_ERRORS))
         if not unset or fault.variable:
             return fault
         verb = "is" if len(unset) == 1 else "are"
@@ -155,13 +176,14 @@ class Faults:
         Raises:
             SwarmError: INVALID_ARGUMENT.
         """
-        lines = _lines(self._explained(fault) for fault in self._found if not fault.is_remark)
-        if not lines:
-            return
+        if self._errors:
+            raise SwarmError(Code.INVALID_ARGUMENT, self._report())
+
+    def _report(self, count: str = "") -> str:
+        lines = _lines(map(self._explained, self._errors))
         if len(lines) == 1:
-            raise SwarmError(Code.INVALID_ARGUMENT, lines[0])
-        head = f"the stack file has {len(lines)} faults, and is not deployed:"
-        raise SwarmError(Code.INVALID_ARGUMENT, "\n  ".join((head, *lines)))
+            return lines[0]
+        return "\n  ".join((f"the stack file has {count or len(lines)} faults, and is not deployed:", *lines))
 
 
 def _lines(found: Iterable[Fault]) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ networks only where they are told to: they run on nodes that have none to offer,
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -118,12 +119,16 @@ def check_reach(
     document: Node, networks: Mapping[str, StackNetwork], specs: Iterable[ServiceSpec], faults: Faults
 ) -> None:
     """Say where services may miss each other: files for one machine have bridges, and a swarm has one on each node."""
+    members: defaultdict[str, list[ServiceSpec]] = defaultdict(list)
+    for spec in specs:
+        for attachment in spec.task.networks:
+            members[attachment.target].append(spec)
     node = document.mapping.get("networks")
     for short, child in (node.mapping if node is not None else {}).items():
         network = networks[short]
         if network.spec is None or network.spec.driver is not NetworkDriver.BRIDGE:
             continue
-        there = [spec for spec in specs if network.name in (joined.target for joined in spec.task.networks)]
+        there = members[network.name]
         if len(there) > 1 and not all(spec.mode.kind.is_global for spec in there):
             sentence = (
                 "is one network on each node: services reach each other on it only where they share a node;"
@@ -219,7 +224,7 @@ def _ranges(keys: Keys, path: str, faults: Faults) -> tuple[dict[str, str], dict
     faults.read(ipam, "driver", f"{path}.ipam", _check_ipam)
     given = faults.read_each(ipam, "config", f"{path}.ipam", lambda node: (node, _range(node)))
     found = [one for one in given if ":" not in one[1][1].get("subnet", "")]
-    for key, (node, _) in [one for one in given if one not in found]:
+    for key, (node, _) in [one for one in given if ":" in one[1][1].get("subnet", "")]:
         faults.remark(node, f"{path}.ipam.{key}", "is left out: networks of swarmpy are IPv4")
     for key, (node, _) in found[1:]:
         faults.remark(node, f"{path}.ipam.{key}", "is left out: a network has one subnet, the first one")

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.stack.files.limits import MAX_KEY_LENGTH
 from swarmpy.stack.files.tree import Node
 
 _CONTAINER: Final = {
@@ -59,8 +60,12 @@ _KEYS: Final[Mapping[str, str]] = {
 }
 """Keys of a service by the fields that they end up in. What is below a field is below its key, by the same name."""
 
+_SEARCHED: Final = 200
+"""Items of a list among which a name is looked for; beyond them a message names the line of the list."""
+
 _AMOUNTS: Final = {"nano_cpus": "cpus", "memory_bytes": "memory", "generic": "generic_resources"}
 _FIELD: Final = re.compile(r"(?:^|(?<=; ))(?:task|endpoint|update|rollback|mode)\b[^\s:]*(?=: )")
+_SEPARATOR: Final = re.compile(r"[.\[]")
 _STEP: Final = re.compile(r"\.?(?:(?P<name>\w+)|\[(?P<number>\d+)\]|\[(?P<quote>['\"])(?P<item>.*?)(?P=quote)\])")
 
 
@@ -71,10 +76,11 @@ def key_of(field: str, spec: ServiceSpec, written: Mapping[str, str]) -> str:
         written: the keys of fields that a file may say in several places, such as `tmpfs[0]` of
             `task.container.mounts[2]`.
     """
-    for origin, key in written.items():
-        if field == origin or field.startswith(f"{origin}."):
-            return key + field.removeprefix(origin)
+    field = field[:MAX_KEY_LENGTH]  # it may quote a name of any length
     steps = list(_STEP.finditer(field))
+    for origin in reversed([field[: step.end()] for step in steps]):
+        if origin in written and (field == origin or field.startswith(f"{origin}.")):
+            return written[origin] + field.removeprefix(origin)
     known, count = "", 0
     for number, step in enumerate(steps, 1):
         path = ".".join(step["name"] or "?" for step in steps[:number])
@@ -107,12 +113,13 @@ def node_at(service: Node, key: str) -> Node:
     while rest:
         match node.value:
             case dict():
-                name = max((name for name in node.value if _begins(rest, name)), key=len, default=None)
+                prefixes = [rest[: end.start()] for end in _SEPARATOR.finditer(rest, 0, MAX_KEY_LENGTH + 1)]
+                name = next((name for name in (rest, *reversed(prefixes)) if name in node.value), None)
                 if name is None:
                     return node
                 node, rest = node.value[name], rest[len(name) :].lstrip(".")
             case list() as items if not rest.startswith("["):
-                return next((item for item in items if str(item.value).partition("=")[0] == rest), node)
+                return next((item for item in items[:_SEARCHED] if str(item.value).partition("=")[0] == rest), node)
             case list():
                 number, _, behind = rest.removeprefix("[").partition("]")
                 if not number.isdecimal() or int(number) >= len(node.value):
@@ -121,7 +128,3 @@ def node_at(service: Node, key: str) -> Node:
             case _:
                 return node
     return node
-
-
-def _begins(key: str, name: str) -> bool:
-    return key == name or key.startswith((f"{name}.", f"{name}["))

@@ -16,6 +16,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import PortSpec, ServiceSpec
 from swarmpy.model.states import UpdateState
 from swarmpy.model.task import Task
+from swarmpy.notation.pairs import merge_env
 from swarmpy.notation.ports import without_doubles
 from swarmpy.stack.order import StackService, in_order
 from swarmpy.stack.same import ask_the_same
@@ -62,8 +63,20 @@ def plan(
     by_service: defaultdict[str, list[Task]] = defaultdict(list)
     for task in tasks:
         by_service[task.service_id].append(task)
-    steps = [_step(service.spec, by_name, by_service) for service in in_order(desired)]
+    steps = [_step(_with_deployed_values(service, by_name), by_name, by_service) for service in in_order(desired)]
     return [*removals, *_with_releases(steps)]
+
+
+def _with_deployed_values(desired: StackService, present: Mapping[str, Service]) -> ServiceSpec:
+    """Return a spec that keeps the environment values which Docker's client deployed from the same text.
+
+    Our reading of quotes and numbers must not change, for example, the password of an existing database.
+    """
+    spec, service = desired.spec, present.get(desired.spec.name)
+    deployed = set(service.spec.task.container.env) if service is not None else set()
+    kept = [entry for name, value in desired.docker_env.items() if (entry := f"{name}={value}") in deployed]
+    container = msgspec.structs.replace(spec.task.container, env=merge_env(spec.task.container.env, kept))
+    return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, container=container))
 
 
 def _step(spec: ServiceSpec, present: Mapping[str, Service], tasks: Mapping[str, Sequence[Task]]) -> Step:

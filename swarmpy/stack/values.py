@@ -20,6 +20,8 @@ from swarmpy.notation.limits import merge_ulimits, ulimit
 from swarmpy.notation.pairs import host_entry, parse_env, read_env_file
 from swarmpy.registry.reference import parse_reference
 from swarmpy.stack.faults import PartError, reading
+from swarmpy.stack.files.dotenv import check_size, layered
+from swarmpy.stack.files.limits import Budget
 from swarmpy.stack.files.syntax import QUOTES
 from swarmpy.stack.files.tree import Node, kind
 
@@ -35,7 +37,7 @@ _SWITCHES: Final = {
     **dict.fromkeys(("true", "yes", "y", "on", "1"), True),
     **dict.fromkeys(("false", "no", "n", "off", "0"), False),
 }
-_BRACKETS: Final = re.compile(r"(?<=:)\[(.*)\]$")
+_BRACKETS: Final = re.compile(r"(?<=:)\[([^\[]*)\]$")
 
 
 def text(node: Node) -> str:
@@ -191,7 +193,10 @@ def env_entries(node: Node) -> list[str]:
 
 
 def env_files(
-    directory: Path, known: Mapping[str, str], read: Callable[[Path, Mapping[str, str]], Mapping[str, str]]
+    directory: Path,
+    known: Mapping[str, str],
+    read: Callable[[Path, Mapping[str, str]], Mapping[str, str]],
+    budget: Budget,
 ) -> Callable[[Node], dict[str, str]]:
     """Return a parser of `env_file`: a path, or a list of paths or of `{path, required, format}`.
 
@@ -214,10 +219,12 @@ def env_files(
                 if "required" in keys and not boolean(keys["required"]) and is_missing(path):
                     continue
                 if form:
+                    check_size(path)
                     entries = parse_env(read_env_file(path), known)
+                    budget.spend(values=len(entries), characters=path.stat().st_size + sum(map(len, entries)))
                     found.update(dict(entry.split("=", 1) for entry in entries))
                 else:
-                    found.update(read(path, {**found, **known}))
+                    found.update(read(path, layered(known, found)))
         return found
 
     return parse

@@ -265,6 +265,7 @@ def _converted(session: Session, loaded: Loaded, name: str, *, strict: bool) -> 
         found=loaded.found,
         strict=strict,
         compose_volumes=loaded.compose_volumes,
+        shell=session.environ,
     )
     for remark in found.remarks:
         session.warn(f"Warning: {remark}")

@@ -10,31 +10,54 @@
 
 from __future__ import annotations
 
+import os
 import re
+import stat
 from collections import ChainMap
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Final, NamedTuple
+from types import MappingProxyType
+from typing import Final, NamedTuple, cast
 
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.notation.pairs import read_text
 from swarmpy.stack.files.interpolate import Missing, ignore, interpolate
+from swarmpy.stack.files.limits import MAX_ENV_FILE_BYTES, Budget, LimitError
 
 _LINE: Final = re.compile(
-    r"""[^\S\n]*
-    (?: (?:export[^\S\n]+)? (?P<name>[\w.\-\[\]]+) [^\S\n]*
+    r"""[^\S\n]*+
+    (?: (?:export[^\S\n]++)? (?P<name>[\w.\-\[\]]++) [^\S\n]*+
         (?P<given> [=:]
-            (?: [^\S\n]*'(?P<single>(?:[^'\\]|\\.)*)'
-              | [^\S\n]*"(?P<double>(?:[^"\\]|\\.)*)"
-              | (?![^\S\n]*['"])(?P<plain>(?:(?!\s\#)[^\n])*)
+            (?: [^\S\n]*+'(?P<single>(?:[^'\\]|\\.)*)'
+              | [^\S\n]*+"(?P<double>(?:[^"\\]|\\.)*)"
+              | (?![^\S\n]*+['"])(?P<plain>(?:(?!\s\#)[^\n])*)
             )
         )?
     )?
-    [^\S\n]*(?:\#[^\n]*)?(?:\n|\Z)""",
+    [^\S\n]*+(?:\#[^\n]*)?(?:\n|\Z)""",
     re.VERBOSE | re.DOTALL,
 )
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPED: Final = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\", "$": "$$"}
+
+
+def layered(*layers: Mapping[str, str]) -> Mapping[str, str]:
+    """Return a view of several sets of variables, of which the first wins, without copying them."""
+    return ChainMap(*cast("tuple[dict[str, str], ...]", layers))
+
+
+def check_size(path: Path) -> None:
+    """Raise LimitError for an environment file that is too large, or is a device, which may never end."""
+    try:
+        status = path.stat()
+    except OSError:
+        return  # reading it reports why
+    except ValueError as error:  # a NUL character
+        raise invalid(f"cannot read environment file {str(path)!r}: {error}") from error
+    if (stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode)) and not path.samefile(os.devnull):
+        raise LimitError(f"environment file {path} is a device: name a file")
+    if status.st_size > MAX_ENV_FILE_BYTES:
+        raise LimitError(f"environment file {path} is larger than {MAX_ENV_FILE_BYTES >> 20} MiB: shorten it")
 
 
 class DotEnv(NamedTuple):
@@ -44,7 +67,7 @@ class DotEnv(NamedTuple):
     odd: dict[str, tuple[int, str]]
 
 
-def read_dot_env(path: Path, known: Mapping[str, str]) -> DotEnv:
+def read_dot_env(path: Path, known: Mapping[str, str], budget: Budget | None = None) -> DotEnv:
     """Return the variables of the file `.env` that nobody has named; there are none if it is not there.
 
     Nothing in it is in the way of a stack: Docker's `stack deploy` does not read it, and it may be for others.
@@ -57,8 +80,8 @@ def read_dot_env(path: Path, known: Mapping[str, str]) -> DotEnv:
     """
     found: dict[str, str] = {}
     odd: dict[str, tuple[int, str]] = {}
-    variables = ChainMap(dict(known), found)
-    for number, match, line in _entries(read_text(path) if path.is_file() else ""):
+    variables, budget = layered(known, found), budget or Budget()
+    for number, match, line in _entries(path, budget) if path.is_file() else ():
         name, _, written = line.strip().removeprefix("export ").partition("=")
         name = (name if match is None else match["name"] or "").strip()
         if not name or name in known or (match is not None and not match["given"]):
@@ -67,7 +90,9 @@ def read_dot_env(path: Path, known: Mapping[str, str]) -> DotEnv:
         try:
             if match is None:
                 raise invalid("its quotes are not around all of it")
-            found[name] = _value(match, variables, missing.append)
+            found[name] = _value(match, variables, missing.append, budget)
+        except LimitError as error:
+            raise LimitError(f"{path}:{number}: {name}: {error.message}") from error
         except SwarmError as error:
             found[name] = written.strip()
             odd[name] = number, f"{name} is taken as it stands: {error.message}"
@@ -77,7 +102,9 @@ def read_dot_env(path: Path, known: Mapping[str, str]) -> DotEnv:
     return DotEnv(found, odd)
 
 
-def read_variables(path: Path, known: Mapping[str, str], *, missing: Missing = ignore) -> dict[str, str]:
+def read_variables(
+    path: Path, known: Mapping[str, str], *, missing: Missing = ignore, budget: Budget | None = None
+) -> dict[str, str]:
     """Return the variables of a file that somebody has named.
 
     Args:
@@ -88,14 +115,14 @@ def read_variables(path: Path, known: Mapping[str, str], *, missing: Missing = i
         SwarmError: INVALID_ARGUMENT, the file cannot be read, or a line of it (named by its number).
     """
     found: dict[str, str] = {}
-    variables = ChainMap(dict(known), found)
-    for number, match, _ in _entries(read_text(path)):
+    variables, budget = layered(known, found), budget or Budget()
+    for number, match, _ in _entries(path, budget):
         if match is None:
             raise _unreadable(path, number)
         name = match["name"]
         if match["given"]:
             try:
-                found[name] = _value(match, variables, missing)
+                found[name] = _value(match, variables, missing, budget)
             except SwarmError as error:
                 raise invalid(f"{path}:{number}: {name}: {error.message}") from error
         elif name and name in known:
@@ -104,13 +131,14 @@ def read_variables(path: Path, known: Mapping[str, str], *, missing: Missing = i
 
 
 class ServiceVariables(NamedTuple):
-    """The variables of an `env_file`, and the names of those that Docker would give other values."""
+    """The variables of an `env_file`, and the names of those that Docker would give other values: `verbatim`."""
 
     values: dict[str, str]
     others: tuple[str, ...] = ()
+    verbatim: Mapping[str, str] = MappingProxyType({})
 
 
-def read_service_variables(path: Path, known: Mapping[str, str]) -> ServiceVariables:
+def read_service_variables(path: Path, known: Mapping[str, str], budget: Budget | None = None) -> ServiceVariables:
     """Return the variables of an `env_file`, which files for Docker's `stack deploy` write without any quoting.
 
     A value that makes no sense to Compose, or refers to what is not set, is taken as it stands: such as a password.
@@ -119,38 +147,43 @@ def read_service_variables(path: Path, known: Mapping[str, str]) -> ServiceVaria
         SwarmError: INVALID_ARGUMENT, the file cannot be read, or a line of it (named by its number).
     """
     found: dict[str, str] = {}
-    variables = ChainMap(dict(known), found)
-    others = []
-    for number, match, line in _entries(read_text(path)):
+    variables, budget = layered(known, found), budget or Budget()
+    others = {}
+    for number, match, line in _entries(path, budget):
         name, equals, written = line.strip().partition("=")
         if match is not None and not match["given"]:
             found.update({key: known[key] for key in (match["name"],) if key in known})
             continue
-        value = None if match is None else _complete_value(match, variables)
+        value = None if match is None else _complete_value(match, variables, budget)
         if match is not None and value is not None:
             name = match["name"]
             if value != written:
-                others.append(name)
+                others[name] = written
         elif equals and name and not any(c.isspace() for c in name):
             value = written
         else:
             raise _unreadable(path, number)
         found[name] = value
-    return ServiceVariables(found, tuple(others))
+    return ServiceVariables(found, tuple(others), others)
 
 
-def _complete_value(match: re.Match[str], variables: Mapping[str, str]) -> str | None:
+def _complete_value(match: re.Match[str], variables: Mapping[str, str], budget: Budget) -> str | None:
     """Return a value; None if it refers to something that is not set, or to nothing."""
     missing: list[str] = []
     try:
-        value = _value(match, variables, missing.append)
+        value = _value(match, variables, missing.append, budget)
+    except LimitError:
+        raise
     except SwarmError:
         return None
     return None if missing else value
 
 
-def _entries(text: str) -> Iterator[tuple[int, re.Match[str] | None, str]]:
+def _entries(path: Path, budget: Budget) -> Iterator[tuple[int, re.Match[str] | None, str]]:
     """Yield each entry with the number of its first line, and that line; None for one that is no entry."""
+    check_size(path)
+    text = read_text(path)
+    budget.spend(values=1 + text.count("\n"), characters=len(text), where=path)
     position, number = 0, 1
     while position < len(text):
         match = _LINE.match(text, position)
@@ -165,10 +198,10 @@ def _unreadable(path: Path, number: int) -> SwarmError:
     return invalid(f"{path}:{number}: this is not NAME=value, with quotes around all of the value or none")
 
 
-def _value(match: re.Match[str], variables: Mapping[str, str], missing: Missing) -> str:
+def _value(match: re.Match[str], variables: Mapping[str, str], missing: Missing, budget: Budget) -> str:
     if match["single"] is not None:
         return match["single"].replace("\\'", "'")
     if match["double"] is None:
-        return interpolate(match["plain"].strip(), variables, missing=missing)
+        return interpolate(match["plain"].strip(), variables, missing=missing, budget=budget)
     text = _ESCAPE.sub(lambda escape: _ESCAPED.get(escape[1], escape[0]), match["double"])
-    return interpolate(text, variables, missing=missing)
+    return interpolate(text, variables, missing=missing, budget=budget)

@@ -7,8 +7,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from swarmpy.errors import SwarmError, invalid
+from swarmpy.stack.files.limits import MAX_DEPTH, Budget, LimitError
 from swarmpy.stack.files.merge import merge_below
-from swarmpy.stack.files.tree import Node, Place
+from swarmpy.stack.files.tree import Node, Place, spend_on_copy, spend_on_ports
 
 Open = Callable[[str, Place], Node]
 
@@ -20,7 +21,7 @@ class _Step(NamedTuple):
     name: str
 
 
-def extended(document: Node, read: Open) -> Node:
+def extended(document: Node, read: Open, budget: Budget | None = None) -> Node:
     """Return a document whose services have what they extend in them.
 
     Args:
@@ -35,31 +36,57 @@ def extended(document: Node, read: Open) -> Node:
     names = [name for name, node in services.value.items() if isinstance(node.value, dict) and "extends" in node.value]
     if not names:
         return document
-    whole = {**services.value, **{name: _whole(document, name, read, ()) for name in names}}
+    resolver = _Resolver(read, budget or Budget())
+    whole = {**services.value, **{name: resolver.resolve(document, name)[0] for name in names}}
     return replace(document, value={**document.mapping, "services": replace(services, value=whole)})
 
 
-def _whole(document: Node, name: str, read: Open, trail: tuple[_Step, ...]) -> Node:
-    service = document.mapping["services"].mapping[name]
-    keys = dict(service.mapping)
-    extends = keys.pop("extends", None)
-    own = replace(service, value=keys)
-    if extends is None or extends.value is None:
-        return own
-    trail = (*trail, _Step(document.place.file, name))
-    try:
-        file, base = _target(extends)
-    except SwarmError as error:
-        raise invalid(f"{extends.place}: services.{name}.extends: {error.message}") from error
-    other = read(file, extends.place) if file else document
-    chain = [*trail, _Step(other.place.file, base)]
-    if chain[-1] in trail:
-        words = " extends ".join(step.name for step in chain)
-        raise invalid(f"{extends.place}: services.{name}.extends: {words}: a service cannot begin as it is itself")
-    services = other.mapping.get("services")
-    if services is None or base not in services.mapping:
-        raise invalid(f"{extends.place}: services.{name}.extends: there is no service {base} in {other.place.file}")
-    return merge_below("services.*", _whole(other, base, read, trail), own)
+class _Resolver:
+    """Resolves each service once, however many others extend it."""
+
+    def __init__(self, read: Open, budget: Budget) -> None:
+        self._read = read
+        self._budget = budget
+        self._resolved: dict[_Step, tuple[Node, int]] = {}
+
+    def resolve(self, document: Node, name: str, trail: tuple[_Step, ...] = ()) -> tuple[Node, int]:
+        """Return a service with what it extends, and the length of that chain."""
+        step = _Step(document.place.file, name)
+        if step not in self._resolved:
+            self._resolved[step] = self._merged(document, name, (*trail, step))
+        return self._resolved[step]
+
+    def _merged(self, document: Node, name: str, trail: tuple[_Step, ...]) -> tuple[Node, int]:
+        service = document.mapping["services"].mapping[name]
+        keys = dict(service.mapping)
+        extends = keys.pop("extends", None)
+        own = replace(service, value=keys)
+        if extends is None or extends.value is None:
+            return own, 0
+        where = f"{extends.place}: services.{name}.extends"
+        try:
+            file, base = _target(extends)
+        except SwarmError as error:
+            raise invalid(f"{where}: {error.message}") from error
+        other = self._read(file, extends.place) if file else document
+        chain = [*trail, _Step(other.place.file, base)]
+        if chain[-1] in trail:
+            words = " extends ".join(step.name for step in chain)
+            raise invalid(f"{where}: {words}: a service cannot begin as it is itself")
+        services = other.mapping.get("services")
+        if services is None or base not in services.mapping:
+            raise invalid(f"{where}: there is no service {base} in {other.place.file}")
+        _check_length(len(trail), where)
+        inherited, length = self.resolve(other, base, trail)
+        _check_length(length + 1, where)
+        spend_on_copy(inherited, self._budget, extends.place)
+        spend_on_ports(inherited, self._budget)
+        return merge_below("services.*", inherited, own), length + 1
+
+
+def _check_length(length: int, where: str) -> None:
+    if length > MAX_DEPTH:
+        raise LimitError(f"{where}: the chain of extends has more than {MAX_DEPTH} services: shorten it")
 
 
 def _target(extends: Node) -> tuple[str, str]:

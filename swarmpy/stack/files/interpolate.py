@@ -16,8 +16,10 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from swarmpy.errors import invalid
+from swarmpy.stack.files.limits import MAX_DEPTH, Budget, LimitError
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_SPECIAL: Final = re.compile(r"[${}]")
 _OPERATORS: Final = (":-", ":?", ":+", "-", "?", "+")
 
 Missing = Callable[[str], None]
@@ -56,71 +58,80 @@ def literal(text: str) -> str:
     return text.replace("$", "$$")
 
 
-def interpolate(text: str, variables: Mapping[str, str], *, missing: Missing = ignore) -> str:
+def interpolate(
+    text: str, variables: Mapping[str, str], *, missing: Missing = ignore, budget: Budget | None = None
+) -> str:
     """Return `text` with its variables replaced.
 
     Args:
         missing: called with the name of each variable that is not set and has no default.
+        budget: charged for the value of each variable that the text refers to.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a malformed `$`, or a variable that `?` asks for.
+        SwarmError: INVALID_ARGUMENT, a malformed `$`, a variable that `?` asks for, or a limit.
     """
-    try:
-        result, end = _expand(text, 0, variables, missing, nested=False)
-    except RecursionError as error:
-        raise invalid("its variables are nested too deep") from error
+    result, end = _Expansion(text, variables, budget or Budget()).text(0, missing, depth=0)
     assert end == len(text), "the outermost text ends at its end"
     return result
 
 
-def _expand(
-    text: str, position: int, variables: Mapping[str, str], missing: Missing, *, nested: bool
-) -> tuple[str, int]:
-    """Return what `text` from `position` stands for, and where it ends: at the `}` of the word if nested."""
-    parts: list[str] = []
-    braces = 0  # that the word has opened itself
-    while position < len(text):
-        character = text[position]
-        if nested and character == "}" and not braces:
-            return "".join(parts), position
-        if character != "$":
-            braces += (character == "{") - (character == "}")
-            parts.append(character)
-            position += 1
-            continue
-        part, position = _variable(text, position, variables, missing)
-        parts.append(part)
-    if nested:
-        raise invalid(f'"{text}" has a "${{" without its "}}"')
-    return "".join(parts), position
+class _Expansion:
+    """Recursive descent over one text. Each method returns a value and the position at which it ends."""
 
+    def __init__(self, text: str, variables: Mapping[str, str], budget: Budget) -> None:
+        self._text = text
+        self._variables = variables
+        self._budget = budget
 
-def _variable(text: str, position: int, variables: Mapping[str, str], missing: Missing) -> tuple[str, int]:
-    """Return what the `$` at `position` stands for, and the position behind it."""
-    if text.startswith("$$", position):
-        return "$", position + 2
-    braced = text.startswith("${", position)
-    match = _NAME.match(text, position + (2 if braced else 1))
-    if match is None and text.startswith("${$", position):
-        raise invalid(f'"{text}" makes the name of a variable from another one: write the name itself')
-    if match is None:
-        raise invalid(f'"{text}" has a "$" without a name: write "$$" for a dollar sign')
-    name = match.group()
-    position = match.end()
-    if not braced:
-        return _value(name, variables, missing), position
-    if text.startswith("}", position):
-        return _value(name, variables, missing), position + 1
-    operator = next((op for op in _OPERATORS if text.startswith(op, position)), "")
-    if (other := {".": "dot", " ": "space"}.get(text[position : position + 1])) is not None:
-        sentence = f"the name of a variable has no {other}; if another program fills it in, deploy what that one writes"
-        raise invalid(f'"{text}": {sentence}')
-    if not operator:
-        raise invalid(f'"{text}": after "${{{name}" comes one of }} :- - :? ? :+ +')
-    # A word that is not used must not complain about its variables.
-    used = _uses_word(operator, variables.get(name))
-    word, end = _expand(text, position + len(operator), variables, missing if used else ignore, nested=True)
-    return _apply(name, operator, word, variables.get(name), used=used), end + 1
+    def text(self, position: int, missing: Missing, *, depth: int) -> tuple[str, int]:
+        """Expand up to the end of the text or, inside `${...}`, up to the closing brace."""
+        if depth > MAX_DEPTH:
+            raise LimitError(f"its variables are nested too deep: the limit is {MAX_DEPTH} levels")
+        text = self._text
+        parts: list[str] = []
+        braces = 0  # that the word has opened itself
+        while match := _SPECIAL.search(text, position):
+            parts.append(text[position : match.start()])
+            if match[0] == "$":
+                part, position = self._variable(match.start(), missing, depth)
+            elif match[0] == "}" and depth and not braces:
+                return "".join(parts), match.start()
+            else:
+                braces += 1 if match[0] == "{" else -1
+                part, position = match[0], match.end()
+            parts.append(part)
+        if depth:
+            raise invalid(f'"{text}" has a "${{" without its "}}"')
+        return "".join((*parts, text[position:])), len(text)
+
+    def _variable(self, position: int, missing: Missing, depth: int) -> tuple[str, int]:
+        """Expand the `$` at `position`."""
+        text = self._text
+        if text.startswith("$$", position):
+            return "$", position + 2
+        braced = text.startswith("${", position)
+        match = _NAME.match(text, position + (2 if braced else 1))
+        if match is None and text.startswith("${$", position):
+            raise invalid(f'"{text}" makes the name of a variable from another one: write the name itself')
+        if match is None:
+            raise invalid(f'"{text}" has a "$" without a name: write "$$" for a dollar sign')
+        name, position = match.group(), match.end()
+        value = self._variables.get(name)
+        self._budget.spend(values=1, characters=len(value or ""))
+        if not braced or text.startswith("}", position):
+            if value is None:
+                missing(name)
+            return value or "", position + braced
+        operator = next((op for op in _OPERATORS if text.startswith(op, position)), "")
+        if (other := {".": "dot", " ": "space"}.get(text[position : position + 1])) is not None:
+            fix = "if another program fills it in, deploy what that one writes"
+            raise invalid(f'"{text}": the name of a variable has no {other}; {fix}')
+        if not operator:
+            raise invalid(f'"{text}": after "${{{name}" comes one of }} :- - :? ? :+ +')
+        # A word that is not used must not complain about its variables.
+        used = _uses_word(operator, value)
+        word, end = self.text(position + len(operator), missing if used else ignore, depth=depth + 1)
+        return _apply(name, operator, word, value, used=used), end + 1
 
 
 def _uses_word(operator: str, value: str | None) -> bool:
@@ -135,9 +146,3 @@ def _apply(name: str, operator: str, word: str, value: str | None, *, used: bool
     if operator.endswith("+"):
         return word if used else ""
     return word if used else value or ""
-
-
-def _value(name: str, variables: Mapping[str, str], missing: Missing) -> str:
-    if name not in variables:
-        missing(name)
-    return variables.get(name, "")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import io
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -12,15 +11,16 @@ from typing import Final, NamedTuple, TextIO
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.notation.encodings import decoded, not_text
 from swarmpy.stack.faults import Fault
-from swarmpy.stack.files.dotenv import read_dot_env, read_variables
+from swarmpy.stack.files.dotenv import layered, read_dot_env, read_variables
 from swarmpy.stack.files.extends import extended
 from swarmpy.stack.files.include import Included, included, with_included, without_include
 from swarmpy.stack.files.interpolate import Missing, interpolate, referred_to, without_stray
+from swarmpy.stack.files.limits import MAX_DEPTH, MAX_FILE_BYTES, MAX_FILES, Budget, LimitError
 from swarmpy.stack.files.merge import merge
 from swarmpy.stack.files.overrides import merge_files
 from swarmpy.stack.files.paths import with_absolute_paths
 from swarmpy.stack.files.profiles import active_profiles, chosen
-from swarmpy.stack.files.tree import Node, Place, map_text, parse
+from swarmpy.stack.files.tree import Node, Place, map_text, parse, spend_on_ports
 
 _PIPES: Final = ("/dev/fd/", "/dev/stdin", "/proc/self/fd/")
 
@@ -64,7 +64,7 @@ def load(
     reader = _Reader(here, missing, stdin, skip_interpolation=skip_interpolation)
     variables = reader.variables(directory, environ)
     documents = [reader.document(_File(file, here / file), directory, variables) for file in files]
-    merged = merge_files(documents, variables)
+    merged = merge_files(documents, variables, environ)
     document, faults = chosen(merged.document, active_profiles(profiles, variables))
     found = (*missing.found.values(), *reader.found, *merged.remarks, *faults)
     return Loaded(document, directory, variables, found, merged.compose_volumes)
@@ -95,6 +95,9 @@ class _Reader:
         self._skip_interpolation = skip_interpolation
         self.found: list[Fault] = []
         self._odd: dict[str, Fault] = {}
+        self._budget = Budget()
+        self._source = Budget()  # comments and layout take time to read, too
+        self._files = 0
 
     def variables(self, directory: Path, environ: Mapping[str, str]) -> dict[str, str]:
         """Return the variables of `.env` in a directory, if it is there, and before them those of the environment.
@@ -104,7 +107,9 @@ class _Reader:
         path = directory / ".env"
         name = self._named(path).name
         try:
-            found = read_dot_env(path, environ)
+            found = read_dot_env(path, environ, self._budget)
+        except LimitError:
+            raise
         except SwarmError as error:
             self._remark(Place(name, 1), "", f"is left out: {error.message}")
             return dict(environ)
@@ -114,7 +119,7 @@ class _Reader:
 
     def _interpolated(self, text: str, variables: Mapping[str, str], at: Place) -> str:
         self.found += [self._odd.pop(name) for name in referred_to(text) if name in self._odd]
-        return interpolate(text, variables, missing=self._missing.at(at))
+        return interpolate(text, variables, missing=self._missing.at(at), budget=self._budget)
 
     def _note(self, place: Place, path: str, sentence: str) -> None:
         self.found.append(Fault(place, path, f": {sentence}"))
@@ -139,7 +144,7 @@ class _Reader:
                 bases[path] = self._extended(variables, path, named_at)
             return bases[path]
 
-        document = extended(document, base)
+        document = extended(document, base, self._budget)
         items = list(included(document, directory))
         document = without_include(document)
         for item in items:
@@ -148,14 +153,24 @@ class _Reader:
 
     def _parsed(self, file: _File, variables: Mapping[str, str]) -> Node:
         name = "stdin" if file.name == "-" else file.name
-        document = parse(_read(file, self._stdin), name, self._note, self._remark)
+        self._files += 1
+        if self._files > MAX_FILES:
+            raise LimitError(f"{file.named_at or name}: the stack reads more than {MAX_FILES} files: use fewer")
+        text = _read(file, self._stdin)
+        self._source.spend(characters=len(text), where=file.named_at or name)
+        document = parse(text, name, self._note, self._remark, self._budget)
         if not document.value:
             raise invalid(f"{document.place.file}: the file is empty")
         if not isinstance(document.value, dict):
             raise invalid(f"{document.place}: a Compose file must be a mapping")
-        if self._skip_interpolation:
-            return document
+        if not self._skip_interpolation:
+            document = self._with_variables(document, variables)
+        services = document.mapping.get("services")
+        for service in services.value.values() if services and isinstance(services.value, dict) else ():
+            spend_on_ports(service, self._budget)
+        return document
 
+    def _with_variables(self, document: Node, variables: Mapping[str, str]) -> Node:
         def filled(text: str, at: Place) -> str:
             text, stray = without_stray(text)
             if stray:
@@ -165,9 +180,12 @@ class _Reader:
 
         def kept(text: str, at: Place) -> str:
             """Fill in what an extension has; it may have dollar signs for somebody else."""
-            with contextlib.suppress(SwarmError):
+            try:
                 return self._interpolated(without_stray(text)[0], variables, at)
-            return text
+            except LimitError:
+                raise
+            except SwarmError:
+                return text
 
         keys = {
             key: map_text(node, kept if key.startswith("x-") else filled, key, self._note)
@@ -185,9 +203,12 @@ class _Reader:
         files = [self._named(path, item.place) for path in item.files]
         if (again := next((file for file in files if file.path in trail), None)) is not None:
             raise invalid(f"{item.place}: include: {again.name} would include itself")
+        if len(trail) > MAX_DEPTH:
+            raise LimitError(f"{item.place}: include: files are included more than {MAX_DEPTH} levels deep")
         own: dict[str, str] = {}
+        missing = self._missing.at(item.place)
         for path in item.env_files:  # a later one wins
-            own.update(read_variables(path, {**own, **variables}, missing=self._missing.at(item.place)))
+            own.update(read_variables(path, layered(variables, own), missing=missing, budget=self._budget))
         known = {**own, **variables} if item.env_files else self.variables(item.directory, variables)
         return merge(*(self.document(file, item.directory, known, trail) for file in files))
 
@@ -216,10 +237,17 @@ def _read(file: _File, stdin: Callable[[], TextIO]) -> str:
     where = f"{file.named_at}: " if file.named_at else ""
     try:
         if file.name != "-":
-            return decoded(file.path.read_bytes())
-        stream = stdin()
-        return decoded(stream.buffer.read()) if isinstance(stream, io.TextIOWrapper) else stream.read()
+            with file.path.open("rb") as source:
+                data: bytes | str = source.read(MAX_FILE_BYTES + 1)
+        else:
+            stream = stdin()
+            data = (stream.buffer if isinstance(stream, io.TextIOWrapper) else stream).read(MAX_FILE_BYTES + 1)
+        if len(data) > MAX_FILE_BYTES:
+            raise LimitError(f"{where}stack file {file.name} is larger than {MAX_FILE_BYTES >> 20} MiB: shorten it")
+        return decoded(data) if isinstance(data, bytes) else data
     except OSError as error:
         raise invalid(f"{where}cannot read stack file {file.name}: {error.strerror}") from error
     except UnicodeDecodeError as error:
         raise invalid(f"{where}cannot read stack file {file.name}: {not_text(error)}") from error
+    except ValueError as error:  # a path with a NUL character
+        raise invalid(f"{where}cannot read stack file {file.name!r}: {error}") from error

@@ -7,7 +7,7 @@ an earlier one. Each case in which the two results differ gets a warning; a tag 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -34,12 +34,17 @@ class Merged:
     compose_volumes: dict[str, Node] = field(default_factory=dict)
 
 
-def merge_files(documents: Sequence[Node], variables: Mapping[str, str]) -> Merged:
+def merge_files(documents: Sequence[Node], variables: Mapping[str, str], shell: Mapping[str, str]) -> Merged:
     """Merge the documents of a deploy, in order.
 
     Args:
         variables: the values of environment variables that are listed without one.
+        shell: those of them that come from the caller's environment, which also fill an empty value.
     """
+
+    def is_filled(name: str, node: Node) -> bool:
+        return bool((variables if node.value is None else shell).get(name))
+
     merged = Merged(merge(documents[0]))
     for document in documents[1:]:
         keys = dict(document.mapping)
@@ -49,7 +54,7 @@ def merge_files(documents: Sequence[Node], variables: Mapping[str, str]) -> Merg
         if later := _children(keys.get("services")):
             earlier = _children(merged.document.mapping.get("services"))
             services = {
-                name: _without_empty(earlier.get(name), service, f"services.{name}", variables, merged.remarks)
+                name: _without_empty(earlier.get(name), service, f"services.{name}", is_filled, merged.remarks)
                 for name, service in later.items()
             }
             keys["services"] = replace(keys["services"], value=services)
@@ -106,7 +111,7 @@ def _dropped(combined: Node, later: Node) -> Iterator[str]:
 
 
 def _without_empty(
-    earlier: Node | None, later: Node, path: str, variables: Mapping[str, str], remarks: list[Fault]
+    earlier: Node | None, later: Node, path: str, is_filled: Callable[[str, Node], bool], remarks: list[Fault]
 ) -> Node:
     """Return a service without the empty values that would replace those of the earlier files."""
     before, keys = _children(earlier), dict(_children(later))
@@ -118,7 +123,7 @@ def _without_empty(
         known, environment = _children(as_pairs(before["environment"])), as_pairs(keys["environment"])
         entries = dict(_children(environment))
         for name in [name for name, node in entries.items() if _blanks(known.get(name), node)]:
-            if not variables.get(name):
+            if not is_filled(name, entries[name]):
                 remarks.append(Fault(entries.pop(name).place, f"{path}.environment.{name}", _KEPT, is_remark=True))
                 keys["environment"] = replace(environment, value=entries)
     return replace(later, value=keys)

@@ -58,13 +58,13 @@ def _without_profiles(service: Node, absent: Collection[str]) -> Node:
     if not isinstance(service.value, dict):
         return service
     keys = {key: node for key, node in service.value.items() if key != "profiles"}
-    gone = [other for other, _ in _dependencies(service) if other in absent]
+    gone = {other for other, _ in _dependencies(service) if other in absent}
     if gone:
         node = keys["depends_on"]
         if isinstance(node.value, dict):
             keys["depends_on"] = replace(node, value={k: one for k, one in node.value.items() if k not in gone})
         elif isinstance(node.value, list):
-            keys["depends_on"] = replace(node, value=[one for one in node.value if one.value not in gone])
+            keys["depends_on"] = replace(node, value=[one for one in node.value if str(one.value) not in gone])
     return replace(service, value=keys)
 
 

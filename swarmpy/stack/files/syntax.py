@@ -12,6 +12,9 @@ from swarmpy.stack.files.look_alikes import look_alike, outside_quotes
 _BRACES: Final = "a text that begins with {{ needs quotes around it"
 _TEMPLATE: Final = "this is a line of a template: deploy what its program, such as Ansible or Helm, makes of the file"
 
+_EXAMINED: Final = 500
+"""Characters of a line that are searched for the cause of an error; some of the patterns are quadratic."""
+
 _AS_BESIDE: Final = "indent it as the lines that it belongs with"
 QUOTES: Final = 'put quotes around a text that has ": " in it'
 _SENTENCES: Final = (
@@ -54,7 +57,7 @@ def misspelt(error: yaml.MarkedYAMLError, text: str) -> Misspelt:
     line = mark.line if mark else 0
     begins = error.context_mark.line if error.context_mark else line
     problem = error.problem or error.context or ""
-    lines = text.splitlines()
+    lines = [one[:_EXAMINED] for one in text.splitlines()]
     for number in (line, line - 1):
         if not 0 <= number < len(lines):
             continue

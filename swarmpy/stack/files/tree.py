@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias
 import yaml
 
 from swarmpy.errors import SwarmError, invalid
+from swarmpy.stack.files.limits import MAX_DEPTH, MAX_KEY_LENGTH, MAX_NUMBER_LENGTH, Budget, LimitError
 from swarmpy.stack.files.look_alikes import look_alike
 from swarmpy.stack.files.syntax import misspelt, odd_key
 
@@ -18,9 +19,6 @@ Scalar: TypeAlias = str | int | float | bool | None
 
 OVERRIDE: Final = "!override"
 RESET: Final = "!reset"
-
-MAX_NODES: Final = 100_000
-"""Aliases can make a small file stand for a huge document; beyond this it is refused."""
 
 
 @dataclass(frozen=True)
@@ -119,9 +117,15 @@ def _hint(value: object, *, colon: bool = True) -> str:
     return ""
 
 
+_RANGE: Final = re.compile(r"(\d{1,5})-(\d{1,5})")
 _EMPTY: Final = ("", "---", "...")
 """Lines that say nothing, but for where a document begins or ends."""
 _LINE_ENDS: Final = ("\0", "\r", "\n", "\x85", "\u2028", "\u2029")
+
+
+def _check_depth(depth: int, place: Place) -> None:
+    if depth >= MAX_DEPTH:
+        raise LimitError(f"{place}: its values are nested too deep: the limit is {MAX_DEPTH} levels")
 
 
 class _Loader(yaml.SafeLoader):
@@ -132,12 +136,25 @@ class _Loader(yaml.SafeLoader):
 
     yaml_implicit_resolvers: dict[str, list[tuple[str, re.Pattern[str]]]] = {}  # noqa: RUF012  # as in the base class
 
+    def __init__(self, text: str, file: str) -> None:
+        super().__init__(text)
+        self._file = file
+        self._depth = 0
+        self._budget = Budget()
+
     def compose_node(self, parent: yaml.Node | None, index: Any) -> yaml.Node | None:
-        """Let a later anchor of a name take the place of an earlier one, as YAML does."""
+        """Let a later anchor of a name take the place of an earlier one, as YAML does; stop early at a limit."""
+        event = self.peek_event()  # type: ignore[no-untyped-call]  # stubs lack it
         if not self.check_event(yaml.AliasEvent):
-            event = self.peek_event()  # type: ignore[no-untyped-call]  # stubs lack it
             self.anchors.pop(event.anchor, None)
-        return super().compose_node(parent, index)
+        place = Place(self._file, event.start_mark.line + 1)
+        _check_depth(self._depth, place)
+        is_key = index is None and parent is not None
+        self._budget.spend(values=not is_key, where=place)
+        self._depth += 1
+        node = super().compose_node(parent, index)
+        self._depth -= 1
+        return node
 
     def first_document(self) -> yaml.Node | None:
         """Return the first document that is not empty."""
@@ -162,7 +179,8 @@ class _Loader(yaml.SafeLoader):
         """Take a tab for a space where it indents nothing, as YAML and Docker's client do."""
         super().scan_to_next_token()
         while self.peek() == "\t" and (self.flow_level or self._separates()):
-            self.forward()
+            while self.peek() in (" ", "\t"):
+                self.forward()
             super().scan_to_next_token()
 
     def scan_plain_spaces(self, indent: int, start_mark: Any) -> Any:
@@ -233,19 +251,20 @@ def refuse(place: Place, path: str, sentence: str) -> None:
     raise invalid(f"{place}: {f'{path}: ' if path else ''}{sentence}")
 
 
-def parse(text: str, file: str, note: Note = refuse, remark: Note = refuse) -> Node:
+def parse(text: str, file: str, note: Note = refuse, remark: Note = refuse, budget: Budget | None = None) -> Node:
     """Return the first document of a YAML text: Docker passes over others.
 
     Args:
         file: what its places name.
         note: is told what is wrong and keeps nobody from reading on, such as a key that is there twice.
         remark: is told where another document begins.
+        budget: shared by the files of one stack.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, with file and line.
     """
     try:
-        loader = _Loader(text)
+        loader = _Loader(text, file)
         try:
             root = loader.first_document()
             if root is None:
@@ -253,7 +272,7 @@ def parse(text: str, file: str, note: Note = refuse, remark: Note = refuse) -> N
             if line := loader.line_of_next(text):
                 sentence = "another document begins here and is left out, as with Docker: put it in a file of its own"
                 remark(Place(file, line), "", sentence)
-            return _Builder(file, loader, note).build(root, Place(file, root.start_mark.line + 1))
+            return _Builder(file, loader, note, budget or Budget()).build(root, Place(file, root.start_mark.line + 1))
         finally:
             loader.dispose()
     except yaml.MarkedYAMLError as error:
@@ -261,8 +280,8 @@ def parse(text: str, file: str, note: Note = refuse, remark: Note = refuse) -> N
         raise invalid(f"{file}:{line}: not valid YAML: {why}") from error
     except yaml.YAMLError as error:
         raise invalid(f"{file}: not valid YAML: {' '.join(str(error).split())}") from error
-    except RecursionError as error:
-        raise invalid(f"{file}: its values are nested too deep") from error
+    except (ValueError, OverflowError) as error:  # PyYAML does not check the range of a Unicode escape
+        raise invalid(f"{file}: not valid YAML: {error}") from error
 
 
 def written(document: Node, encoding: str | None = None) -> str:
@@ -290,17 +309,16 @@ def _may_be_a_number(node: yaml.Node) -> bool:
 
 
 class _Builder:
-    def __init__(self, file: str, loader: _Loader, note: Note) -> None:
+    def __init__(self, file: str, loader: _Loader, note: Note, budget: Budget) -> None:
         self._file = file
         self._note = note
         self._loader = loader
-        self._built = 0
+        self._budget = budget
         self._open: set[int] = set()
 
     def build(self, node: yaml.Node, place: Place) -> Node:
-        self._built += 1
-        if self._built > MAX_NODES:
-            raise invalid(f"{place}: the document has more than {MAX_NODES} values once its aliases are expanded")
+        self._budget.spend(values=1, characters=len(node.value) if isinstance(node.value, str) else 0, where=place)
+        _check_depth(len(self._open), place)
         if id(node) in self._open:
             raise invalid(f"{place}: an alias refers to a value that contains it")
         self._open.add(id(node))
@@ -330,6 +348,8 @@ class _Builder:
         if tag == OVERRIDE:  # it says nothing of the type
             is_plain = node.style is None
             tag = self._loader.resolve(yaml.ScalarNode, node.value, (is_plain, False))  # type: ignore[no-untyped-call]  # stubs lack it
+        if tag in (f"{_STANDARD}int", f"{_STANDARD}float") and len(node.value) > MAX_NUMBER_LENGTH:
+            return str(node.value)
         if tag == f"{_STANDARD}int" and re.fullmatch(r"[-+]?[0-9]+", node.value):
             return int(node.value)  # 0123 is 123, as in YAML 1.2
         try:
@@ -347,19 +367,22 @@ class _Builder:
 
     def _mapping(self, node: yaml.MappingNode) -> dict[str, Node]:
         entries: dict[str, Node] = {}
-        merged: dict[str, Node] = {}
+        merged: list[dict[str, Node]] = []
         for key, value in node.value:
             place = self._place(key)
             if key.tag == "tag:yaml.org,2002:merge":
-                merged = {**self._merged(value, place), **merged}
+                merged.append(self._merged(value, place))
                 continue
             if not isinstance(key, yaml.ScalarNode):
                 raise invalid(f"{place}: {odd_key(key)}")
+            if len(key.value) > MAX_KEY_LENGTH:
+                raise LimitError(f"{place}: a key has more than {MAX_KEY_LENGTH} characters: shorten it")
+            self._budget.spend(characters=len(key.value), where=place)
             if key.value in entries:
                 first = entries[key.value].place.line
                 self._note(place, "", f'the key "{key.value}" is there twice (first on line {first}): drop one')
             entries[key.value] = self.build(value, place)
-        return {**merged, **entries}
+        return {name: child for source in (*reversed(merged), entries) for name, child in source.items()}
 
     def _merged(self, value: yaml.Node, place: Place) -> dict[str, Node]:
         sources = value.value if isinstance(value, yaml.SequenceNode) else [value]
@@ -382,7 +405,7 @@ def map_text(node: Node, change: Callable[[str, Place], Scalar], path: str = "",
     """
     match node.value:
         case dict():
-            below = {key: f"{path}.{key}".lstrip(".") for key in node.value}
+            below = {key: f"{path[:MAX_KEY_LENGTH]}.{key}".lstrip(".") for key in node.value}
             children = {key: map_text(child, change, below[key], note) for key, child in node.value.items()}
             return Node(children, node.place, node.tag)
         case list():
@@ -392,6 +415,29 @@ def map_text(node: Node, change: Callable[[str, Place], Scalar], path: str = "",
             try:
                 changed = change(node.value, node.place)
                 return Node(changed, node.place, node.tag, node.written if changed == node.value else "")
+            except LimitError as error:
+                raise LimitError(f"{node.place}: {error.message}") from error
             except SwarmError as error:
                 note(node.place, path, error.message)
     return node
+
+
+def spend_on_copy(node: Node, budget: Budget, place: Place) -> None:
+    """Charge the budget for one more copy of a value."""
+    budget.spend(values=1, characters=len(node.value) if isinstance(node.value, str) else 0, where=place)
+    if isinstance(node.value, dict):
+        for key, child in node.value.items():
+            budget.spend(characters=len(key), where=place)
+            spend_on_copy(child, budget, place)
+    elif isinstance(node.value, list):
+        for child in node.value:
+            spend_on_copy(child, budget, place)
+
+
+def spend_on_ports(service: Node, budget: Budget) -> None:
+    """Charge the budget for the ports that a service's ranges stand for, before anything expands them."""
+    keys = service.value if isinstance(service.value, dict) else {}
+    for node in (keys[key] for key in ("ports", "expose") if key in keys):
+        for item in node.value if isinstance(node.value, list) else ():
+            spans = [abs(int(last) - int(first)) for first, last in _RANGE.findall(str(item.plain()))]
+            budget.spend(values=min(max(spans, default=0), 65_535), where=item.place)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
-from functools import reduce
+from dataclasses import dataclass, field
+from functools import partial, reduce
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -19,9 +19,11 @@ from swarmpy.notation.pairs import merge_env, parse_env
 from swarmpy.stack import values
 from swarmpy.stack.data import CONFIG, SECRET, StackData, seen
 from swarmpy.stack.faults import Faults
-from swarmpy.stack.files.dotenv import read_service_variables, read_variables
+from swarmpy.stack.files.dotenv import layered, read_service_variables, read_variables
+from swarmpy.stack.files.limits import Budget
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.networks import StackNetwork
+from swarmpy.stack.numbers import as_docker_has_it
 from swarmpy.stack.remarks import listed
 from swarmpy.stack.service.gpus import gpus
 from swarmpy.stack.service.isolation import isolation, own_init, own_sysctls
@@ -36,7 +38,11 @@ READY_INTERVAL_S: Final = 1.0
 
 @dataclass(frozen=True)
 class Context:
-    """What the services of a stack share."""
+    """What the services of a stack share.
+
+    `shell` is the part of `environ` that does not come from `.env`. `docker_env` collects, by the path of a service,
+    the values that Docker's client would give its environment variables where they differ from ours.
+    """
 
     stack: str
     directory: Path
@@ -46,6 +52,9 @@ class Context:
     volumes: StackVolumes
     data: Mapping[str, Mapping[str, StackData]]
     services: frozenset[str] = frozenset()
+    budget: Budget = field(default_factory=Budget)
+    shell: Mapping[str, str] = field(default_factory=dict)
+    docker_env: dict[str, dict[str, str]] = field(default_factory=dict)
 
 
 def changed(struct: S, **changes: Any) -> S:
@@ -139,16 +148,19 @@ def _hosts(keys: Keys, path: str, faults: Faults) -> tuple[str, ...] | None:
 def _labels(keys: Keys, path: str, context: Context, faults: Faults) -> dict[str, str] | None:
     """Return the labels of a service's containers: its own, and before them those of files."""
     own = faults.read(keys, "labels", path, values.labels)
-    files = faults.read(keys, "label_file", path, values.env_files(context.directory, {}, read_variables))
+    read = partial(read_variables, budget=context.budget)
+    files = faults.read(keys, "label_file", path, values.env_files(context.directory, {}, read, context.budget))
     return own if files is None else {**files, **(own or {})}
 
 
 def _environment(keys: Keys, path: str, context: Context, faults: Faults) -> tuple[str, ...]:
     """Return the variables of a service: its own, and before them those of files, which may refer to its own."""
+    docker_env = context.docker_env.setdefault(path, {})
 
     def read(file: Path, known: Mapping[str, str]) -> Mapping[str, str]:
-        found = read_service_variables(file, known)
+        found = read_service_variables(file, known, context.budget)
         if others := [name for name in found.others if name not in said]:
+            docker_env.update((name, found.verbatim[name]) for name in others)
             sentence = (
                 f"takes {listed(others)} of {file.name} as Compose does, with variables and without quotes and"
                 " comments; Docker takes all that is there"
@@ -158,7 +170,10 @@ def _environment(keys: Keys, path: str, context: Context, faults: Faults) -> tup
 
     def entries(node: Node) -> tuple[str, ...]:
         given = values.env_entries(node)
-        spaced = [entry for entry in given if any(c.isspace() for c in entry.partition("=")[0])]
+        for name, child in node.value.items() if isinstance(node.value, dict) else ():
+            if (text := as_docker_has_it(child.written)) != child.written:
+                docker_env[name] = text
+        spaced = dict.fromkeys(entry for entry in given if any(c.isspace() for c in entry.partition("=")[0]))
         for entry in spaced:
             name, colon, value = entry.partition("=")[0].partition(": ")
             why = f"write {name}={value}" if colon and "=" not in entry else "no program finds a name with spaces"
@@ -167,24 +182,26 @@ def _environment(keys: Keys, path: str, context: Context, faults: Faults) -> tup
 
     own = faults.read(keys, "environment", path, entries) or ()
     said = {entry.partition("=")[0] for entry in own}
-    known = {**dict(entry.split("=", 1) for entry in own if "=" in entry), **context.environ}
-    files = faults.read(keys, "env_file", path, values.env_files(context.directory, known, read)) or {}
+    known = layered(context.environ, dict(entry.split("=", 1) for entry in own if "=" in entry))
+    files = faults.read(keys, "env_file", path, values.env_files(context.directory, known, read, context.budget)) or {}
     from_files = tuple(f"{name}={value}" for name, value in files.items())
-    _remark_on_empty(own, "environment", keys, path, context.environ, faults)
     others = [entry for entry in from_files if entry.partition("=")[0] not in said]
-    _remark_on_empty(others, "env_file", keys, path, context.environ, faults)
-    return merge_env(from_files, own)
+    filled = _filled(own, "environment", keys, path, context.shell, faults)
+    filled += _filled(others, "env_file", keys, path, context.shell, faults)
+    return merge_env(from_files, (*own, *filled))
 
 
-def _remark_on_empty(
-    entries: Iterable[str], key: str, keys: Keys, path: str, environ: Mapping[str, str], faults: Faults
-) -> None:
-    """Say which variables are empty here, and have a value with Docker: the caller's."""
-    if names := [entry[:-1] for entry in entries if entry.endswith("=") and environ.get(entry[:-1])]:
+def _filled(
+    entries: Iterable[str], key: str, keys: Keys, path: str, shell: Mapping[str, str], faults: Faults
+) -> list[str]:
+    """Return entries for the empty variables that the caller has set, whose values Docker's client takes."""
+    names = [entry[:-1] for entry in entries if entry.endswith("=") and shell.get(entry[:-1])]
+    if names:
         sentence = (
-            f"leaves {listed(names)} empty; Docker takes what is set where you deploy: write the name alone for that"
+            f"takes {listed(names)} from your environment, as Docker does for an empty value: unset to keep it empty"
         )
         faults.remark(keys[key], f"{path}.{key}", sentence)
+    return [f"{name}={shell[name]}" for name in names]
 
 
 def _probe(parent: Keys, key: str, path: str, default: Healthcheck, faults: Faults) -> Healthcheck | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping
 from ipaddress import ip_address
 
@@ -11,12 +12,14 @@ from swarmpy.errors import invalid
 from swarmpy.model.endpoints import services_clash
 from swarmpy.model.spec import PortSpec, ServiceSpec
 from swarmpy.model.states import word
+from swarmpy.model.validate.ports import MOST_PORTS
 from swarmpy.notation.ports import MODES, parse_expose, parse_publish, port_specs, without_doubles
 from swarmpy.stack.faults import Faults
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.values import text
 
 _SCTP = "sctp"
+_COMPARED = 16
 _HTTP = "http"
 _ALL = "0.0.0.0"  # what a file says, and nothing is bound to
 
@@ -37,16 +40,21 @@ def published(keys: dict[str, Node], path: str, written: dict[str, str], faults:
         sentence = "is left out: only http changes how a port is served"
         faults.remark(protocol, f"{path}.{key}.app_protocol", sentence)
     ports = without_doubles(port for port, _ in found)
-    written.update((f"endpoint.ports[{n}]", next(key for p, key in found if p is port)) for n, port in enumerate(ports))
+    if len(ports) > MOST_PORTS and "expose" in keys:
+        faults.remark(keys["expose"], f"{path}.expose", f"is left out: a service has at most {MOST_PORTS} ports")
+        ports = tuple(port for port in ports if port.publish)
+    origins = {id(port): key for port, key in found}
+    written.update((f"endpoint.ports[{n}]", origins[id(port)]) for n, port in enumerate(ports))
     return ports
 
 
 def check_neighbours(specs: Mapping[str, ServiceSpec], services: Mapping[str, Node], faults: Faults) -> None:
     """Find ports that two services of a stack want to publish: the second one would be refused, with the first made."""
-    taken: dict[int, list[tuple[str, PortSpec]]] = {}
+    taken: dict[int, deque[tuple[str, PortSpec]]] = {}
     for name, spec in specs.items():
-        for port in spec.endpoint.ports:
-            for other, theirs in taken.setdefault(port.published, []):
+        for port in (port for port in spec.endpoint.ports if port.published):
+            # Many services may share a number in mode host; the manager compares them all.
+            for other, theirs in taken.setdefault(port.published, deque(maxlen=_COMPARED)):
                 if other != name and services_clash(port, theirs):
                     sentence = f"{port.published}/{word(port.transport)} is published by {other}, too: choose another"
                     faults.add(services[name].mapping["ports"], f"services.{name}.ports", sentence)

@@ -210,14 +210,16 @@ def test_tasks_that_need_one_port_of_a_node_do_not_start_before_the_old_ones_sto
 
 
 @pytest.mark.parametrize("written", ["{A: '', B: '', C: }", "['A=', 'B=', C]"])
-def test_an_empty_variable_stays_empty_and_docker_would_fill_it(written: str) -> None:
+def test_an_empty_variable_is_filled_as_by_docker(written: str) -> None:
     document = parse(f"services:\n  a:\n    image: x\n    environment: {written}", "c.yaml")
     found = convert(document, "s", directory=Path("/here"), environ={"A": "1", "C": "2"})
-    assert found.services[0].spec.task.container.env == ("A=", "B=", "C=2")
+    assert found.services[0].spec.task.container.env == ("A=1", "B=", "C=2")
     assert found.remarks == (
-        "c.yaml:4: services.a.environment leaves A empty; Docker takes what is set where you deploy: write the name"
-        " alone for that",
+        "c.yaml:4: services.a.environment takes A from your environment, as Docker does for an empty value: unset to"
+        " keep it empty",
     )
+    from_dot_env = convert(document, "s", directory=Path("/here"), environ={"A": "1"}, shell={})
+    assert from_dot_env.services[0].spec.task.container.env == ("A=", "B=", "C")
 
 
 def test_a_network_without_ipv6_is_what_there_is() -> None:

@@ -29,7 +29,7 @@ from swarmpy.model.spec import (
 )
 from swarmpy.model.states import FailureAction, PlacementStrategy, RestartCondition, Runtime, UpdateOrder
 from swarmpy.stack.convert import convert
-from swarmpy.stack.files import tree
+from swarmpy.stack.files import limits
 from swarmpy.stack.files.interpolate import interpolate
 from swarmpy.stack.files.load import load
 from swarmpy.stack.files.tree import parse
@@ -287,7 +287,7 @@ def test_scalars_and_merge_keys(text: str, value: object) -> None:
         ("a: !Ref [b]", "f:1: the tag !Ref is not supported"),
         ("a: [!reset b]", "f:1: !reset belongs to the value of a key, not to an item of a list"),
         ("a: \x00", "not valid YAML"),
-        ("[" * 1000 + "]" * 1000, "f: its values are nested too deep"),
+        ("[" * 1000 + "]" * 1000, "f:1: its values are nested too deep"),
     ],
 )
 def test_documents_that_cannot_be_read(text: str, sentence: str) -> None:
@@ -297,10 +297,10 @@ def test_documents_that_cannot_be_read(text: str, sentence: str) -> None:
 
 
 def test_a_few_aliases_cannot_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tree, "MAX_NODES", 10_000)  # where there may be more of them, it takes longer
+    monkeypatch.setattr(limits, "MAX_VALUES", 10_000)  # where there may be more of them, it takes longer
     lines = ["a0: &a0 [x]"]
     lines += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 9)]
-    with pytest.raises(SwarmError, match=f"more than {tree.MAX_NODES} values"):
+    with pytest.raises(SwarmError, match=f"more than {limits.MAX_VALUES} values"):
         parse("\n".join(lines), "bomb.yaml")
 
 

@@ -58,3 +58,13 @@ def test_services_can_swap_their_ports(manager, cluster):
     services = [change.service.spec for entry in cluster.log[since:] for change in entry.changes]
     written = [(spec.name, port.published) for spec in services for port in spec.endpoint.ports]
     assert written == [("s_b", 0), ("s_a", 90), ("s_b", 80)]
+
+
+def test_values_that_dockers_client_deployed_from_the_same_text_stay(manager, cluster, tmp_path):
+    (tmp_path / "e").write_text('PASSWORD="a$$b"\nNEW="x"\n')
+    service = deployed(
+        manager, cluster, f"""{{image: x, environment: [PIN=83, 'PASSWORD="a$$$$b"'], deploy: {{{FAST}}}}}"""
+    )
+    manager.stdin = f"services: {{a: {{image: x, environment: {{PIN: 0123}}, env_file: {tmp_path}/e}}}}"
+    assert manager(f"{DEPLOY} -d").status == 0
+    assert set(cluster.services[service.id].spec.task.container.env) == {"PIN=83", 'PASSWORD="a$$b"', "NEW=x"}

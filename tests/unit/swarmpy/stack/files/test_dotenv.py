@@ -165,10 +165,10 @@ def test_a_dot_env_that_cannot_be_read_is_left_out(tmp_path: Path) -> None:
     assert remark.is_remark and ".env:1: is left out: cannot read environment file" in str(remark)
 
 
-def test_what_an_env_file_leaves_empty_docker_would_fill(tmp_path: Path) -> None:
+def test_what_an_env_file_leaves_empty_is_filled_as_by_docker(tmp_path: Path) -> None:
     (tmp_path / "a.env").write_text("A=\nB=\nC=\nD\nE=\n")
     text = "services: {a: {image: x, env_file: a.env, environment: {C: c}}}"
     found = stack(tmp_path, text, A="1", B="2", C="3", D="4")
-    assert found.services[0].spec.task.container.env == ("A=", "B=", "C=c", "D=4", "E=")
+    assert found.services[0].spec.task.container.env == ("A=1", "B=2", "C=c", "D=4", "E=")
     (remark,) = found.remarks
-    assert "services.a.env_file leaves A and B empty; Docker takes what is set where you deploy" in remark
+    assert "services.a.env_file takes A and B from your environment" in remark

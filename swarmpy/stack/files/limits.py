@@ -1,0 +1,49 @@
+"""Limits of size, depth and expansion of stack files and environment files, far above real use."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarmpy.errors import Code, SwarmError
+
+MAX_FILE_BYTES: Final = 4 << 20
+MAX_ENV_FILE_BYTES: Final = 1 << 20
+MAX_FILES: Final = 500
+MAX_DEPTH: Final = 64
+"""Of YAML values, of `${...}`, and of chains of `extends` and of `include`."""
+MAX_KEY_LENGTH: Final = 1024
+MAX_NUMBER_LENGTH: Final = 100
+"""Anything longer is text: Python refuses to convert thousands of digits."""
+MAX_VALUES: Final = 100_000
+MAX_CHARACTERS: Final = 8 << 20
+MAX_ERRORS: Final = 100
+
+
+class LimitError(SwarmError):
+    """A limit is exceeded. Unlike other errors in a file it is not collected: reading stops at once."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(Code.INVALID_ARGUMENT, message)
+
+
+class Budget:
+    """Counts values and characters after expansion, since a small file can stand for a huge document."""
+
+    def __init__(self) -> None:
+        self._values = 0
+        self._characters = 0
+
+    def spend(self, *, values: int = 0, characters: int = 0, where: object = "") -> None:
+        """Raise LimitError, prefixed with `where`, once the total exceeds a limit."""
+        self._values += values
+        self._characters += characters
+        if self._values > MAX_VALUES:
+            limit = f"{MAX_VALUES} values"
+        elif self._characters > MAX_CHARACTERS:
+            limit = f"{MAX_CHARACTERS >> 20} MiB of text"
+        else:
+            return
+        raise LimitError(
+            f"{f'{where}: ' if where else ''}the stack has more than {limit} once its aliases, variables, port ranges"
+            " and files are expanded: make it smaller"
+        )
