@@ -20,7 +20,7 @@ from scripts.cluster.command_line import Output
 from tests.support.two_engines import Engine, engines
 from tests.support.volume_sequences import COMPOSE_FILE, CRASH, PRUNE_ANONYMOUS, is_named, sequence, state
 
-FIRST, _, LAST = os.environ.get("VOLUME_SEEDS", "1").partition("-")
+FIRST, _, LAST = os.environ.get("VOLUME_SEEDS", "8").partition("-")
 SEEDS = range(int(FIRST), int(LAST or FIRST) + 1)
 STEPS = int(os.environ.get("VOLUME_STEPS", "40"))
 pytestmark = [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,7 +34,7 @@ _PATHS: Final = ("/a", "/b", "/data")
 def sequence(seed: int, length: int) -> Iterator[str]:
     """Yield `docker` command lines, some after `NAME=value`. Many fail, and must then fail on both engines."""
     rng = random.Random(seed)
-    kinds = {_create: 8, _remove: 5, _restart: 2, _volume: 1, _prune: 2, _compose: 3}
+    kinds = {partial(_create, []): 8, _remove: 5, _restart: 2, _volume: 1, _prune: 2, _compose: 3}
     for step in range(length):
         (kind,) = rng.choices(list(kinds), list(kinds.values()))
         yield from kind(rng, f"step{step}")
@@ -45,7 +46,7 @@ def _write(mark: str) -> str:
     return f"sh -c 'for d in {' '.join(_PATHS)}; do touch $d/{mark}; done 2>/dev/null; true'"
 
 
-def _mounts(rng: random.Random) -> str:
+def _mounts(rng: random.Random, others: list[str]) -> str:
     flags = []
     for path in rng.sample(_PATHS, rng.randint(0, 2)):
         name = rng.choice(VOLUMES)
@@ -57,17 +58,21 @@ def _mounts(rng: random.Random) -> str:
             f"--mount type=volume,src={name},dst={path},volume-nocopy",
         )
         flags += rng.choices(forms, (3, 2, 4, 1, 1))
-    for source in rng.sample(CONTAINERS, rng.choices((0, 1, 2), (5, 4, 1))[0]):
+    for source in others[: rng.choices((0, 1, 2), (5, 4, 1))[0]]:
         flags.append(f"--volumes-from {source}{rng.choice(('', '', ':ro', ':rw'))}")
     return " ".join(flags)
 
 
-def _create(rng: random.Random, mark: str) -> Iterator[str]:
+def _create(recent: list[str], rng: random.Random, mark: str) -> Iterator[str]:
+    """`recent` are the containers that were created last, the newest first: those are likely to exist still."""
     name = rng.choice(CONTAINERS)
-    if rng.random() < 0.5:
+    if name in recent:
+        recent.remove(name)
         yield f"rm -f{rng.choice(('', 'v'))} {name}"
     auto_remove = rng.choice(("", "", "--rm"))
-    common = f"--name {name} --network none {auto_remove} {_mounts(rng)} {rng.choice(('box', 'vol', 'vol'))}"
+    common = f"--name {name} --network none {auto_remove} {_mounts(rng, recent)} {rng.choice(('box', 'vol', 'vol'))}"
+    if not auto_remove:
+        recent.insert(0, name)
     match rng.choice(("create", "run", "run", "detach", "empty")):
         case "create":
             yield f"create {common} {_write(mark)}"
