@@ -25,6 +25,8 @@ def check_credentials(view: View, spec: ServiceSpec, auth: RegistryAuth | None) 
     if auth is None:
         return
     check_level(view, "credentials for the registries of services", features.CREDENTIALS)
+    if auth.registry_token:
+        check_level(view, "bearer tokens for the registries of services", features.REGISTRY_TOKENS)
     if not wanted:
         raise invalid(f"service {spec.name} has no image: it needs no credentials for a registry")
     if auth.registry != wanted:

@@ -41,9 +41,11 @@ def _document(header: str) -> Fields:
 
 def asked_auth(fields: Fields) -> RegistryAuth | None:
     """Return credentials from their JSON; None without any."""
-    username, password, token = (fields.text(name) for name in ("username", "password", "identitytoken"))
-    if not (username or token):
-        return None
-    return RegistryAuth(
-        registry=domain_of(fields.text("serveraddress")), username=username, password=password, identity_token=token
+    auth = RegistryAuth(
+        registry=domain_of(fields.text("serveraddress")),
+        username=fields.text("username"),
+        password=fields.text("password"),
+        identity_token=fields.text("identitytoken"),
+        registry_token=fields.text("registrytoken"),
     )
+    return auth if auth.username or auth.identity_token or auth.registry_token else None

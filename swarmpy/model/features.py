@@ -98,6 +98,9 @@ RETRIES: Final = 7
 VOLUME_AFFINITY: Final = 7
 """The level from which on volume claims are stored, and services may choose their volume affinity."""
 
+REGISTRY_TOKENS: Final = 7
+"""The level from which on services may be stored with a bearer token for their image's registry."""
+
 VARIABLE: Final = "SWARMPY_FEATURE_LEVEL"
 """Has a node act as one of an older release would, so that an upgrade can be tried out."""
 

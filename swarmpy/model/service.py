@@ -108,7 +108,7 @@ class Service(Model, frozen=True):
 
 
 class RegistryAuth(Model, frozen=True):
-    """Who a user is to a registry, `host[:port]`: a name and a password, or an identity token.
+    """Who a user is to a registry, `host[:port]`: a name and a password, an identity token, or a bearer token.
 
     Secrets are not printed.
     """
@@ -117,6 +117,7 @@ class RegistryAuth(Model, frozen=True):
     username: str = ""
     password: str = ""
     identity_token: str = ""
+    registry_token: str = ""
 
     def __repr__(self) -> str:
         return f"RegistryAuth(registry={self.registry!r}, username={self.username!r})"

@@ -122,6 +122,10 @@ class Access:
         *,
         offline: bool = False,
     ) -> Grant:
+        if credentials is not None and (given := credentials.registry_token):
+            if not given.isprintable() or not given.isascii():
+                raise RegistryError(Code.INVALID_ARGUMENT, f"the token for {endpoint.registry} is not printable ASCII")
+            return Grant(f"Bearer {given}", authenticated=True)
         realm = urljoin(endpoint.base + "/", challenge.parameters["realm"])
         service = challenge.parameters.get("service", "")
         what = "a token for " + (" and ".join(scopes) or "this user")

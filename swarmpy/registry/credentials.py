@@ -12,11 +12,15 @@ from swarmpy.errors import invalid
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """A user's name and password, or an identity token that is exchanged for access. Secrets are never printed."""
+    """A user's name and password, an identity token that is exchanged for access, or a bearer token that is sent as is.
+
+    Secrets are never printed.
+    """
 
     username: str = ""
     password: str = field(default="", repr=False)
     identity_token: str = field(default="", repr=False)
+    registry_token: str = field(default="", repr=False)
 
     def basic(self) -> str:
         """Return the value of an Authorization header of HTTP's Basic scheme."""

@@ -177,7 +177,7 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
 
     async def Login(self, request: pb.LoginRequest, context: Any) -> pb.LoginResponse:
         auth = request.auth
-        given = Credentials(auth.username, auth.password, auth.identity_token)
+        given = Credentials(auth.username, auth.password, auth.identity_token, auth.registry_token)
         async with self._registry() as registry:
             keep = await _once(registry.login(auth.registry, given))
         return pb.LoginResponse(
@@ -237,7 +237,7 @@ def _platform(text: str) -> Platform | None:
 
 
 def _credentials(auth: types_pb2.RegistryAuth) -> Credentials | None:
-    given = Credentials(auth.username, auth.password, auth.identity_token)
+    given = Credentials(auth.username, auth.password, auth.identity_token, auth.registry_token)
     return given if given != Credentials() else None
 
 

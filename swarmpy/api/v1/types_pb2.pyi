@@ -2113,10 +2113,13 @@ class RegistryAuth(_message.Message):
     USERNAME_FIELD_NUMBER: _builtins.int
     PASSWORD_FIELD_NUMBER: _builtins.int
     IDENTITY_TOKEN_FIELD_NUMBER: _builtins.int
+    REGISTRY_TOKEN_FIELD_NUMBER: _builtins.int
     registry: _builtins.str
     username: _builtins.str
     password: _builtins.str
     identity_token: _builtins.str
+    registry_token: _builtins.str
+    """a bearer token that the registry takes as it is"""
     def __init__(
         self,
         *,
@@ -2124,10 +2127,11 @@ class RegistryAuth(_message.Message):
         username: _builtins.str = ...,
         password: _builtins.str = ...,
         identity_token: _builtins.str = ...,
+        registry_token: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["identity_token", b"identity_token", "password", b"password", "registry", b"registry", "username", b"username"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["identity_token", b"identity_token", "password", b"password", "registry", b"registry", "registry_token", b"registry_token", "username", b"username"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

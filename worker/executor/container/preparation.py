@@ -108,7 +108,9 @@ class Preparation:
         """Return the task's image, pulled if it is missing or its tag has moved; `watch` is told how that goes."""
         version = assignment.version
         given = version.pull_auth
-        auth = Credentials(given.username, given.password, given.identity_token) if given is not None else None
+        auth = None
+        if given is not None:
+            auth = Credentials(given.username, given.password, given.identity_token, given.registry_token)
         version_id = "" if assignment.local else version.id
         reference = version.task.container.image
         return await self._images.ensure(

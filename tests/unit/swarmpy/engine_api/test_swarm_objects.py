@@ -359,3 +359,9 @@ async def test_the_engine_pins_the_image_for_clients_before_api_1_30(api: Api, c
         assert bool(made["Warnings"]) is (name == "local")
         _, shown = await api(f"GET /services/{name}")
         assert shown["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] == stored
+
+
+async def test_a_registry_token_alone_counts_as_credentials(api: Api, cluster: FakeCluster) -> None:
+    headers = {"X-Registry-Auth": base64.urlsafe_b64encode(b'{"registrytoken": "t"}').decode()}
+    await api("POST /services/create", headers, Name="web", TaskTemplate={"ContainerSpec": {"Image": "web:1"}})
+    assert [asked.auth.registry_token for call, asked in cluster.calls if call == "CreateService"] == ["t"]

@@ -373,3 +373,19 @@ async def test_a_flood_of_a_manifest_is_cut_off() -> None:
         registry.fail("manifest", Lie(b" " * (5 << 20)))
         with pytest.raises(SwarmError, match="sends more than"):
             await asker.manifest(name_of(registry))
+
+
+async def test_a_registry_token_is_sent_without_asking_the_token_server() -> None:
+    async with ScriptedRegistry("bearer") as registry:
+        registry.add("library/web", "1", image())
+        async with client({registry.host: Credentials("anna", "secret")}) as asker:
+            await asker.manifest(name_of(registry))
+        token = registry.requests[-1].headers["Authorization"].removeprefix("Bearer ")
+        registry.requests.clear()
+        async with client({registry.host: Credentials(registry_token=token)}) as asker:
+            assert (await asker.resolve(name_of(registry))).digest == image().digest
+        for wrong, message in (("expired", "refuses the credentials"), ("a\nb", "not printable")):
+            async with client({registry.host: Credentials(registry_token=wrong)}) as asker:
+                with pytest.raises(SwarmError, match=message):
+                    await asker.resolve(name_of(registry))
+        assert registry.asked("token") == []
