@@ -8,10 +8,12 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from swarmpy.docker.optional_fields import Named, Sparse
 from swarmpy.docker.parts import Document
 from swarmpy.docker.text import NEVER, moment
-from swarmpy.errors import not_found
+from swarmpy.errors import invalid, not_found
 from swarmpy.model.image import NAMELESS, LocalImage
 from swarmpy.notation.images import with_tag
 
@@ -95,6 +97,27 @@ def registered_document(found: RegisteredImage) -> Document:
     return {"Descriptor": descriptor, "Platforms": platforms}
 
 
+class _OciPlatform(msgspec.Struct):
+    os: str
+    architecture: str
+    variant: str = ""
+
+
+def asked_platform(text: str) -> str:
+    """Return `os/architecture[/variant]` for a JSON-encoded OCI platform; empty for none.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT, it is not one.
+    """
+    if not text:
+        return ""
+    try:
+        given = msgspec.json.decode(text, type=_OciPlatform)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise invalid(f"invalid platform: expected JSON with os and architecture: {error}") from error
+    return "/".join(filter(None, (given.os, given.architecture, given.variant)))
+
+
 def tags_of(found: Iterable[LocalImage], repository: str) -> list[str]:
     """Return the names with a tag that images have in a repository, the tags in order.
 
@@ -135,6 +158,25 @@ def shared_bytes(images: Iterable[ImageDetail]) -> tuple[int, dict[str, int]]:
         users.update(stack)
     shared = {image: sum(sizes[layer] for layer in stack if users[layer] > 1) for image, stack in stacks.items()}
     return sum(sizes.values()), shared
+
+
+def manifest_summaries(image: LocalImage) -> list[Document]:
+    """Return the `Manifests` of a listed image, from which Docker CLI 29 takes its sizes: the one for its platform."""
+    platform = dict(zip(("os", "architecture", "variant"), image.platform.split("/"), strict=False))
+    return [
+        {
+            "ID": image.digest,
+            "Descriptor": {"digest": image.digest, "platform": platform},
+            "Available": True,
+            "Size": {"Content": image.stored_bytes, "Total": image.size_bytes},
+            "Kind": "image",
+            "ImageData": {
+                "Platform": platform,
+                "Size": {"Unpacked": image.size_bytes},
+                "Containers": list(image.used_by),
+            },
+        }
+    ]
 
 
 def image_summary(image: LocalImage, shared: int = -1) -> Document:

@@ -21,8 +21,8 @@ from swarmpy.registry.reference import LEGACY_ADDRESS
 if TYPE_CHECKING:
     from swarmpy.client.results import ClusterInfo, NodeInfo
 
-API_VERSION: Final = "1.47"
-"""Later ones leave out what docker-py's users read."""
+API_VERSION: Final = "1.51"
+"""The API version of `ENGINE_VERSION`: clients derive the features of one from the other."""
 OLDEST_API_VERSION: Final = "1.24"
 ENGINE_VERSION: Final = "28.5.2"
 """The engine that clients take us for: a plain version in the range of today's."""

@@ -68,6 +68,8 @@ async def docker(archive: Path, tmp_path_factory: pytest.TempPathFactory) -> Asy
         ("run --rm -e A=1 -w /tmp -l x=y box sh -c 'echo $A; pwd'", 0, "1\n/tmp\n"),
         ("run --rm -v /var/lib/docker:/engine:ro box ls -d /engine/node.json", 0, "/engine/node.json\n"),
         ("run --rm -t box echo on a terminal", 0, "on a terminal\r\n"),
+        ("run --rm -u 7777: box id -u", 0, "7777\n"),
+        ("run --rm box ''", 127, ""),
     ],
 )
 async def test_run(docker: Docker, line: str, status: int, output: str) -> None:
@@ -129,6 +131,19 @@ async def test_processes_and_memory_are_shared(docker: Docker) -> None:
     assert seen.out.startswith("told\n"), seen.err
     assert "sleep 1234" in seen.out
     await docker("rm -f donor")
+
+
+async def test_inspect_shows_what_the_client_asked_for(docker: Docker) -> None:
+    network = (await docker("network create 'a b'")).out[:12]
+    await docker("network create second")
+    started = await docker(f"run -d --name asked --network {network} --expose 3000 box sleep 1000")
+    assert started.status == 0, started.err
+    assert (await docker("ps -f expose=3000 --format {{.Ports}}")).out == "3000/tcp\n"
+    assert (await docker("network connect --ip6 fd00::5 second asked")).status == 0
+    address = await docker("inspect -f {{.NetworkSettings.Networks.second.IPAMConfig.IPv6Address}} asked")
+    assert address.out == "fd00::5\n"
+    await docker("rm -f asked")
+    assert (await docker(f"network rm second {network}")).status == 0
 
 
 async def test_an_image_by_its_id(docker: Docker) -> None:
@@ -346,6 +361,7 @@ async def test_events_of_health_and_images(docker: Docker) -> None:
 
 
 async def test_a_secret_reaches_the_engine(docker: Docker) -> None:
+    began = time.time()
     assert (await docker("swarm init")).status == 0
     assert (await docker("secret create token -", b"abc")).status == 0
     assert (await docker("config create page -", b"hello")).status == 0
@@ -354,4 +370,7 @@ async def test_a_secret_reaches_the_engine(docker: Docker) -> None:
     assert made.status == 0, made.err
     assert "is in use" in (await docker("secret rm token")).err
     assert (await docker("service rm s")).status == 0
+    past = await docker(f"events --since {began} --until {time.time()} --format '{{{{.Type}}}} {{{{.Action}}}}'")
+    expected = ["secret create", "config create", "service create", "service remove"]
+    assert [line for line in past.out.splitlines() if line in expected] == expected
     assert (await docker("swarm leave --force")).status == 0

@@ -15,8 +15,10 @@ from swarmpy.client.containers import PullStep
 from swarmpy.client.images import FileTree, ImageDetail, RemovedImages
 from swarmpy.docker.image import (
     added_between,
+    asked_platform,
     image_document,
     image_summary,
+    manifest_summaries,
     registered_document,
     shared_bytes,
     tags_of,
@@ -50,9 +52,10 @@ async def listed(call: Call) -> web.Response:
     dangling = queries.truth("dangling", filters["dangling"])
     older = call.query("filter") if call.version < _FILTERS_ALONE else ""
     references = (*filters["reference"], *([older] if older else []))
+    manifests = call.switch("manifests")
     _, shared = await shared_by(call, found) if call.switch("shared-size") else (0, {})
     rows = [
-        image_summary(one, shared.get(one.id, -1))
+        image_summary(one, shared.get(one.id, -1)) | ({"Manifests": manifest_summaries(one)} if manifests else {})
         for one in (_called(image, references) for image in found)
         if not one.problem
         and one.created_at < until
@@ -83,18 +86,29 @@ async def shared_by(call: Call, images: Iterable[LocalImage]) -> tuple[int, dict
     return shared_bytes(details)
 
 
-async def _image(call: Call) -> ImageDetail:
-    name = call.part("name")
-    with saying(Code.NOT_FOUND, 404, f"No such image: {with_tag(name)}"):
-        return await call.client.images.get(name)
+async def _image(call: Call, name: str) -> ImageDetail:
+    """Return an image, for the platform in the query if there is one."""
+    with saying(Code.NOT_FOUND, 404, f"No such image: {with_tag(name)}"), _platform_not_found():
+        return await call.client.images.get(name, platform=asked_platform(call.query("platform")))
+
+
+@contextmanager
+def _platform_not_found() -> Iterator[None]:
+    """Report an image that lacks the requested platform as 404, as Docker does."""
+    try:
+        yield
+    except SwarmError as error:
+        if error.code is not Code.FAILED_PRECONDITION:
+            raise
+        raise ApiError(404, error.message) from error
 
 
 async def inspect(call: Call) -> web.Response:
-    return answer(with_maker(image_document(await _image(call))))
+    return answer(with_maker(image_document(await _image(call, call.part("name")))))
 
 
 async def history(call: Call) -> web.Response:
-    detail = await _image(call)
+    detail = await _image(call, call.part("name"))
     config = json.loads(detail.config)
     sizes = iter(layer.size_bytes for layer in detail.layers)
     rows: list[dict[str, Any]] = []
@@ -216,6 +230,8 @@ async def push(call: Call) -> web.StreamResponse:
     reference = named(call.part("name"), call.query("tag"))
     auth = registry_auth(call.request.headers.get(AUTH_HEADER, ""))
     names = tags_of(await call.client.images.list(), reference) if is_repository(reference) else [reference]
+    for name in names if call.query("platform") else ():
+        await _image(call, name)
 
     async def work(told: Told) -> Iterable[Document]:
         pushed: list[Document] = []
@@ -272,6 +288,8 @@ async def tag(call: Call) -> web.Response:
 
 async def remove(call: Call) -> web.Response:
     name = call.part("name")
+    if call.query("platforms"):
+        raise ApiError(501, "a single platform of an image cannot be removed: remove the image without --platform")
     try:
         with saying(Code.NOT_FOUND, 404, f"No such image: {with_tag(name)}"):
             removed = await call.client.images.remove(name, force=call.switch("force"))
@@ -296,9 +314,13 @@ def _gone(removed: RemovedImages) -> list[dict[str, str]]:
 
 
 async def load(call: Call) -> web.StreamResponse:
+    platform = asked_platform(call.query("platform"))
+
     async def work(_: Told) -> Iterable[Document]:
         pieces = call.request.content.iter_chunked(1 << 20)
         names = await call.client.images.load(pieces, source="the archive")
+        for name in names if platform else ():
+            await call.client.images.get(name, platform=platform)  # fails if the archive lacks it
         return [{"stream": f"Loaded image{await _said_of_loaded(call, name)}\n"} for name in names]
 
     return await call.send(progress(work), JSON)
@@ -321,5 +343,5 @@ async def save_one(call: Call) -> web.StreamResponse:
 
 
 async def _saved(call: Call, names: Sequence[str]) -> web.StreamResponse:
-    with saying(Code.NOT_FOUND, 404, f"No such image: {', '.join(map(with_tag, names))}"):
-        return await call.send(call.client.images.save(names), TAR)
+    with saying(Code.NOT_FOUND, 404, f"No such image: {', '.join(map(with_tag, names))}"), _platform_not_found():
+        return await call.send(call.client.images.save(names, platform=asked_platform(call.query("platform"))), TAR)

@@ -26,6 +26,7 @@ __all__ = ["http", "node"]  # fixtures
         (f"GET /containers/json?limit={'9' * 400}", {}),
         ("POST /containers/web/attach?stream=1&detachKeys=ctrl-A,a", {}),
         ("GET /events?until=inf", {}),
+        ("GET /images/box/get?platform=linux", {}),
         ("POST /containers/web/exec", {"Cmd": ["sh"], "DetachKeys": "nonsense"}),
         ("POST /containers/web/exec", {"Cmd": ["sh"], "ConsoleSize": [1]}),
         ("POST /containers/web/exec", {"Cmd": ["sh"], "ConsoleSize": [-1, 80]}),

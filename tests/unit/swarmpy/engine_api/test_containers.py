@@ -121,7 +121,7 @@ class Images:
             raise self.refusal
         return self.tagged
 
-    async def save(self, names: list[str]) -> AsyncIterator[bytes]:
+    async def save(self, names: list[str], platform: str = "") -> AsyncIterator[bytes]:
         for name in names:
             raise not_found(f"there is no image {name}")
         yield b""
@@ -195,7 +195,7 @@ async def test_a_paused_container_is_neither_started_nor_given_commands(node: No
 async def test_files_keep_their_owners_and_may_replace_directories(node: Node, http: TestClient[Any, Any]) -> None:
     for query, replaced in {"copyUIDGID=1": True, "noOverwriteDirNonDir=true": False}.items():
         assert await said(http, "PUT", f"/containers/web/archive?path=/srv&{query}") == (200, None)
-        assert node.containers.asked.pop() == {"path": "/srv", "owners": True, "replace": replaced}
+        assert node.containers.asked.pop() == {"path": "/srv", "owners": True, "replace": replaced, "as_user": replaced}
 
 
 async def test_a_refusal_calls_a_container_as_the_client_did(http: TestClient[Any, Any]) -> None:
