@@ -38,6 +38,7 @@ _VISIBLE: Final[Mapping[str, str]] = {
     "ContainerAttachment": "id node_id name problem",
     "ContainerSpec": "image workdir user groups hostname labels stop_signal hosts dns dns_search dns_options cap_add "
     "cap_drop sysctls",
+    "DataLeftBehind": "task_id source old_node new_node",
     "DeviceMapping": "source target access",
     "FileReference": "source target uid gid payload",
     "HostPort": "address",
@@ -64,7 +65,7 @@ _VISIBLE: Final[Mapping[str, str]] = {
     "ServicePort": "name address",
     "ServiceSpec": "name labels",
     "ServiceVersion": "id service_id name labels",
-    "Task": "id service_id node_id pending_reason message pinned_to",
+    "Task": "id service_id node_id pending_reason message pinned_to volume_warning",
     "Timetable": "message",
     "Ulimit": "name",
     "UnservedPort": "address reason",

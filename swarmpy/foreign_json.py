@@ -2,11 +2,47 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+import json
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 Wanted = TypeVar("Wanted")
+
+MAX_DEPTH: Final = 64
+MAX_VALUES: Final = 500_000
+
+
+def parse(raw: bytes | str) -> Any:
+    """Return a JSON document of any shape, within limits that keep it cheap and safe to process recursively.
+
+    Raises:
+        ValueError: it is not JSON, is nested too deeply, or has too many values.
+    """
+    too_deep = ValueError(f"it is nested more than {MAX_DEPTH} levels deep")
+    commas = raw.count(b",") if isinstance(raw, bytes) else raw.count(",")
+    if commas > 2 * MAX_VALUES:  # strings hold commas too, so this only keeps the parser from millions of values
+        raise ValueError(f"it has more than {MAX_VALUES} values")
+    try:
+        document = json.loads(raw, parse_int=_integer)
+    except RecursionError:
+        raise too_deep from None
+    level, count = [document], 0
+    for _ in range(MAX_DEPTH + 1):
+        nested = (one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list))
+        level = [item for items in nested for item in items]
+        count += len(level)
+        if count > MAX_VALUES:
+            raise ValueError(f"it has more than {MAX_VALUES} values")
+        if not level:
+            return document
+    raise too_deep
+
+
+def _integer(digits: str) -> int:
+    if len(digits) > 100:
+        raise ValueError(f"it has a number of {len(digits)} digits")
+    return int(digits)
 
 
 def decode(raw: bytes, kind: type[Wanted]) -> Wanted:
@@ -16,10 +52,13 @@ def decode(raw: bytes, kind: type[Wanted]) -> Wanted:
         msgspec.MsgspecError: it is no JSON, or has another shape.
     """
     try:
-        return msgspec.json.decode(raw, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError):
-        document = msgspec.json.decode(raw.decode("utf-8", "replace"))
-        return msgspec.convert(_without_nulls(document), kind)
+        try:
+            return msgspec.json.decode(raw, type=kind)
+        except (msgspec.MsgspecError, UnicodeDecodeError):
+            document = msgspec.json.decode(raw.decode("utf-8", "replace"))
+            return msgspec.convert(_without_nulls(document), kind)
+    except RecursionError:
+        raise msgspec.DecodeError("JSON is nested too deeply") from None
 
 
 def _without_nulls(value: Any) -> Any:

@@ -58,12 +58,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, ip_address
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from swarmpy.addresses import is_data_path_port
 from swarmpy.daemon import publishing
 from swarmpy.daemon.containerd import DRIVERS
 from swarmpy.errors import SwarmError, invalid
+
+MAX_CHARACTERS: Final = 256 * 1024
+MAX_DEPTH: Final = 32
+_LONG_DOTTED_KEY: Final = re.compile(rf"""(?:\.[ \t]*(?:[\w-]+|"(?:[^"\\\n]|\\.)*"|'[^'\n]*')[ \t]*){{{MAX_DEPTH}}}""")
 
 NAME: Final = "node.toml"
 DOCKER: Final = Path("/etc/docker")
@@ -146,7 +150,8 @@ def read_node_file(state_dir: Path) -> NodeFile:
     """
     path = state_dir / NAME
     try:
-        text = path.read_text(encoding="utf-8")
+        with path.open(encoding="utf-8") as file:
+            text = file.read(MAX_CHARACTERS + 1)
     except (FileNotFoundError, NotADirectoryError):
         return NodeFile()
     except (OSError, UnicodeDecodeError) as error:
@@ -157,16 +162,53 @@ def read_node_file(state_dir: Path) -> NodeFile:
         raise invalid(f"{path}: {error.message}") from error
 
 
+def _parse_toml(text: str) -> dict[str, Any]:
+    if len(text) > MAX_CHARACTERS:
+        raise invalid(f"has more than {MAX_CHARACTERS} characters: make it smaller")
+    too_deep = invalid(f"has keys or values that are nested more than {MAX_DEPTH} levels deep")
+    if _LONG_DOTTED_KEY.search(text):  # tomllib takes quadratic time for these
+        raise too_deep
+    try:
+        found = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise invalid(f"is not TOML: {error}{_look_alike(text, str(error))}") from error
+    except RecursionError:
+        raise too_deep from None
+    except ValueError as error:  # Python refuses to convert thousands of digits
+        raise invalid("has a number of more than 64 bits") from error
+    level: list[Any] = [found]
+    for _ in range(MAX_DEPTH + 1):
+        nested = (one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list))
+        level = [item for items in nested for item in items]
+        if any(isinstance(item, int) and item.bit_length() > 64 for item in level):
+            raise invalid("has a number of more than 64 bits")
+    if level:
+        raise too_deep
+    return found
+
+
+def _look_alike(text: str, message: str) -> str:
+    """Name a non-ASCII character at the position that tomllib's message gives, such as a pasted no-break space."""
+    import unicodedata  # only on this error path
+
+    position = re.search(r"at line (\d+), column (\d+)", message)
+    if position is None:
+        return ""
+    column = int(position[2])
+    character = text.split("\n")[int(position[1]) - 1][column - 1 : column]
+    if character.isascii():
+        return ""
+    name = unicodedata.name(character, "character").lower()
+    return f": there is a {name} (U+{ord(character):04X}); delete it or type it again as plain ASCII"
+
+
 def parse_node_file(text: str) -> NodeFile:
     """Return what the text of a `node.toml` says.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, with the section and key.
     """
-    try:
-        found = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise invalid(f"is not TOML: {error}") from error
+    found = _parse_toml(text)
     for section, content in found.items():
         if section not in _SECTIONS or not isinstance(content, dict):
             raise invalid(f"[{section}] is not one of the sections {', '.join(_SECTIONS)}")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from swarmpy import foreign_json
 from swarmpy.docker.fields import Fields
 from swarmpy.errors import Code, SwarmError, invalid
 
@@ -117,6 +117,6 @@ def _ulimits(text: str) -> Iterator[str]:
 
 def _read(text: str, key: str) -> Any:
     try:
-        return json.loads(text) if text else None
+        return foreign_json.parse(text) if text else None
     except ValueError as error:
         raise invalid(f"{key} is not JSON: {error}") from error

@@ -33,6 +33,7 @@ from swarmpy.model.spec import (
     Ulimit,
 )
 from swarmpy.model.states import MountType, NamespaceMode
+from swarmpy.model.validate.sizes import MAX_BINDINGS
 from swarmpy.notation.bindings import RESTARTS, parse_binding
 from swarmpy.notation.gpus import Gpus, asked_gpus, with_gpus
 from swarmpy.notation.limits import ulimit
@@ -277,6 +278,8 @@ def _bindings(body: Fields, host: Fields) -> tuple[PortBinding, ...]:
             address = _ON_IPV4.get(at.text("HostIp"), at.text("HostIp"))
             if ":" not in address:
                 found += parse_binding(":".join((*([address] if address else []), at.text("HostPort"), target)))
+            if len(found) > MAX_BINDINGS:  # one entry can be a whole range
+                raise invalid(f"PortBindings: give at most {MAX_BINDINGS} ports")
     return tuple(found)
 
 

@@ -47,11 +47,13 @@ from swarmpy.model.states import (
     VolumeAffinity,
     word,
 )
+from swarmpy.model.validate.ports import MOST_PORTS
 from swarmpy.notation.ports import port_specs, without_doubles
 from swarmpy.units import human_bytes
 
 E = TypeVar("E", bound=enum.IntEnum)
 _ARCHITECTURES: Final = {"amd64": "x86_64", "aarch64": "arm64"}
+_MAX_ADDRESS_CHARACTERS: Final = 256
 _PROXY_PROTOCOLS: Final[Mapping[int, str]] = {0: "off", 1: "v1", 2: "v2"}
 
 
@@ -185,6 +187,8 @@ def _file(row: Fields, kind: str) -> FileReference:
 def _hosts(line: str) -> list[str]:
     """Return `NAME:ADDRESS` for each name in a line of a hosts file, `ADDRESS NAME...`, which Docker's clients send."""
     address, *names = line.split() or [line]
+    if len(address) > _MAX_ADDRESS_CHARACTERS:  # it would be copied for every name
+        raise invalid(f"Hosts: {address[:_MAX_ADDRESS_CHARACTERS]!r}... is not an IP address")
     return [f"{name}:{address}" for name in names] or [line]
 
 
@@ -319,6 +323,8 @@ def _rollout(body: Fields, name: str) -> UpdateConfig:
 
 
 def _endpoint(fields: Fields) -> EndpointSpec:
+    if len(fields.items("Ports")) > MOST_PORTS:
+        raise invalid(f"EndpointSpec.Ports: give at most {MOST_PORTS} ports")
     ports: list[PortSpec] = []
     for row in fields.rows("Ports"):
         if _is_sctp(row):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import json
 import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping
@@ -18,6 +17,7 @@ import msgspec
 import structlog
 from aiohttp import HttpVersion11, web
 
+from swarmpy import foreign_json
 from swarmpy.buildkit.build import Builder
 from swarmpy.buildkit.control import BuildKit
 from swarmpy.buildkit.session import Sessions
@@ -42,6 +42,7 @@ _INTEGER: Final = re.compile(r"[-+]?[0-9]{1,18}")
 JSON: Final = "application/json"
 TAR: Final = "application/x-tar"
 NO_HEADERS: Final[Mapping[str, str]] = MappingProxyType({})
+_MAX_MESSAGE_CHARACTERS: Final = 4000
 MOST_BODY_BYTES: Final = 16 * 1024 * 1024
 
 
@@ -271,7 +272,7 @@ class Call:
         if not kind.casefold().startswith(JSON):
             raise ApiError(400, f"unsupported Content-Type header ({kind}): must be '{JSON}'")
         try:
-            return Fields(json.loads(data))
+            return Fields(foreign_json.parse(data))
         except ValueError as error:
             raise ApiError(400, f"invalid JSON: {error}") from error
 
@@ -291,4 +292,8 @@ def done(status: int = 204) -> web.Response:
 
 
 def message(error: ApiError) -> web.Response:
-    return answer({"message": error.message}, error.status)
+    """Return an error response. Messages quote the request, which may be long, or have unpaired surrogates."""
+    text = error.message.encode(errors="backslashreplace").decode()
+    if len(text) > _MAX_MESSAGE_CHARACTERS:
+        text = f"{text[: _MAX_MESSAGE_CHARACTERS // 2]} ... {text[-_MAX_MESSAGE_CHARACTERS // 2 :]}"
+    return answer({"message": text}, error.status)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import base64
-import json
 
 from msgspec.structs import replace
 
+from swarmpy import foreign_json
 from swarmpy.docker.fields import Fields
 from swarmpy.errors import SwarmError
 from swarmpy.model.service import RegistryAuth
@@ -34,7 +34,7 @@ def _document(header: str) -> Fields:
     """Return the JSON of a header; nothing where it cannot be read, as Docker has it."""
     try:
         data = base64.urlsafe_b64decode(header + "=" * (-len(header) % 4))
-        return Fields(json.loads(data) if data else {})
+        return Fields(foreign_json.parse(data) if data else {})
     except (ValueError, SwarmError):
         return Fields({})
 

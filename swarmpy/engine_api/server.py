@@ -22,7 +22,7 @@ from swarmpy.errors import SwarmError
 log = structlog.get_logger()
 
 _PREFIX: Final = "/v{version:[0-9.]+}"
-_NUMBER: Final = re.compile(r"(\d+)\.(\d+)")
+_NUMBER: Final = re.compile(r"(\d{1,9})\.(\d{1,9})")
 _HEADERS: Final = {
     "Api-Version": API_VERSION,
     "Ostype": "linux",

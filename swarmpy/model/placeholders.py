@@ -50,6 +50,7 @@ MAX_STEPS: Final = 200_000
 HOSTNAME_STEPS: Final = 1000
 """The budget of a host name, which managers expand for every task."""
 
+_STEPS_PER_TEMPLATE: Final = 10
 _PARSED_CHARACTERS_PER_STEP: Final = 10
 
 
@@ -133,7 +134,7 @@ def expand(
 
 
 def _render(text: str, fields: Mapping[str, str], labels: Mapping[str, str], functions: Functions, steps: Steps) -> str:
-    steps.spend((len(text) + len(labels)) // _PARSED_CHARACTERS_PER_STEP)
+    steps.spend(_STEPS_PER_TEMPLATE + (len(text) + len(labels)) // _PARSED_CHARACTERS_PER_STEP)
     data: dict[str, Any] = {}
     for name, value in fields.items():
         *above, last = name.removeprefix(".").split(".")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
@@ -10,6 +9,7 @@ from typing import Any, Final
 from swarmpy.errors import invalid
 from swarmpy.model.payloads import path_of
 from swarmpy.model.spec import FileReference
+from swarmpy.notation.pairs import csv_fields
 
 _FIELDS: Final = {"source": "source", "src": "source", "target": "target", "uid": "uid", "gid": "gid", "mode": "mode"}
 _OCTAL: Final = re.compile(r"0o?[0-7]{1,4}", re.ASCII)
@@ -24,7 +24,7 @@ def parse_file(text: str) -> FileReference:
     if "=" not in text and "," not in text:
         return FileReference(source=text)
     found: dict[str, Any] = {}
-    for item in next(csv.reader([text]), []):
+    for item in csv_fields(text):
         key, equals, value = item.partition("=")
         if key not in _FIELDS or not equals:
             raise invalid(f'"{item}" is none of source=, target=, uid=, gid= and mode=')

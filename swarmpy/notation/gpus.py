@@ -5,7 +5,6 @@ NVIDIA's runtime gives them to it, and is told by variables which ones, as Docke
 
 from __future__ import annotations
 
-import csv
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -13,6 +12,7 @@ import msgspec
 
 from swarmpy.errors import invalid, not_supported
 from swarmpy.model.spec import ContainerSpec
+from swarmpy.notation.pairs import csv_fields
 from swarmpy.units import is_whole_number
 
 NVIDIA: Final = "nvidia"
@@ -59,7 +59,7 @@ def parse_gpus(text: str) -> Gpus:
         SwarmError: INVALID_ARGUMENT, it is none of these; NOT_SUPPORTED, as for `asked_gpus`.
     """
     found: dict[str, str] = {}
-    for field in next(csv.reader([text]), []):
+    for field in csv_fields(text):
         key, equals, value = field.partition("=")
         found |= {key: value} if equals else {"count": key}
     if unknown := found.keys() - {"count", "device", "capabilities", "driver"}:

@@ -13,6 +13,20 @@ from swarmpy.notation.encodings import decoded, not_text
 _BRACKETS: Final = re.compile(r"(?<=:)\[([^\[]*)\]$")
 
 
+def csv_fields(text: str) -> list[str]:
+    """Split a flag's value at its commas; a field in double quotes may contain commas.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT.
+    """
+    import csv  # few flags need it
+
+    try:
+        return next(csv.reader([text]), [])
+    except csv.Error as error:
+        raise invalid(f"{text[:100]!r} is not a list of fields on one line, separated by commas") from error
+
+
 def parse_labels(items: Iterable[str]) -> dict[str, str]:
     """Return labels from `key=value` items; `key` alone has an empty value."""
     labels = {}

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
 
+from swarmpy import foreign_json
 from swarmpy.errors import invalid, not_supported
 from swarmpy.model.seccomp import UNCONFINED
 from swarmpy.model.spec import DeviceMapping
@@ -76,7 +77,7 @@ def parse_security_option(text: str, directory: Path) -> dict[str, Any]:
 def _read_profile(path: Path) -> str:
     """Return a profile's JSON without its spaces; what it says is judged with the whole spec."""
     try:
-        return json.dumps(json.loads(path.read_text(encoding="utf-8")), separators=(",", ":"))
+        return json.dumps(foreign_json.parse(path.read_text(encoding="utf-8")), separators=(",", ":"))
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else f"it is not JSON ({error})"
         raise invalid(f"cannot read the seccomp profile {path}: {reason}") from error

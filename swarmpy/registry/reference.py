@@ -24,6 +24,7 @@ DEFAULT_ENDPOINT: Final = f"registry-1.{DEFAULT_DOMAIN}"
 OFFICIAL: Final = "library"
 DEFAULT_TAG: Final = "latest"
 MAX_NAME: Final = 255
+MAX_PATTERN: Final = 1000
 
 _COMPONENT: Final = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
 _PATH: Final = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*", re.ASCII)
@@ -114,7 +115,12 @@ def matches_pattern(name: str, pattern: str) -> bool:
     """Return whether an image name fits a `reference` filter, in its short or full form, with or without its tag.
 
     As in Docker, wildcards do not match a slash.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT, the pattern is too long.
     """
+    if len(pattern) > MAX_PATTERN:  # fnmatch takes quadratic time for unclosed brackets
+        raise invalid(f"the filter reference has {len(pattern)} characters: give at most {MAX_PATTERN}")
     wanted = pattern.replace("[^", "[!").split("/")
     found = parse_reference(name)
     forms = (found.familiar(), without_tag(found.familiar()), str(found), found.repository)

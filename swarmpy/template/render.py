@@ -205,7 +205,7 @@ def _called(head: Operand, values: tuple[Value, ...], dot: Value, variables: Var
             raise invalid(f"{head.function} cannot take {' '.join(map(repr, values)) or 'nothing'}: {error}") from error
         return variables.steps.spend_on(result) if isinstance(result, str) else result
     if isinstance(head, Field) and head.names[-1:] == ("Label",) and len(values) == 1:
-        return _label(dot, values[0])
+        return _label(dot, text_of(values[0]))
     if isinstance(head, Field) and head.names[-1:] == ("Format",) and len(values) == 1:
         time = _operand(Field(head.names[:-1], head.base), dot, variables)
         variables.steps.spend(len(layout := text_of(values[0])))
@@ -216,8 +216,10 @@ def _called(head: Operand, values: tuple[Value, ...], dot: Value, variables: Var
     return _operand(head, dot, variables)
 
 
-def _label(row: Mapping[str, Value], name: str) -> str:
+def _label(row: Value, name: str) -> str:
     """Return one label of a row: `{{.Label "name"}}`, empty where there is none."""
+    if not isinstance(row, Mapping):
+        raise _unknown(".Label", row, "")
     labels = row.get("Labels") or {}
     if isinstance(labels, str):
         labels = dict(pair.split("=", 1) for pair in labels.split(",") if "=" in pair)

@@ -107,6 +107,9 @@ async def test_a_project_reaches_nothing_of_others(node):
     for call in ("GET /exec/{}/json", "POST /exec/{}/start", "POST /exec/{}/resize?w=1&h=1"):
         assert (await request(node.project, call.format(exec_id)))[0] == 404
     assert SECRET not in (await node.project("history --no-trunc box")).out
+    (node.here / "link").symlink_to(node.here.parent)
+    for option in (f"-v {node.here}/link:/x", f"--mount type=bind,src={node.here}/link,dst=/x"):
+        assert "symbolic link" in (await node.project(f"create {option} box true")).err
     assert (await node.project("run -d --name own box sleep 1000")).status == 0
     assert (await node.project("exec own true")).status == 0
     assert (await node.project("top own -o pid,args")).out.startswith("UID")

@@ -128,6 +128,7 @@ NEWER_COMMANDS: Final = {
         f"config create --template-driver golang a {__file__}",
         f"secret create a {__file__}",
     ),
+    7: ("service create --detach --no-resolve-image --name a --volume-affinity require alpine", "service release b"),
 }
 """Commands by the feature level that they need."""
 
@@ -141,11 +142,11 @@ async def test_an_upgraded_follower_refuses_what_its_leader_cannot_store(release
         await follower.ready()
         await cluster.join([follower], NodeRole.MANAGER)
         assert await cluster.leader() is cluster.manager
+        await follower.cli("service", "create", "--detach", "--name", "b", "--process", "sleep", "999")
         for command in (one for needed, some in NEWER_COMMANDS.items() if needed > level for one in some):
             output = await follower.cli(*command.split(), check=False)
             assert output.status == 1, command
             assert "upgrade all managers first" in output.err, command
-        await follower.cli("service", "create", "--detach", "--name", "a", "--process", "sleep", "9")
         await follower.cli("swarm", "update", "--task-history-limit", "3")
 
 

@@ -19,6 +19,7 @@ from swarmpy.model.spec import ContainerSpec
 from swarmpy.units import is_whole_number, parse_duration_s
 
 Document = dict[str, Any]
+MAX_CHANGE_CHARACTERS: Final = 32 * 1024
 _COMMANDS: Final = ("CMD", "ENTRYPOINT", "HEALTHCHECK")
 """In these a variable is for the shell, if there is one."""
 _VARIABLE: Final = re.compile(r"\\.|\$(?:(\w+)|\{(\w+)\})")
@@ -108,6 +109,8 @@ def _take_over(config: Document, container: ContainerSpec) -> None:
 
 
 def _change(config: Document, line: str) -> None:
+    if len(line) > MAX_CHANGE_CHARACTERS:
+        raise invalid(f"a change has {len(line)} characters: give at most {MAX_CHANGE_CHARACTERS}")
     word, _, rest = line.strip().partition(" ")
     instruction, rest = _INSTRUCTIONS.get(word.upper()), rest.strip()
     if instruction is None:

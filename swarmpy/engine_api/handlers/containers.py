@@ -151,6 +151,9 @@ async def _asked(call: Call) -> Asked:
     for mount in asked.config.task.container.mounts:
         if mount.type is MountType.VOLUME and mount.source:
             await own_volume(call, mount.source)
+        is_in_folder = mount.type is MountType.BIND and mount.source != project.socket
+        if is_in_folder and await asyncio.to_thread(os.path.islink, mount.source):
+            raise ApiError(403, f"{mount.source} cannot be mounted on this socket: it is a symbolic link")
     return asked._replace(config=msgspec.structs.replace(asked.config, volume_labels=project.labels))
 
 

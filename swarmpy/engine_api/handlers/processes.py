@@ -16,6 +16,7 @@ from swarmpy.process_table import TITLES, process_row
 
 _USUAL: Final = ("", "-ef")
 _PID: Final = "PID"
+_MAX_PS_ARGS: Final = 1000
 _WITHIN_S: Final = 10.0
 
 
@@ -42,6 +43,8 @@ async def _ps(asked: str, pids: Iterable[str]) -> list[list[str]]:
     Raises:
         ApiError: 400, it does not take these arguments; 501, the node has no ps.
     """
+    if len(asked) > _MAX_PS_ARGS or "\0" in asked:
+        raise ApiError(400, f"invalid ps_args: give at most {_MAX_PS_ARGS} characters, and no NUL")
     try:
         words = shlex.split(asked)
     except ValueError as error:

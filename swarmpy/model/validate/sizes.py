@@ -15,6 +15,9 @@ MAX_SPEC_BYTES: Final = 400_000
 MAX_ENTRIES: Final = 10_000
 """The limit of every list or map in a spec that has no lower one."""
 
+MAX_BINDINGS: Final = 65_535
+"""The published ports of a single container; services have a lower limit of their own."""
+
 _MAX_ENTRIES_BY_FIELD: Final = {
     "aliases": 1000,
     "configs": 1000,
@@ -22,14 +25,16 @@ _MAX_ENTRIES_BY_FIELD: Final = {
     "mounts": 1000,
     "networks": 250,
     "platforms": 250,
-    "ports": 65_535,  # of single containers; services have a lower limit of their own
+    "ports": MAX_BINDINGS,
     "preferences": 32,
     "secrets": 1000,
 }
+_MAX_CHARACTERS_BY_FIELD: Final = {"constraints": 8192, "cron": 1000, "options": 65_536}
+"""For texts that managers parse again and again. The limit of a list or map applies to all its values together."""
 
 
 def check_sizes(spec: msgspec.Struct, max_bytes: int = MAX_SPEC_BYTES) -> list[Problem]:
-    """Return the problems of a spec that is too large as a whole, or has too long a list."""
+    """Return the problems of a spec that is too large as a whole, or has too long a list or text."""
     try:
         size_bytes = len(msgspec.msgpack.encode(spec))
     except OverflowError:
@@ -38,14 +43,24 @@ def check_sizes(spec: msgspec.Struct, max_bytes: int = MAX_SPEC_BYTES) -> list[P
         return [Problem("", "one of its texts is not valid UTF-8: correct its encoding")]
     if size_bytes > max_bytes:
         return [Problem("", f"the spec takes {size_bytes} bytes, {max_bytes} is the most: make it smaller")]
-    return list(_long_lists("", spec))
+    return list(_oversized("", spec))
 
 
-def _long_lists(prefix: str, struct: msgspec.Struct) -> Iterator[Problem]:
+def _characters(value: str | tuple[str, ...] | Mapping[str, str]) -> int:
+    return (
+        len(value) if isinstance(value, str) else sum(map(len, value.values() if isinstance(value, Mapping) else value))
+    )
+
+
+def _oversized(prefix: str, struct: msgspec.Struct) -> Iterator[Problem]:
     for field in struct.__struct_fields__:
         value = getattr(struct, field)
+        if field in _MAX_CHARACTERS_BY_FIELD:
+            length, limit = _characters(value), _MAX_CHARACTERS_BY_FIELD[field]
+            if length > limit:
+                yield Problem(prefix + field, f"has {length} characters in all: give at most {limit}")
         if isinstance(value, msgspec.Struct):
-            yield from _long_lists(f"{prefix}{field}.", value)
+            yield from _oversized(f"{prefix}{field}.", value)
         elif value and isinstance(value, tuple | Mapping):
             limit = _MAX_ENTRIES_BY_FIELD.get(field, MAX_ENTRIES)
             if len(value) > limit:
@@ -53,4 +68,4 @@ def _long_lists(prefix: str, struct: msgspec.Struct) -> Iterator[Problem]:
                 continue
             for number, item in enumerate(value):
                 if isinstance(item, msgspec.Struct):
-                    yield from _long_lists(f"{prefix}{field}[{number}].", item)
+                    yield from _oversized(f"{prefix}{field}[{number}].", item)

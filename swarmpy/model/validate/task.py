@@ -14,9 +14,6 @@ from swarmpy.model.validate.checks import MIN_MEMORY_BYTES, MIN_NANO_CPUS, at_le
 from swarmpy.model.validate.container import check_container
 from swarmpy.model.validate.network import check_networks, refuse_local_choices
 
-MAX_CONSTRAINT_CHARACTERS: Final = 8192
-"""The scheduler evaluates all constraints of a service for every node."""
-
 _KIND: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*", re.ASCII)
 _PLATFORM: Final = re.compile(r"[a-z0-9]+(?:/[a-z0-9_]+)?")
 
@@ -68,12 +65,6 @@ def _restart(policy: RestartPolicy) -> Iterator[Problem]:
 
 
 def _placement(placement: Placement) -> Iterator[Problem]:
-    if (length := sum(map(len, placement.constraints))) > MAX_CONSTRAINT_CHARACTERS:
-        yield Problem(
-            "task.placement.constraints",
-            f"have {length} characters in all: give at most {MAX_CONSTRAINT_CHARACTERS}, or select nodes by a label",
-        )
-        return
     for number, text in enumerate(placement.constraints):
         try:
             constraints.parse(text)
