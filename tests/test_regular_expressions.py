@@ -27,9 +27,6 @@ EXEMPT = {
     ("swarmpy/stack/origins.py", "_STEP"): "sees at most 1024 characters",
     ("worker/executor/container/failures.py", "pattern"): "constants, each of which starts with a literal",
     ("worker/image/amending.py", "_PART"): "an unclosed quote matches to the end of the text, so it is scanned once",
-    ("swarmpy/cli/output/filters.py", "pattern"): "to be replaced by RE2",
-    ("swarmpy/engine_api/queries.py", "pattern"): "to be replaced by RE2",
-    ("swarmpy/model/pattern.py", "found[0]"): "a single character class",
 }
 
 

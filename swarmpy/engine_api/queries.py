@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import math
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Final
 
-from swarmpy import units
+from swarmpy import foreign_json, units
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.errors import SwarmError
+from swarmpy.model.pattern import parse_pattern
 
 _FALSE: Final = frozenset({"", "0", "no", "false", "none"})
 _TRUTHS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+MAX_FILTERS_CHARACTERS: Final = 512 * 1024
+MAX_FILTER_VALUES: Final = 10_000
+"""Docker's CLI lists every service of a swarm in one filter."""
 Filters = Mapping[str, tuple[str, ...]]
 
 
@@ -47,8 +49,10 @@ def filters(text: str, known: Iterable[str], *, others: bool = False) -> dict[st
         ApiError: 400, it is neither, or a filter is not known.
     """
     found: dict[str, tuple[str, ...]] = dict.fromkeys(known, ())
+    if len(text) > MAX_FILTERS_CHARACTERS:
+        raise ApiError(400, f"invalid filter: it has {len(text)} characters; the limit is {MAX_FILTERS_CHARACTERS}")
     try:
-        given = (json.loads(text) if text else None) or {}
+        given = (foreign_json.parse(text) if text else None) or {}
         rows = {
             key: [each for each in values if not isinstance(values, dict) or values[each]]
             for key, values in given.items()
@@ -60,6 +64,10 @@ def filters(text: str, known: Iterable[str], *, others: bool = False) -> dict[st
             if others:
                 continue
             raise ApiError(400, f"invalid filter '{key}'")
+        if len(values) > MAX_FILTER_VALUES:
+            raise ApiError(
+                400, f"invalid filter '{key}': it has {len(values)} values; the limit is {MAX_FILTER_VALUES}"
+            )
         found[key] = tuple(map(str, values))
     return found
 
@@ -114,10 +122,10 @@ def fits(name: str, patterns: Sequence[str], *texts: str) -> bool:
     """
     for pattern in patterns:
         try:
-            if any(re.search(pattern, text) for text in texts):
+            if any(map(parse_pattern(pattern).is_in, texts)):
                 return True
-        except re.error as error:
-            raise ApiError(400, f"invalid filter '{name}={pattern}': {error.msg}") from error
+        except ValueError as error:
+            raise ApiError(400, f"invalid filter '{name}={pattern}': {error}") from error
     return not patterns
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
 import click
 
 from swarmpy.errors import invalid
+from swarmpy.model.pattern import parse_pattern
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -51,7 +51,10 @@ def matches_name(name: str, wanted: Sequence[str]) -> bool:
     Raises:
         SwarmError: INVALID_ARGUMENT, one of them is none.
     """
-    try:
-        return not wanted or any(re.search(pattern, name) for pattern in wanted)
-    except re.error as error:
-        raise invalid(f'invalid filter "name={error.pattern!s}": {error.msg}') from error
+    for pattern in wanted:
+        try:
+            if parse_pattern(pattern).is_in(name):
+                return True
+        except ValueError as error:
+            raise invalid(f'invalid filter "name={pattern}": {error}') from error
+    return not wanted

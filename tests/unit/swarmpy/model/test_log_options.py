@@ -39,7 +39,7 @@ def test_what_docker_takes_is_taken(name: str, options: dict[str, str]) -> None:
     ("name", "options", "option", "reason"),
     [
         ("json-file", {"tag": "{{.Nope}}"}, "tag", "there is no field .Nope"),
-        ("json-file", {"labels-regex": "("}, "labels-regex", "closing parenthesis"),
+        ("json-file", {"labels-regex": "("}, "labels-regex", "missing )"),
         ("json-file", {"mode": "lazy"}, "mode", "is none of blocking, non-blocking"),
         ("json-file", {"gelf-address": "x"}, "gelf-address", "is not an option of json-file logs"),
         ("syslog", {"syslog-address": "logs:514"}, "syslog-address", "give one such as udp://10.0.0.5:514, by udp"),

@@ -246,5 +246,5 @@ def test_names_are_filtered_by_regular_expressions(wanted: tuple[str, ...], foun
 
 
 def test_what_is_no_regular_expression_is_refused() -> None:
-    with pytest.raises(SwarmError, match=r'invalid filter "name=web\[": unterminated character set'):
+    with pytest.raises(SwarmError, match=r'invalid filter "name=web\[": is not a regular expression: missing \]'):
         matches_name("web", ("web[",))
