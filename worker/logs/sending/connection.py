@@ -24,6 +24,7 @@ UDP_DATAGRAMS_PER_S: Final = 10_000
 """UDP has no flow control, and an unpaced burst overflows the socket buffer of a healthy receiver."""
 _ANSWER_BYTES: Final = 4096
 _MAX_UNSENT_BYTES: Final = 64 * 1024
+_TCP_NOTSENT_LOWAT: Final = 25  # Pythons that were built against old kernel headers lack the constant
 
 
 class RejectedError(Exception):
@@ -67,7 +68,7 @@ class _Stream:
             raise ConnectionResetError("the receiver has closed the connection")
         async with asyncio.timeout(TAKE_WITHIN_S):
             if not self._is_answered:
-                self._writer.writelines(messages)
+                self._writer.write(b"".join(messages))  # writelines would make a TLS record of each
                 await self._writer.drain()
                 return
             for message in messages:
@@ -131,7 +132,7 @@ def _limit_buffers(writer: asyncio.StreamWriter, *, is_tcp: bool) -> None:
     """
     writer.transport.set_write_buffer_limits(high=1, low=0)
     if is_tcp:
-        writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_UNSENT_BYTES)
+        writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _MAX_UNSENT_BYTES)
 
 
 async def _stream(
