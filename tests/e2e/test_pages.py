@@ -16,7 +16,7 @@ from tests.support.typist import LAST_BYTES, Typist
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.needs("containers", "docker-registry"),
+    pytest.mark.needs("containers", "docker", "docker-registry"),
 ]
 
 PAGES: Final = (
