@@ -283,7 +283,9 @@ class WaysOut:
     def _allocate(self, task_id: str) -> IPv4Address:
         assert self._leases is not None, "the gateway is made first"
         fresh = task_id not in self._leases.held
+        quarantined = set(self._leases.freed_s)
         address = self._leases.allocate(task_id, self._clock())
+        self._kept.forget(quarantined.difference(self._leases.freed_s))
         if fresh:
             try:
                 self._kept.hold(address, task_id)

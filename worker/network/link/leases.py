@@ -6,8 +6,10 @@ did not change. What is kept need not outlive the machine: no network namespace 
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
+from collections.abc import Iterable
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Final
@@ -44,7 +46,7 @@ class LeaseDirectory:
                 leases.held[target.removeprefix(_HELD)] = address
             elif target.startswith(_FREED):
                 leases.freed_s[address] = float(target.removeprefix(_FREED))
-        # The turn goes on behind the last one that was ever given.
+        # The turn goes on behind the highest one that is known.
         used = [*leases.held.values(), *leases.freed_s]
         leases.cursor = (int(max(used)) - int(leases.gateway)) % leases.size if used else 0
         return leases
@@ -60,6 +62,12 @@ class LeaseDirectory:
     def free(self, address: IPv4Address, at_s: float) -> None:
         """Note that nobody has an address any more, and since when."""
         self._note(address, f"{_FREED}{at_s!r}")
+
+    def forget(self, addresses: Iterable[IPv4Address]) -> None:
+        """Remove the links of free addresses whose quarantine is over."""
+        for address in addresses:
+            with contextlib.suppress(OSError):  # a link that stays only says that its address is free
+                (self._directory / str(address)).unlink()
 
     def _note(self, address: IPv4Address, target: str) -> None:
         scratch = self._directory / _SCRATCH

@@ -50,3 +50,12 @@ def test_a_disk_that_refuses(tmp_path: Path) -> None:
     with pytest.raises(SwarmError, match=r"cannot note in .*/addresses who has 172.18.0.2: ") as refused:
         LeaseDirectory(tmp_path / "addresses").hold(FIRST, "a")
     assert refused.value.code is Code.FAILED_PRECONDITION
+
+
+def test_a_forgotten_address_leaves_no_file(tmp_path: Path) -> None:
+    kept = LeaseDirectory(tmp_path)
+    kept.free(FIRST, 12.5)
+    kept.hold(SECOND, "b")
+    kept.forget([FIRST, FIRST])
+    assert [path.name for path in tmp_path.iterdir()] == [str(SECOND)]
+    assert kept.read(SUBNET) == Leases(SUBNET, {"b": SECOND}, cursor=2)
