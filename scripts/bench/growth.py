@@ -4,7 +4,7 @@
 
 A stack of two services with a network, a published port and a config is deployed; four more deploys update one service;
 then it is removed. The next stack has another name, so that state which is kept by name shows, too. The commands
-run in this process. Samples are taken when no stack is deployed. Needs root.
+run in this process. Samples are taken when no stack is deployed. Needs root, and up to 20 minutes.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ async def measure(deploys: int, samples: int, *, containers: bool) -> dict[int, 
             if number == 1 or number % max(stacks // samples, 1) == 0:
                 await asyncio.sleep(SETTLE_S)
                 taken[number * DEPLOYS_PER_STACK] = sample(node)
-                print(f"{number * DEPLOYS_PER_STACK} of {deploys} deploys", file=sys.stderr, flush=True)
+                print(f"{number * DEPLOYS_PER_STACK} of {deploys} deploys", flush=True)
         return taken
 
 
