@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 
-from swarmpy import frugal
+from swarmpy import startup
 
 if __name__ == "__main__":
-    frugal.begin()
+    startup.begin()
     from swarmpy.manager.main import main
 
     sys.exit(main())

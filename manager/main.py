@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
-from swarmpy import frugal
 from swarmpy import log as logging
+from swarmpy import startup
 from swarmpy.clock import SystemClock
 from swarmpy.core_dumps import leave_memory_out
 from swarmpy.errors import Code, SwarmError
@@ -26,7 +26,7 @@ def main() -> int:
         from swarmpy.manager.manager import Settings
         from swarmpy.manager.manager import serve as serve_manager
 
-        frugal.settle()
+        startup.finish()
         identity = identities.load(state_dir)
         if identity is None:
             raise SwarmError(Code.FAILED_PRECONDITION, "this node is in no cluster, so it cannot be a manager")

@@ -1,6 +1,6 @@
 """`python -m swarmpy.short_process MODULE ARGUMENTS`: runs a module's `main`, which is done within moments.
 
-Loading is most of what such a process does, so it loads no more than it uses, and collects no garbage.
+Such a process spends most of its time on imports, so it runs without garbage collection.
 """
 
 from __future__ import annotations
@@ -8,9 +8,9 @@ from __future__ import annotations
 import importlib
 import sys
 
-from swarmpy import frugal
+from swarmpy import startup
 
 if __name__ == "__main__":
-    frugal.begin()
+    startup.begin()
     module = importlib.import_module(sys.argv.pop(1))
     sys.exit(module.main())

@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from swarmpy import late_dataclasses, syscalls
+from swarmpy import syscalls
 from swarmpy.errors import Code, SwarmError
 
 MOST_REQUEST_BYTES: Final = 128 * 1024
@@ -171,7 +171,6 @@ def main() -> int:
     """Serve the worker at standard input; return the exit status."""
     os.chdir("/")
     os.closerange(_CONTROL + 3, os.sysconf("SC_OPEN_MAX"))  # what the worker's libraries have not kept to themselves
-    late_dataclasses.install("swarmpy")
     gc.disable()
     _Server().run()
     return 0

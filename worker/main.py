@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarmpy import frugal
 from swarmpy import log as logging
+from swarmpy import startup
 from swarmpy.clock import SystemClock
 from swarmpy.core_dumps import leave_memory_out
 from swarmpy.process import locked, options, run
@@ -18,7 +18,7 @@ def main() -> int:
         from swarmpy.worker.machine.host import find_place
         from swarmpy.worker.worker import Worker
 
-        frugal.settle()
+        startup.finish()
         place = find_place(arguments.state_dir, arguments.addr, arguments.data_addr)
         with locked(place.state_dir / "worker"):
             await Worker(place, SystemClock()).run()

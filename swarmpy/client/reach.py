@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
-from _socket import AF_UNIX, SOCK_STREAM, socket  # `socket` takes longer to load than a command to be answered
+import socket
 from collections.abc import Awaitable, Callable
-from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
 
 def knock(path: Path) -> int:
     """Return 0 if somebody listens on the UNIX socket `path`, else the error number of connecting to it."""
-    with closing(socket(AF_UNIX, SOCK_STREAM)) as probe:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(1.0)
         try:
             probe.connect(str(path))

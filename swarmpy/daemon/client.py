@@ -311,8 +311,6 @@ class AsyncSupervisorClient:
 def connected(path: Path) -> socket.socket:
     """Return a non-blocking connection to a UNIX socket, which is made at once or never.
 
-    For asyncio's streams, too: where they connect themselves they ask `ssl`, which takes 7 MB to say no.
-
     Raises:
         OSError: nobody listens there, or too many wait already.
     """

@@ -4,15 +4,10 @@ from __future__ import annotations
 
 import sys
 
-from swarmpy import frugal
+from swarmpy import startup
 
 if __name__ == "__main__":
-    frugal.begin()
-    for library in (
-        "_hashlib",
-        "ssl",
-    ):  # all its sockets are of this machine, and hashlib has functions of its own: 7 MB
-        frugal.forgo(library)
+    startup.begin()
     from swarmpy.engine_api.main import main
 
     sys.exit(main())

@@ -6,14 +6,16 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
-
-import aiohttp
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.failures import RegistryError, UntrustedError, too_long
 from swarmpy.registry.names import is_unknown
 from swarmpy.registry.proxies import shown
+
+if TYPE_CHECKING:
+    import aiohttp  # loaded with the first request: see `transport.Transport._send`
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +87,8 @@ class Reply:
 @contextmanager
 def by_proxy(host: str, proxy: str) -> Iterator[None]:
     """Turn the errors of a proxy inside the block into RegistryErrors; `proxy` is empty where there is none."""
+    import aiohttp
+
     try:
         yield
     except aiohttp.ClientHttpProxyError as error:
@@ -104,11 +108,17 @@ def translated(host: str, what: str) -> Iterator[None]:
         yield
     except SwarmError:
         raise
-    except (aiohttp.ClientError, OSError, ValueError) as error:
+    except Exception as error:
+        import aiohttp  # not before the block, which loads it in a thread
+
+        if not isinstance(error, aiohttp.ClientError | OSError | ValueError):
+            raise
         raise _failure(host, what, error) from error
 
 
 def _failure(host: str, what: str, error: Exception) -> RegistryError:
+    import aiohttp
+
     match error:
         case aiohttp.ClientConnectorDNSError() if is_unknown(error.os_error):
             sentence = f"the registry {host} has no address: check its name and this machine's DNS"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import importlib
 import random
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -11,9 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 from urllib.parse import urljoin, urlsplit
 
-import aiohttp
 import tenacity
-import yarl
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code
@@ -24,6 +23,7 @@ from swarmpy.registry.settings import RegistrySettings, may_be_plain
 from swarmpy.registry.trust import Trust
 
 if TYPE_CHECKING:
+    import aiohttp
     from aiohttp import AddrInfoType
     from aiohttp.abc import AbstractResolver
 
@@ -194,7 +194,11 @@ class Transport:
             raise RegistryError(Code.FAILED_PRECONDITION, f"{sentence} that the node's configuration lists as insecure")
         proxy = self._settings.proxies.for_url(url)
         if self._session is None:
-            await asyncio.to_thread(getattr, aiohttp, "ClientSession")  # which may load it: that takes a while
+            # aiohttp loads all CA certificates on import. Many nodes and commands never need it, and the others' event
+            # loop must not wait for it.
+            await asyncio.to_thread(importlib.import_module, "aiohttp")
+        import yarl
+
         with by_proxy(parts.netloc, proxy):
             return await self._connections().request(
                 request.method,
@@ -208,6 +212,8 @@ class Transport:
             )
 
     def _connections(self) -> aiohttp.ClientSession:
+        import aiohttp
+
         if self._session is None:
             patience = self.patience
             self._session = aiohttp.ClientSession(

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import sys
 
-from swarmpy import frugal
+from swarmpy import startup
 
 if __name__ == "__main__":
-    frugal.begin()
-    frugal.forgo_tls()
+    startup.begin()
     from swarmpy.worker.dataplane.main import main
 
     sys.exit(main())

@@ -20,8 +20,8 @@ from typing import Any, Final
 import structlog
 import uvloop
 
-from swarmpy import frugal, refusal
 from swarmpy import log as logs
+from swarmpy import refusal, startup
 from swarmpy.child_options import read_options, refuse_options
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
@@ -193,7 +193,7 @@ async def serve(settings: Settings, *, clock: Clock) -> None:
             on_message=control.tell,
         )
         plane.restore()
-        frugal.settle()
+        startup.finish()
         await plane.listen()  # before a worker is told of no problems, and has the kernel lead what is not ours
         await control.start(settings.control_path, plane)
         stack.push_async_callback(control.close)

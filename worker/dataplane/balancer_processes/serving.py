@@ -10,8 +10,8 @@ import msgspec
 import structlog
 import uvloop
 
-from swarmpy import frugal
 from swarmpy import log as logs
+from swarmpy import startup
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.old_asyncio import mend_timeouts
 from swarmpy.worker.dataplane.balancer_processes import messages
@@ -30,7 +30,7 @@ def main(log_level: str, source: str) -> None:
         signal.signal(number, signal.SIG_IGN)
     logs.configure("balancer", level=log_level)
     mend_timeouts()
-    frugal.settle()
+    startup.finish()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(serve(socket.socket(fileno=0), clock=SystemClock(), source=source, limits=Limits()))
 
