@@ -13,6 +13,7 @@ from swarmpy.client.progress import SlotProgress
 
 RELEASES = sorted((Path(__file__).parent / "testdata" / "public_api").glob("*.json"))
 
+AT_ONCE = ("PatientClock", "PatientClock.monotonic", "PatientClock.now", "PatientClock.sleep (async)", "run_at_once")
 ACCEPTED = {
     # Only the default timeout changed: it became longer.
     "0.1.0": {"swarmpy.client.local.LocalNode.init (async)", "swarmpy.client.local.LocalNode.join (async)"},
@@ -22,6 +23,8 @@ ACCEPTED = {
         "swarmpy.client.results.Consensus",
         "swarmpy.client.convergence.SlotProgress",
         "swarmpy.client.progress.SlotProgress",
+        # These ran the command line's calls without an event loop, and were never exported by `swarmpy.client`.
+        *(f"swarmpy.client.at_once.{name}" for name in AT_ONCE),
     },
 }
 

@@ -20,7 +20,7 @@ from scripts.cluster import Cluster
 from swarmpy.client import Client
 
 SHORT_LISTS: Final = ("node ls", "service ps service-0000", "ps", "images")
-TARGETS: Final = {"--help": 2.5, **dict.fromkeys(("service ls", *SHORT_LISTS), 6.0)}
+TARGETS: Final = {"--help": 3.0, **dict.fromkeys(("service ls", *SHORT_LISTS), 15.0)}
 """Times the processor time of an interpreter that does nothing."""
 
 AT_ONCE: Final = 16

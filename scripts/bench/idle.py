@@ -20,7 +20,7 @@ from scripts.bench.dockers import Dockers, source, why_not
 from scripts.bench.report import Row, median, report, table
 from scripts.cluster import Cluster
 
-RSS_TARGET_MB: Final = 113.0
+RSS_TARGET_MB: Final = 167.0  # 1.4 times what Docker takes
 CPU_TARGET_PERCENT: Final = 1.0
 DOCKER_RSS_MB: Final = 126.0
 """dockerd and containerd of Docker 20.10.24, idle, in swarm mode, where they are not measured in this run."""

@@ -18,13 +18,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
+import grpc
+
 from scripts.bench.report import Row, report, table
 from scripts.cluster import Cluster, Node, until
-from swarmpy.errors import SwarmError
 from swarmpy.model.container import ContainerConfig
 from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
-from swarmpy.rpc.plain import PlainConnection
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.layouts import encode_json
 from tests.support.images import busybox_image, write_layout_tar
@@ -54,14 +54,14 @@ def ping(socket: str, worker: int) -> None:
     What a virtual machine's host takes (`steal` in /proc/stat) is in the figures all the same.
     """
     longest_s, raised = 0.0, set[int]()
-    connection = PlainConnection(Path(socket), {})  # of one thread
+    call = grpc.insecure_channel(f"unix:{socket}").unary_unary("/swarmpy.Bench/Unimplemented")
     while True:
         if os.geteuid() == 0:
             raise_threads(worker, raised)
             raise_threads(os.getpid(), raised)
         began_s = time.perf_counter()
-        with contextlib.suppress(SwarmError):  # nobody serves it: it costs the loop its turn, and nothing else
-            connection.call("/swarmpy.Bench/Nobody", b"", None)
+        with contextlib.suppress(grpc.RpcError):  # nobody serves it: it costs the loop its turn, and nothing else
+            call(b"")
         longest_s = max(longest_s, time.perf_counter() - began_s)
         if select.select([sys.stdin], [], [], 0.002)[0]:
             if not sys.stdin.readline():

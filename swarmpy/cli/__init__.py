@@ -2,6 +2,5 @@
 
 Owns what a person types and reads: flags, tables, templates, progress, and one sentence for each failure. Reads
 files that the user names; talks to the cluster through `swarmpy.client` only. One noun a file (or folder, for
-`service`); each command is imported when it is called, and grpc, asyncio and rich when they are needed: most
-commands ask one thing, and are answered in less time than those take to load.
+`service`); each command is imported when it is called, and grpc, asyncio and rich when they are needed.
 """

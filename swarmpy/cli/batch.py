@@ -23,7 +23,7 @@ def of_each(
     Args:
         absent_is_fine: whether something that is not there is said, but no failure.
     """
-    return session.ask(lambda client: each_of(session, client, refs, get, absent_is_fine=absent_is_fine))
+    return session.run(lambda client: each_of(session, client, refs, get, absent_is_fine=absent_is_fine))
 
 
 async def each_of(

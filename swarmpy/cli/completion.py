@@ -75,7 +75,7 @@ def _names(root: click.Context, kind: str) -> list[str]:
     session: Session = root.obj
     session = session.asking(state_dir=root.params.get("state_dir"), timeout_s=TIMEOUT_S)
     try:
-        return sorted(session.ask(lambda client: _listed(client, kind)))
+        return sorted(session.run(lambda client: _listed(client, kind)))
     except SwarmError:
         return []
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import click
 
-from swarmpy.cli.front import HERE
+from swarmpy.cli.commands import HERE
 from swarmpy.cli.lazy import Noun, refused
 from swarmpy.cli.output.lists import list_options, show_list, show_objects
 from swarmpy.cli.session import Session

@@ -5,12 +5,11 @@ from __future__ import annotations
 import importlib
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
 from swarmpy.cli.flags.switch_values import without_values
-from swarmpy.cli.front import Entry
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -18,6 +17,20 @@ if TYPE_CHECKING:
 
 SYNONYMS: Final = {"list": "ls", "remove": "rm"}
 """What Docker calls the verbs, too."""
+
+
+class Entry(NamedTuple):
+    """A command of a `LazyGroup`.
+
+    Attributes:
+        target: where it is defined, as `module:attribute`; empty for a command of Docker's that is not supported.
+        help: its line in the group's help, or what to use instead of an unsupported command.
+        section: its heading in the group's help.
+    """
+
+    target: str
+    help: str
+    section: str = "Commands"
 
 
 class Noun(click.Group):

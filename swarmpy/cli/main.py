@@ -14,9 +14,9 @@ from typing import Final, NoReturn, TypeGuard
 import click
 
 from swarmpy import __version__
+from swarmpy.cli.commands import ABOUT, EPILOG, HERE, NOUNS
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.front import ABOUT, HERE, NOUNS, OPTIONS, WIDEST, Entry, page, terminal_width
-from swarmpy.cli.lazy import LazyGroup
+from swarmpy.cli.lazy import Entry, LazyGroup
 from swarmpy.cli.session import DOCKER, Session
 from swarmpy.errors import SwarmError
 
@@ -24,8 +24,7 @@ OUTPUT_FAULTS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno
 PATH_FAULTS: Final = frozenset({errno.EACCES, errno.ENAMETOOLONG})
 EXIT_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
-OBJECTS_BEFORE_COLLECTION: Final = 100_000
-"""Most commands end before they have made as many: what they import and list is no garbage to look for."""
+MAX_HELP_WIDTH: Final = 120
 
 INSTEAD: Final = {
     "plugin": "plugins for volumes are found where they run, and logs need none",
@@ -74,13 +73,6 @@ ELSEWHERE: Final = "context/c=default host/H= tls tlscacert= tlscert= tlskey= tl
 """What Docker's users say to talk to another machine."""
 
 
-class _Front(LazyGroup):
-    """The whole command line; its page of help is the same without click."""
-
-    def get_help(self, _ctx: click.Context) -> str:
-        return page(terminal_width())
-
-
 def _show_version(ctx: click.Context, _option: click.Parameter, asked: bool) -> None:
     if not asked or ctx.resilient_parsing:
         return
@@ -91,20 +83,30 @@ def _show_version(ctx: click.Context, _option: click.Parameter, asked: bool) -> 
 
 
 @click.group(
-    cls=_Front,
+    cls=LazyGroup,
     entries=NOUNS,
     aliases=ALIASES,
     help=ABOUT,
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": WIDEST},
+    epilog=EPILOG,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": MAX_HELP_WIDTH},
 )
 @click.option(
     "--state-dir",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="DIR",
-    help=OPTIONS["--state-dir"],
+    help="State directory of the node to talk to (default: $SWARMPY_STATE_DIR, else /var/lib/swarmpy as root,"
+    " else the user's data directory).",
 )
-@click.option("--timeout", "timeout_s", type=click.FloatRange(min=0.1), metavar="SECONDS", help=OPTIONS["--timeout"])
-@click.option("--stale", is_flag=True, help=OPTIONS["--stale"])
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=click.FloatRange(min=0.1),
+    metavar="SECONDS",
+    help="Deadline of each call (default: 10).",
+)
+@click.option(
+    "--stale", is_flag=True, help="Read this manager's local state, which may be outdated; works without a quorum."
+)
 @click.option("--config", "docker_config", default="", hidden=True)
 @click.option("-D", "--debug", is_flag=True, hidden=True, expose_value=False)  # nothing is logged, more or less of it
 @click.option("-l", "--log-level", hidden=True, expose_value=False)
@@ -116,7 +118,7 @@ def _show_version(ctx: click.Context, _option: click.Parameter, asked: bool) -> 
     is_eager=True,
     expose_value=False,
     callback=_show_version,
-    help=OPTIONS["--version"],
+    help="Show the version and exit.",
 )
 @click.pass_context
 def cli(ctx: click.Context, state_dir: Path | None, timeout_s: float | None, stale: bool, docker_config: str) -> None:

@@ -106,7 +106,7 @@ def _create(kind: Kind) -> click.Command:
             made: Config | Secret = await kind.calls(client).create(spec)
             return made
 
-        session.echo(session.ask(work).id)
+        session.echo(session.run(work).id)
 
     return create
 
@@ -134,7 +134,7 @@ def _ls(kind: Kind) -> click.Command:
             found: list[Config | Secret] = await kind.calls(client).list(selection)
             return found
 
-        rows = [_row(one, session.now()) for one in sorted(session.ask(work), key=lambda one: natural(one.name))]
+        rows = [_row(one, session.now()) for one in sorted(session.run(work), key=lambda one: natural(one.name))]
         show_list(session, kind.columns, rows, format_=format_, quiet=quiet)
 
     return ls

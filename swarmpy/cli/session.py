@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import sys
 import time
@@ -34,7 +35,7 @@ def _standard_input() -> TextIO:
 
 
 class Session:
-    """One run of the command line. Every command makes one: to write a dataclass out would take it 2 ms."""
+    """One run of the command line."""
 
     def __init__(
         self,
@@ -97,8 +98,7 @@ class Session:
         environ: Mapping[str, str] | None = None,
     ) -> Self:
         """Return this session with what is given in place of its own: another node to ask, or another way to do it."""
-        other = object.__new__(type(self))
-        vars(other).update(vars(self))
+        other = copy.copy(self)
         other.state_dir = state_dir or self.state_dir
         other.timeout_s = timeout_s or self.timeout_s
         other.stale = stale or self.stale
@@ -139,34 +139,6 @@ class Session:
             yield
         finally:
             timer.cancel()
-
-    def ask(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
-        """Return what `work` returns, given a client of the node: `run` for what only asks and is answered.
-
-        That needs neither gRPC nor an event loop, which take longer to load than most commands to be done.
-
-        Raises:
-            click.Abort: the user pressed Ctrl-C.
-        """
-        from swarmpy.client import Client
-        from swarmpy.client.at_once import PatientClock, run_at_once
-        from swarmpy.client.transport import PlainTransport
-
-        async def with_client() -> T:
-            async with Client.connect(
-                state_dir=self.state_dir,
-                timeout_s=self.timeout_s,
-                environ=self.environ,
-                clock=self.clock or PatientClock(),
-                stale=self.stale,
-                transport=PlainTransport,
-            ) as client:
-                return await work(client)
-
-        try:
-            return run_at_once(with_client())
-        except KeyboardInterrupt as error:
-            raise click.Abort("Interrupted.") from error
 
     def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         """Return what `work` returns, given a client of the node.

@@ -64,7 +64,7 @@ def create(session: Session, /, name: str, named: str, **values: Any) -> None:
     driver = given.text("driver") or ""
     labels = parse_labels(given.items("label"))
     options = parse_driver_options(given.items("opt"), "" if driver == LOCAL else driver)
-    made = session.ask(lambda client: client.volumes.create(name, labels, options, driver))
+    made = session.run(lambda client: client.volumes.create(name, labels, options, driver))
     session.echo(made.name)
 
 
@@ -76,7 +76,7 @@ def create(session: Session, /, name: str, named: str, **values: Any) -> None:
 def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> None:
     """List volumes."""
     wanted = parse_filters(filters, FILTERS)
-    found = session.ask(lambda client: client.volumes.list(sizes=".Size" in format_))
+    found = session.run(lambda client: client.volumes.list(sizes=".Size" in format_))
     chosen = sorted((one for one in found if _matches(one, wanted)), key=lambda one: natural(one.name))
     rows = [{**volume_with_users(one), "Links": len(one.used_by), "Size": _size(one)} for one in chosen]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
@@ -135,7 +135,7 @@ def prune(session: Session, every: bool, force: bool, filters: Sequence[str]) ->
 
 def remove_unused(session: Session, asked: Pruning, *, every: bool) -> int:
     """Remove and name the volumes that no container uses; return how many bytes they took."""
-    names, freed_bytes = session.ask(
+    names, freed_bytes = session.run(
         lambda client: client.volumes.prune(every=every, labels=asked.labels, kept=asked.kept)
     )
     if names:

@@ -76,9 +76,6 @@ class Caller:
             left_s = max(deadline_s - self.clock.monotonic(), 0.001)
             try:
                 return await method(request, timeout=left_s)
-            except SwarmError as error:  # of who does not speak through gRPC
-                refusals.append(_silent(limit_s) if error.code is Code.DEADLINE_EXCEEDED else error)
-                raise refusals[-1] from error
             except grpc.RpcError as error:
                 refusals.append(_answered(error, limit_s))
                 raise refusals[-1] from error

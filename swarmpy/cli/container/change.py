@@ -124,7 +124,7 @@ def unpause(session: Session, refs: Sequence[str]) -> int:
 @click.pass_obj
 def rename(session: Session, ref: str, name: str) -> None:
     """Give a container another name."""
-    session.ask(lambda client: client.containers.rename(ref, name))
+    session.run(lambda client: client.containers.rename(ref, name))
 
 
 @click.command()
@@ -211,7 +211,7 @@ def remove_stopped(session: Session, asked: Pruning) -> tuple[int, int]:
                     freed_bytes += one.written_bytes or 0
         return removed, freed_bytes, failed
 
-    removed, freed_bytes, failed = session.ask(work)
+    removed, freed_bytes, failed = session.run(work)
     if removed:
         session.echo("Deleted Containers:\n" + "\n".join(removed) + "\n")
     return freed_bytes, failed

@@ -6,8 +6,7 @@ from typing import Final
 
 import click
 
-from swarmpy.cli.front import Entry
-from swarmpy.cli.lazy import LazyGroup
+from swarmpy.cli.lazy import Entry, LazyGroup
 
 _HERE: Final = "swarmpy.cli.container"
 COMMANDS: Final = {

@@ -24,7 +24,7 @@ _EVERY: Final = "0.0.0.0"
 @click.pass_obj
 def port(session: Session, ref: str, target: str) -> None:
     """Show which ports of this machine lead to a container."""
-    one = session.ask(lambda client: client.containers.get(ref))
+    one = session.run(lambda client: client.containers.get(ref))
     wanted = target if "/" in target or not target else f"{target}/tcp"
     found = 0
     for binding in one.ports:
@@ -45,7 +45,7 @@ def top(session: Session, ref: str, options: Sequence[str]) -> None:
     """Show the processes of a container, as `ps -ef` does."""
     if any(option not in ("-ef", "ef", "-e", "-f") for option in options):
         raise invalid(f"options of ps are not passed on ({' '.join(options)}): leave them out")
-    processes = session.ask(lambda client: client.containers.top(ref))
+    processes = session.run(lambda client: client.containers.top(ref))
     rows = (TITLES, *map(process_row, processes))
     session.echo(table.render([[*row[:_LOAD], *row[_LOAD + 1 :]] for row in rows]))
 
@@ -55,5 +55,5 @@ def top(session: Session, ref: str, options: Sequence[str]) -> None:
 @click.pass_obj
 def diff(session: Session, ref: str) -> None:
     """Show what a container has changed in its image's files: A added, C changed, D deleted."""
-    for change in session.ask(lambda client: client.containers.diff(ref)):
+    for change in session.run(lambda client: client.containers.diff(ref)):
         session.echo(f"{change.kind} {change.path}")

@@ -91,7 +91,7 @@ def ls(
         refs = (*wanted["before"], *wanted["since"])
         return found, {ref: (await client.containers.get(ref)).created_at for ref in refs}
 
-    found, times = session.ask(work)
+    found, times = session.run(work)
     chosen = [one for one in found if matches(one, wanted, times)]
     if newest > 0:
         chosen = chosen[:newest]

@@ -27,7 +27,7 @@ UNUSED: Final = "WARNING! This will remove all images without at least one conta
 @click.pass_obj
 def tag(session: Session, image: str, name: str) -> None:
     """Give an image another name."""
-    session.ask(lambda client: client.images.tag(image, name))
+    session.run(lambda client: client.images.tag(image, name))
 
 
 @click.command()
@@ -60,7 +60,7 @@ def prune(session: Session, every: bool, force: bool, filters: Sequence[str]) ->
 
 def remove_unused(session: Session, asked: Pruning, *, every: bool) -> int:
     """Remove and name the images that no container uses; return how many bytes they took."""
-    removed = session.ask(
+    removed = session.run(
         lambda client: client.images.prune(every=every, before=asked.before, labels=asked.labels, kept=asked.kept)
     )
     if removed.untagged or removed.deleted:

@@ -53,7 +53,7 @@ def inspect(session: Session, refs: Sequence[str], format_: str) -> int:
 @click.pass_obj
 def history(session: Session, ref: str, no_trunc: bool, human: bool, format_: str, quiet: bool) -> None:
     """Show the steps that made an image, the last one first."""
-    detail = session.ask(lambda client: client.images.get(ref))
+    detail = session.run(lambda client: client.images.get(ref))
     layers = list(reversed(detail.layers))
     rows: list[dict[str, Any]] = []
     for step in reversed(json.loads(detail.config).get("history") or []):

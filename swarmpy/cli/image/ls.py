@@ -47,7 +47,7 @@ def ls(
 ) -> None:
     """List the images of this node, the newest first."""
     wanted = parse_filters(filters, FILTERS)
-    found = session.ask(lambda client: client.images.list())
+    found = session.run(lambda client: client.images.list())
     rows = [
         row
         for image in added_between(found, wanted["before"], wanted["since"])

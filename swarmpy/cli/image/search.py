@@ -38,7 +38,7 @@ def search(session: Session, term: str, filters: Sequence[str], format_: str, li
     official = {parse_switch(text) for text in wanted["is-official"]} or {True, False}
     rows = [
         _row(one, whole=no_trunc or not is_table(format_))
-        for one in session.ask(lambda client: client.images.search(term, limit))
+        for one in session.run(lambda client: client.images.search(term, limit))
         if one.stars >= stars and one.official in official
     ]
     show_list(session, COLUMNS, rows, format_=format_, quiet=False)

@@ -64,7 +64,7 @@ def push(session: Session, name: str, every: bool, quiet: bool) -> None:
 
     if not is_repository(name):
         raise usage_error(f"--all-tags is for a repository: leave the tag of {name} out")
-    for each in tags_of(session.ask(lambda client: client.images.list()), name):
+    for each in tags_of(session.run(lambda client: client.images.list()), name):
         _push(session, each, quiet=quiet)
 
 

@@ -111,7 +111,7 @@ def create(session: Session, /, name: str, **values: Any) -> None:
         kind = NetworkDriver.BRIDGE if is_own and not spec.is_lan else spec.driver
         return await create_network(client, msgspec.structs.replace(spec, driver=kind), is_own=is_own)
 
-    session.echo(session.ask(work).id)
+    session.echo(session.run(work).id)
 
 
 @network.command()
@@ -133,7 +133,7 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool, no_t
         known = await _known(client)
         return known, await dangling_networks(client, known) if asked else set()
 
-    known, dangling = session.ask(work)
+    known, dangling = session.run(work)
     selected = [one for one in known if _matches(one, wanted) and (not asked or (one.id in dangling) in asked)]
     rows = [network_row(one, no_trunc=no_trunc) for one in sorted(selected, key=lambda one: natural(one.name))]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet)
@@ -161,7 +161,7 @@ def inspect(session: Session, refs: Sequence[str], verbose: bool, format_: str) 
 
         return await each_of(session, client, refs, look)
 
-    found, failed = session.ask(work)
+    found, failed = session.run(work)
     show_objects(session, [document for _, document in found], format_=format_)
     return failed
 
@@ -185,7 +185,7 @@ def connect(
     """
     asked = parse_links(links)
     names = [name for text in aliases for name in text.split(",")]
-    session.ask(lambda client: client.containers.connect(container, ref, names, address=address, links=asked))
+    session.run(lambda client: client.containers.connect(container, ref, names, address=address, links=asked))
 
 
 @network.command()
@@ -195,7 +195,7 @@ def connect(
 @click.pass_obj
 def disconnect(session: Session, ref: str, container: str, force: bool) -> None:
     """Have a single container of this node leave a network."""
-    session.ask(lambda client: client.containers.disconnect(container, ref))
+    session.run(lambda client: client.containers.disconnect(container, ref))
 
 
 @network.command()
@@ -245,7 +245,7 @@ def prune(session: Session, filters: Sequence[str], force: bool) -> None:
                 removed.append(one.name)
         return removed
 
-    removed = session.ask(work)
+    removed = session.run(work)
     if removed:
         session.echo("\n".join(("Deleted Networks:", *removed)))
 

@@ -69,7 +69,7 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> N
         root_ca = (await client.cluster.get()).cluster.root_ca if shows_tls else RootCA()
         return found, (await client.node.info()).node_id, root_ca
 
-    nodes, here, root_ca = session.ask(work)
+    nodes, here, root_ca = session.run(work)
     rows = [_row(one, here, root_ca) for one in sorted(nodes, key=lambda n: (natural(n.name), n.id))]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet)
 
@@ -93,7 +93,7 @@ def ps(session: Session, /, refs: Sequence[str], **view: Any) -> int:
         used = {task.service_id for task in tasks}
         return await Listing.fetch(client, tasks, [s for s in services if s.id in used], nodes), failed
 
-    listing, failed = session.ask(work)
+    listing, failed = session.run(work)
     if listing is not None:
         show_tasks(session, listing, TaskView(**view))
     return failed
@@ -115,7 +115,7 @@ def inspect(session: Session, refs: Sequence[str], pretty: bool, format_: str) -
             members = {member.node_id: member for member in (await client.cluster.consensus()).members}
         return [(one, members.get(one.id)) for one in nodes], failed
 
-    found, failed = session.ask(work)
+    found, failed = session.run(work)
     if pretty:
         show_pretty(session, (pretty_node(*one) for one in found))
     else:
@@ -156,7 +156,7 @@ def update(
         one = await _get(client, ref)
         await client.nodes.update(one, changed(one.spec))
 
-    session.ask(work)
+    session.run(work)
     session.echo(ref)
 
 
@@ -200,7 +200,7 @@ def _set_role(session: Session, refs: Sequence[str], role: NodeRole) -> None:
             done = "promoted to a manager in" if role is NodeRole.MANAGER else "demoted in"
             session.echo(f"Node {ref} {done} the swarm.")
 
-    session.ask(work)
+    session.run(work)
 
 
 async def _get(client: Client, ref: str) -> Node:

@@ -162,7 +162,7 @@ def standing(task: Task, now: float) -> str:
 def _select(session: Session, listing: Listing, view: TaskView) -> list[Task]:
     wanted = parse_filters(view.filters, FILTERS)
     if "self" in wanted["node"]:
-        own = session.ask(lambda client: client.node.info()).node_id
+        own = session.run(lambda client: client.node.info()).node_id
         wanted["node"] = tuple(own if one == "self" else one for one in wanted["node"])
     states = [state for text in wanted["desired-state"] for state in _desired(text)]
     labels = label_filter(wanted["label"])

@@ -66,7 +66,7 @@ def scale(session: Session, targets: Sequence[str], detach: bool) -> int:
         )
         return failed or unsettled
 
-    return session.ask(work) if detach else session.run(work)
+    return session.run(work)
 
 
 def _target(text: str) -> tuple[str, int]:

@@ -56,7 +56,6 @@ def create(session: Session, /, arguments: tuple[str, ...], **values: Any) -> No
         said=lambda service: service.id,
         detach=given.switch("detach"),
         quiet=given.switch("quiet"),
-        registry=bool(spec.task.container.image),
     )
 
 

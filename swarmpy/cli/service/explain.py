@@ -31,7 +31,7 @@ def explain(session: Session, ref: str) -> None:
         tasks = await client.tasks.list(TaskFilter(service_ids=(service.id,)))
         return service, tasks, await client.services.explain(service.id)
 
-    service, tasks, verdicts = session.ask(work)
+    service, tasks, verdicts = session.run(work)
     here: defaultdict[str, list[str]] = defaultdict(list)
     for task in sorted(tasks, key=lambda task: task.place):
         if task.occupies_node:

@@ -6,8 +6,7 @@ from typing import Final
 
 import click
 
-from swarmpy.cli.front import Entry
-from swarmpy.cli.lazy import LazyGroup
+from swarmpy.cli.lazy import Entry, LazyGroup
 
 COMMANDS: Final = {
     "create": Entry("swarmpy.cli.service.create:create", "Create a service"),

@@ -42,12 +42,6 @@ def resolve_image(given: Given, default: ResolveImage) -> ResolveImage:
     return ResolveImage.NEVER
 
 
-def needs_registry(spec: ServiceSpec, policy: ResolveImage) -> bool:
-    """Tell whether a desk may have to ask a registry about the service's image."""
-    image = spec.task.container.image
-    return policy is not ResolveImage.NEVER and bool(image) and "@" not in image
-
-
 class ImageDesk:
     """Answers for one command: each registry is asked once about each image.
 

@@ -32,7 +32,7 @@ def inspect(session: Session, refs: Sequence[str], pretty: bool, format_: str) -
         joins = any(listed.service.spec.task.networks or listed.service.endpoint.vips for listed in found)
         return found, await client.networks.list() if joins else [], failed
 
-    found, networks, failed = session.ask(work)
+    found, networks, failed = session.run(work)
     if pretty:
         names = {one.id: one.name for one in networks}
         show_pretty(session, (pretty_service(listed, session.now(), names) for listed in found))

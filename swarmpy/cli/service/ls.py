@@ -34,7 +34,7 @@ _MODES: Final = {kind: word(kind).replace("-", " ") for kind in ModeKind}
 def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool, no_trunc: bool) -> None:
     """List services."""
     wanted = parse_filters(filters, FILTERS)
-    found = session.ask(lambda client: client.services.list(chosen_services(wanted)))
+    found = session.run(lambda client: client.services.list(chosen_services(wanted)))
     show_services(session, found, format_=format_, quiet=quiet, no_trunc=no_trunc)
 
 

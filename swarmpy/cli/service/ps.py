@@ -32,7 +32,7 @@ def ps(session: Session, /, refs: Sequence[str], **view: Any) -> int:
         tasks = await client.tasks.list(TaskFilter(service_ids=tuple(service.id for service in services)))
         return await Listing.fetch(client, tasks, services), failed
 
-    listing, failed = session.ask(work)
+    listing, failed = session.run(work)
     if listing is not None:
         view["no_trunc"] |= view["quiet"]  # as Docker has it here, and in no other list of tasks
         show_tasks(session, listing, TaskView(**view))

@@ -53,5 +53,4 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
         detach=given.switch("detach"),
         quiet=given.switch("quiet"),
         rollback=rollback,
-        registry=given.any("image", "no-resolve-image", "resolve-image", "with-registry-auth"),
     )

@@ -25,13 +25,11 @@ def send(
     detach: bool,
     quiet: bool = False,
     rollback: bool = False,
-    registry: bool = False,
 ) -> None:
     """Make a change, say it, and unless it is detached wait until the service has converged.
 
     Args:
         said: the line for a person once the manager has taken the change.
-        registry: whether `call` asks for images or credentials, which takes an event loop.
 
     Raises:
         click.Abort: the user stopped waiting; its text says that the change goes on.
@@ -50,10 +48,7 @@ def send(
             await wait(session, client, service, quiet=quiet, rollback=rollback)
 
     try:
-        if detach and not registry:
-            session.ask(work)
-        else:
-            session.run(work)
+        session.run(work)
     except click.Abort:
         if not sent:
             raise

@@ -48,7 +48,6 @@ def deploy_stack(
     desired: Converted,
     desk_of: Callable[[Client], ImageDesk],
     *,
-    at_once: bool,
     prune: bool,
     detach: bool,
     quiet: bool,
@@ -57,7 +56,6 @@ def deploy_stack(
 
     Args:
         desk_of: gives what knows the digests and credentials of images.
-        at_once: whether nothing of it waits, neither for tasks nor for registries.
 
     Raises:
         SwarmError: a step was refused (those before it stay done), or a service will not converge.
@@ -95,7 +93,7 @@ def deploy_stack(
             await print_warnings(session, client, changed)
 
     try:
-        (session.ask if at_once else session.run)(work)
+        session.run(work)
     except click.Abort:
         if not sent:
             raise

@@ -16,7 +16,7 @@ from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.lists import list_options, show_list
 from swarmpy.cli.output.order import natural
 from swarmpy.cli.output.tasks import Listing, TaskView, show_tasks, task_options
-from swarmpy.cli.service.images import ImageDesk, ResolveImage, needs_registry
+from swarmpy.cli.service.images import ImageDesk, ResolveImage
 from swarmpy.cli.session import Session
 from swarmpy.errors import not_found
 from swarmpy.files import is_missing
@@ -93,9 +93,7 @@ def deploy(
     def desk_of(client: Client) -> ImageDesk:
         return ImageDesk(session, client, policy, with_auth=with_auth)
 
-    asks = with_auth or any(needs_registry(service.spec, policy) for service in desired.services)
-    at_once = detach and not asks
-    deploy_stack(session, name, desired, desk_of, at_once=at_once, prune=prune, detach=detach, quiet=quiet)
+    deploy_stack(session, name, desired, desk_of, prune=prune, detach=detach, quiet=quiet)
 
 
 @stack.command()
@@ -164,7 +162,7 @@ def ls(session: Session, format_: str, quiet: bool) -> None:
 
         return await client.services.list(ServiceFilter(labels={STACK_LABEL: ""}))
 
-    counts = Counter(listed.service.stack for listed in session.ask(work))
+    counts = Counter(listed.service.stack for listed in session.run(work))
     rows = [
         {"Name": name, "Services": count, "Orchestrator": "Swarm", "Namespace": ""} for name, count in counts.items()
     ]
@@ -187,7 +185,7 @@ def ps(session: Session, /, name: str, **view: Any) -> None:
         tasks = await client.tasks.list(TaskFilter(service_ids=tuple(service.id for service in services)))
         return await Listing.fetch(client, tasks, services)
 
-    show_tasks(session, session.ask(work), TaskView(**view))
+    show_tasks(session, session.run(work), TaskView(**view))
 
 
 @stack.command()
@@ -203,7 +201,7 @@ def services(session: Session, filters: Sequence[str], format_: str, quiet: bool
 
     wanted = parse_filters(filters, ("id", "name", "label", "mode"))
     selection = chosen_services({**wanted, "stack": (name,)})
-    found = session.ask(lambda client: client.services.list(selection))
+    found = session.run(lambda client: client.services.list(selection))
     if found:
         show_services(session, found, format_=format_, quiet=quiet, no_trunc=no_trunc)
     else:

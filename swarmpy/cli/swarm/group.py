@@ -86,7 +86,7 @@ def init(session: Session, /, **values: Any) -> None:
         return made, (await client.cluster.unlock_keys()).unlock_key if spec.autolock else ""
 
     with session.explaining("Waiting until this node's manager has started: this machine is slow, or busy."):
-        made, first_key = session.ask(work)
+        made, first_key = session.run(work)
     session.echo(f"Swarm initialized: current node ({made.node_id}) is now a manager.\n")
     session.echo(_how_to_join(session.called, NodeRole.WORKER, made.worker_token, made.addr))
     session.echo(
@@ -102,7 +102,7 @@ def _force_new_cluster(session: Session, given: Given) -> None:
         raise usage_error(
             "--force-new-cluster keeps the swarm's settings: give --advertise-addr and --listen-addr with it at most"
         )
-    begun = session.ask(
+    begun = session.run(
         lambda client: client.node.force_new_cluster(
             advertise_addr=given.text("advertise-addr") or "", listen_addr=given.text("listen-addr") or ""
         )
@@ -121,7 +121,7 @@ def join(session: Session, /, remote: str, **values: Any) -> None:
     token = given.text("token")
     if not token:
         raise usage_error("--token is missing: `swarmpy swarm join-token worker` on a manager shows it")
-    joined = session.ask(
+    joined = session.run(
         lambda client: client.node.join(
             _with_port(remote), token, join_addr=given.text("join-addr") or "", **_addresses(given)
         )
@@ -143,7 +143,7 @@ def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
     async def work(client: Client) -> Tokens:
         return await (client.cluster.rotate_join_token(roles[role]) if rotate else client.cluster.join_tokens())
 
-    found = session.ask(work)
+    found = session.run(work)
     token = found.tokens.manager if roles[role] is NodeRole.MANAGER else found.tokens.worker
     if quiet:
         session.echo(token)
@@ -158,7 +158,7 @@ def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
 @click.pass_obj
 def leave(session: Session, force: bool) -> None:
     """Leave the swarm; the tasks on this node stop."""
-    session.ask(lambda client: client.node.leave(force=force))
+    session.run(lambda client: client.node.leave(force=force))
     session.echo("Node left the swarm.")
 
 
@@ -183,7 +183,7 @@ def update(session: Session, /, **values: Any) -> None:
         is_new = spec.autolock and not cluster.spec.autolock
         return (await client.cluster.unlock_keys()).unlock_key if is_new else ""
 
-    new_key = session.ask(work)
+    new_key = session.run(work)
     session.echo("Swarm updated.")
     if new_key:
         show_unlock_key(session, new_key)

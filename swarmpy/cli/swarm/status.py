@@ -40,7 +40,7 @@ def status(session: Session, format_: str) -> None:
     async def work(client: Client) -> Consensus:
         return await client.cluster.consensus()
 
-    found = session.ask(work)
+    found = session.run(work)
     if format_:
         show_objects(session, [_document(found)], format_=format_)
         return

@@ -12,13 +12,13 @@ from swarmpy.errors import precondition
 @click.pass_obj
 def unlock(session: Session) -> None:
     """Unlock this node's manager: asks for the key, or reads it from standard input."""
-    node = session.ask(lambda client: client.node.info())
+    node = session.run(lambda client: client.node.info())
     if not node.cluster_id:
         raise precondition("This node is not part of a swarm")
     if node.state != "locked":
         raise precondition("swarm is not locked")
     unlock_key = _read_key(session)
-    session.ask(lambda client: client.node.unlock(unlock_key))
+    session.run(lambda client: client.node.unlock(unlock_key))
 
 
 def _read_key(session: Session) -> str:
@@ -39,7 +39,7 @@ def _read_key(session: Session) -> str:
 @click.pass_obj
 def unlock_key(session: Session, quiet: bool, rotate: bool) -> None:
     """Show what unlocks managers that are started anew."""
-    keys = session.ask(lambda client: client.cluster.rotate_unlock_key() if rotate else client.cluster.unlock_keys())
+    keys = session.run(lambda client: client.cluster.rotate_unlock_key() if rotate else client.cluster.unlock_keys())
     if not keys.unlock_key and (quiet or not keys.former):
         raise precondition("no unlock key is set")
     if quiet:

@@ -88,7 +88,7 @@ def df(ctx: click.Context, format_: str, verbose: bool) -> None:
             _row("Local Volumes", ((one.size_bytes or 0, bool(one.used_by)) for one in volumes)),
         ]
 
-    show_list(session, COLUMNS, session.ask(work), format_=format_, quiet=False)
+    show_list(session, COLUMNS, session.run(work), format_=format_, quiet=False)
 
 
 def _row(kind: str, found: Iterable[tuple[int, bool]]) -> dict[str, Any]:

@@ -68,7 +68,7 @@ def version(session: Session, format_: str) -> None:
     async def work(client: Client) -> NodeInfo:
         return await client.node.info()
 
-    node = session.ask(work)
+    node = session.run(work)
     described = node.description
     version_there = session.version(described.engine_version)
     if format_:

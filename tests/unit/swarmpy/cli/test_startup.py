@@ -46,15 +46,6 @@ for line in json.loads(sys.argv[2]):
 print(json.dumps(loaded))
 """
 
-CALLS = """
-import importlib, sys
-from swarmpy import frugal
-frugal.be_brief()
-for room in sys.argv[1:]:
-    importlib.import_module(f"swarmpy.client.{room}")
-    print(room, {"asyncio.events", "grpc._cython"} & sys.modules.keys())
-"""
-
 
 def run(program: str, *arguments: str) -> str:
     """Return what a program prints in a process that has loaded nothing else."""
@@ -74,8 +65,3 @@ def test_drawing_alone_loads_rich() -> None:
         "import sys, swarmpy.client, swarmpy.cli.service.wait, swarmpy.cli.stack.deploy; print('rich' in sys.modules)"
     )
     assert loaded == "False\n"
-
-
-def test_calls_that_are_answered_load_neither_grpc_nor_an_event_loop() -> None:
-    rooms = ("client", "containers", "images", "local_networks", "volumes")
-    assert run(CALLS, *rooms).splitlines() == [f"{room} set()" for room in rooms]
