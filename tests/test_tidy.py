@@ -298,6 +298,11 @@ def test_groups_of_failures_are_not_caught_in_parts() -> None:
     assert [relative(path) for path in product if re.search(r"^ *except\*", path.read_text(), re.MULTILINE)] == []
 
 
+def test_long_running_processes_turn_garbage_collection_on_again() -> None:
+    for main in (path for path in LIBRARY if path.name == "__main__.py" and "startup.begin()" in path.read_text()):
+        assert any("startup.finish()" in module.read_text() for module in main.parent.glob("*.py")), relative(main)
+
+
 IGNORE: Final = re.compile(r"#\s*(?:type: ignore|noqa)(?:\[[\w, -]+\]|: ?[A-Z]+\d+(?:, ?[A-Z]+\d+)*)?")
 
 

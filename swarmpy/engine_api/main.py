@@ -14,6 +14,7 @@ from typing import Final
 from aiohttp import web
 
 from swarmpy import log as logging
+from swarmpy import startup
 from swarmpy.client import Client
 from swarmpy.client.paths import Sockets
 from swarmpy.client.paths import sockets as find_sockets
@@ -36,6 +37,7 @@ def main() -> int:
     arguments = options()
 
     async def work() -> None:
+        startup.finish()
         with SupervisorClient(arguments.state_dir / "run" / "supervisor.sock") as supervisor:
             sockets = list(_sockets(supervisor))
         await serve(arguments.state_dir, sockets, IDLE_S)
