@@ -16,7 +16,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import grpc
 
@@ -54,7 +54,7 @@ def ping(socket: str, worker: int) -> None:
     What a virtual machine's host takes (`steal` in /proc/stat) is in the figures all the same.
     """
     longest_s, raised = 0.0, set[int]()
-    call = grpc.insecure_channel(f"unix:{socket}").unary_unary("/swarmpy.Bench/Unimplemented")
+    call: Any = grpc.insecure_channel(f"unix:{socket}").unary_unary("/swarmpy.Bench/Unimplemented")
     while True:
         if os.geteuid() == 0:
             raise_threads(worker, raised)

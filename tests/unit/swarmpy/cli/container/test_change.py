@@ -34,7 +34,7 @@ class Containers:
 class Asking(Session):
     """Asks a node that is a fake."""
 
-    def ask(self, work: Callable[[Client], Coroutine[Any, Any, Any]]) -> Any:
+    def run(self, work: Callable[[Client], Coroutine[Any, Any, Any]]) -> Any:
         return asyncio.run(work(cast(Client, SimpleNamespace(containers=Containers()))))
 
 
