@@ -45,26 +45,28 @@ async def read_blob(
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of a blob from `offset` on. Mirrors are asked first, also for the rest of what another began."""
     what = f"{wanted.digest[:19]}… of {name.familiar()}"
-    places = [*registry.endpoints.mirrors(name.domain), await registry.endpoints.own(name.domain)]
+    mirrors = list(registry.endpoints.mirrors(name.domain))
     hasher = hashlib.new(wanted.digest.partition(":")[0]) if verify and offset == 0 else None
     failures = 0
     while True:
         began = offset
+        # Finding the registry's own endpoint can take a request, which fails where only the mirrors are reachable.
+        endpoint = mirrors[0] if mirrors else await registry.endpoints.own(name.domain)
         try:
             if offset < wanted.size or wanted.size == 0:
-                async with aclosing(_once(registry, places[0], name, wanted, offset, what)) as pieces:
+                async with aclosing(_once(registry, endpoint, name, wanted, offset, what)) as pieces:
                     async for piece in pieces:
                         offset += len(piece)
                         if hasher is not None:
                             hasher.update(piece)
                         yield piece
             if offset < wanted.size:
-                raise truncated(host_of(places[0].base), what, offset, wanted.size)
+                raise truncated(host_of(endpoint.base), what, offset, wanted.size)
             break
         except RegistryError as error:
             failures = 0 if offset - began >= PROGRESS_BYTES else failures + 1
-            if len(places) > 1:
-                registry.endpoints.failed(places.pop(0), error)
+            if mirrors:
+                registry.endpoints.failed(mirrors.pop(0), error)
                 failures = 0
             elif not registry.transport.may_retry(error) or failures >= registry.transport.patience.attempts:
                 raise
@@ -73,7 +75,7 @@ async def read_blob(
     if hasher is not None:
         found = f"{wanted.digest.partition(':')[0]}:{hasher.hexdigest()}"
         if found != wanted.digest:
-            raise lying(host_of(places[0].base), what, wanted.digest, found)
+            raise lying(host_of(endpoint.base), what, wanted.digest, found)
 
 
 async def _once(

@@ -39,6 +39,12 @@ async def test_a_mirror_is_asked_first_and_passed_over_for_what_it_lacks() -> No
         assert registry.asked("manifest") == []
 
 
+async def test_the_registry_is_not_contacted_for_a_blob_that_a_mirror_has():
+    async with mirrored() as (_, registry, asker):
+        assert await read(asker, name_of(registry)) == DATA
+        assert registry.requests == []
+
+
 async def test_a_mirror_that_does_not_answer_is_asked_once() -> None:
     """A task has half a minute for what goes wrong, and a machine that is off takes ten seconds for each question."""
     async with mirrored() as (mirror, registry, asker):
