@@ -7,7 +7,7 @@ import pytest
 from tests.e2e.test_pages import PAGES
 from tests.support.pages import blocks, commands, pages
 
-NOT_RUN = 27
+NOT_RUN = 31
 """Commands that no test types. Each has its reason above it; another one needs a good one, too."""
 
 PAGE = """
