@@ -85,8 +85,7 @@ def affinity_of(view: View, task: Task, *, as_of: float = float("inf")) -> Affin
     claims = sorted(mounts, key=lambda claim: (claim.used_at, claim.id), reverse=True)
     latest = _latest(claims)
     setting = version.task.placement.volume_affinity
-    service = view.get(SERVICES, task.service_id)
-    is_single = service is not None and service.spec.mode.replicas <= 1
+    is_single = _is_single(view, task)
     # Until all managers are upgraded a waiting task could not be released, so none is made to wait.
     can_bind = can_store_claims(view)
 
@@ -129,12 +128,19 @@ def is_orphaned(view: View, claim: VolumeClaim) -> bool:
     return not view.count(SERVICES, "name", claim.service)
 
 
+def _is_single(view: View, task: Task) -> bool:
+    service = view.get(SERVICES, task.service_id)
+    return service is not None and max(service.spec.mode.replicas, service.spec.mode.total_completions) <= 1
+
+
 def _relevant_claims(view: View, task: Task, version: ServiceVersion, as_of: float) -> dict[VolumeClaim, Mount]:
     """Return the claims on sources that the task mounts, each with its mount.
 
-    A slot without a claim on a volume inherits those of removed services, so a renamed service finds its data.
+    A slot without a claim on a volume inherits those of removed services, so a renamed service finds its data. A
+    single replica also inherits those of its service's other slots, as it may have had another number.
     """
-    own = {claim.id: claim for claim in view.find(VOLUME_CLAIMS, "slot", slot_key(version.name.casefold(), task.slot))}
+    service = version.name.casefold()
+    own = {claim.id: claim for claim in view.find(VOLUME_CLAIMS, "slot", slot_key(service, task.slot))}
     for earlier in view.find(TASKS, "place", task.place_key):
         for claim in implied_claims(view, earlier) if earlier.created_at < as_of else ():
             if claim.id not in own or own[claim.id].used_at < claim.used_at:
@@ -149,7 +155,10 @@ def _relevant_claims(view: View, task: Task, version: ServiceVersion, as_of: flo
     for source, mount in _sources(version, task, Node(id="")).items():
         if source not in claimed and mount.type is MountType.VOLUME:
             others = view.find(VOLUME_CLAIMS, "source", slot_key(source, task.slot))
-            found.update((claim, mount) for claim in others if not claim.is_void and is_orphaned(view, claim))
+            inherited = [claim for claim in others if is_orphaned(view, claim)]
+            if not inherited and _is_single(view, task):
+                inherited = [c for c in view.find(VOLUME_CLAIMS, "service", service) if c.source == source]
+            found.update((claim, mount) for claim in inherited if not claim.is_void)
     return found
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from swarmpy.errors import precondition
@@ -12,6 +14,8 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volume_affinity import affinity_of
 from swarmpy.model import features
 from swarmpy.model.states import TaskState
+
+_MAX_CHANGES: Final = 200
 
 
 def release(ref: str, slot: int, tx: Transaction) -> list[int]:
@@ -28,10 +32,12 @@ def release(ref: str, slot: int, tx: Transaction) -> list[int]:
     tasks = tx.find(TASKS, "service_id", service.id)
     pending = [task for task in tasks if task.is_wanted and task.state is TaskState.PENDING and slot in (0, task.slot)]
     released: list[int] = []
+    changes = 0
     for task in sorted(pending, key=lambda task: task.slot):
-        if tx.is_full:
+        binding = affinity_of(tx, task).binding[:_MAX_CHANGES]
+        changes += len(binding)
+        if tx.is_full or changes > _MAX_CHANGES:
             break
-        binding = affinity_of(tx, task).binding
         for claim in binding:
             stored = tx.get(VOLUME_CLAIMS, claim.id)
             changed = msgspec.structs.replace(claim, is_released=True, version=stored.version if stored else 0)

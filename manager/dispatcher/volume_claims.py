@@ -24,7 +24,10 @@ from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim, slot_key
 
 MAX_ORPHANS_PER_NODE: Final = 1000
-"""How many claims of removed services are kept for one node. Those on directories go first, then the oldest."""
+"""How many claims of removed services, and on directories of deleted tasks, are kept for one node.
+
+Those on directories go first, then the oldest.
+"""
 
 _TASKS_PER_PASS: Final = 200
 
@@ -194,7 +197,12 @@ def _obsolete(view: View, node_id: str) -> Sequence[VolumeClaim]:
     void = [claim for claim in claims if claim.is_void and view.get(TASKS, claim.task_id) is None]
     if len(claims) <= MAX_ORPHANS_PER_NODE:
         return void
-    orphans = [claim for claim in claims if not claim.is_void and is_orphaned(view, claim)]
+    orphans = [
+        claim
+        for claim in claims
+        if not claim.is_void
+        and (is_orphaned(view, claim) or (claim.is_directory and view.get(TASKS, claim.task_id) is None))
+    ]
     orphans.sort(key=lambda claim: (not claim.is_directory, claim.used_at))
     return void + orphans[:-MAX_ORPHANS_PER_NODE]
 

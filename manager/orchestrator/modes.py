@@ -14,7 +14,7 @@ from swarmpy.model.job import Run
 from swarmpy.model.mounts import is_per_slot, local_mounts
 from swarmpy.model.place import Place
 from swarmpy.model.service import Service
-from swarmpy.model.states import ModeKind, MountType, RunState, TaskState
+from swarmpy.model.states import ModeKind, MountType, RunState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import HELD, LEFT, Want, Wish, wish_for_node
 
@@ -59,7 +59,8 @@ def _surplus(context: ServiceContext, slots: Slots, used: Sequence[Place]) -> li
     if excess <= 0:
         return []
     volumes = [mount for mount in local_mounts(spec.task) if mount.type is MountType.VOLUME]
-    if any(map(is_per_slot, volumes)):
+    is_required = spec.task.placement.volume_affinity is VolumeAffinity.REQUIRE
+    if any(is_required or is_per_slot(mount) for mount in volumes):
         return list(reversed(used[-excess:]))
     labels = [key for key in map(spread_key, spec.task.placement.preferences) if key]
     groups: dict[Place, tuple[str, ...]] = {}

@@ -28,7 +28,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import CompactedError, Watch
-from swarmpy.manager.update_policy import policy
+from swarmpy.manager.update_policy import PAUSED, policy
 from swarmpy.manager.volume_affinity import Affinity, affinity_of, can_store_claims, has_affinity
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
@@ -82,7 +82,7 @@ class Scheduler:
     async def run(self) -> None:
         """Schedule until cancelled."""
         while True:
-            with self._store.watch(NODES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS) as watch:
+            with self._store.watch(NODES, SERVICES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS) as watch:
                 self._start_over()
                 try:
                     while True:
@@ -153,6 +153,9 @@ class Scheduler:
             self._take_task(task_change)
         # A claim that was released, or whose volume is gone, no longer keeps a task waiting.
         self._room_appeared |= any(change.before is not None for change in commit.of(VOLUME_CLAIMS))
+        # Nor does capacity that a paused update will not free.
+        services = (change.after for change in commit.of(SERVICES) if change.after is not None)
+        self._room_appeared |= any(service.update_status.state in PAUSED for service in services)
 
     def _take_task(self, change: Change[Task]) -> None:
         before, after = change.before, change.after

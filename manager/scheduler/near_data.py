@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from swarmpy.manager.scheduler.filters import Demand, why_not
 from swarmpy.manager.scheduler.nodes import Fleet, Need, NodeInfo
 from swarmpy.manager.scheduler.place import Placement
-from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import View
+from swarmpy.manager.update_policy import PAUSED
 from swarmpy.manager.volume_affinity import Affinity
-from swarmpy.model.states import Availability, NodeState
+from swarmpy.model.states import Availability, NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
 
@@ -30,13 +31,13 @@ def place_near_data(
     for task in tasks:
         affinity, obstacle = affinities[task.id], ""
         for node_id in affinity.node_ids:
-            obstacle = nodes.try_to_assign(task, node_id)
-            if not obstacle:
+            claims = [claim for claim in affinity.claims if claim.node_id == node_id]
+            is_in_use = nodes.last_writer_is_stopping(task, claims)
+            if not is_in_use and not (obstacle := nodes.try_to_assign(task, node_id)):
                 chosen[task.id] = node_id
                 break
-            if nodes.will_have_room(task, node_id):
-                claim = next(claim for claim in affinity.claims if claim.node_id == node_id)
-                waiting[f"{_waits_for(claim)}: other tasks there are stopping"].append(task.id)
+            if is_in_use or nodes.will_have_room(task, node_id):
+                waiting[f"{_waits_for(claims[0])}: other tasks there are stopping"].append(task.id)
                 break
         else:
             if affinity.binding:
@@ -88,15 +89,34 @@ class _Nodes:
         freed = self._needs((*self._predecessors(task), *outgoing), node_id)
         return why_not(self._demand, self._without(node_id, freed)) is None
 
+    def last_writer_is_stopping(self, task: Task, claims: Sequence[VolumeClaim]) -> bool:
+        """Return whether a stop-first task would start beside the task that last wrote to its data on one node.
+
+        The orchestrator orders the tasks of a slot, but not those of a renamed service, nor one that it gave up while
+        its node was down.
+        """
+        info = self._fleet.nodes.get(claims[0].node_id)
+        if self._demand.is_start_first or info is None or _state_of(info):
+            return False
+        writers = (self._view.get(TASKS, claim.task_id) for claim in claims)
+        return any(
+            writer.service_id != task.service_id or (task.desired_state is TaskState.RUNNING and not writer.is_wanted)
+            for writer in writers
+            if writer is not None and writer.occupies_node
+        )
+
     def _predecessors(self, task: Task) -> list[Task]:
         return [other for other in self._view.find(TASKS, "place", task.place_key) if other.id != task.id]
 
     def _is_outgoing(self, task: Task) -> bool:
-        """Return whether a task is stopping, or has a successor with a node."""
+        """Return whether a task is stopping, or has a successor with a node in an update that is not paused."""
         if not task.occupies_node:
             return False
+        service = self._view.get(SERVICES, task.service_id)
+        if service is None or not task.is_wanted:
+            return True
         others = self._view.find(TASKS, "place", task.place_key)
-        return not task.is_wanted or any(
+        return service.update_status.state not in PAUSED and any(
             other.is_wanted and other.node_id and other.created_at > task.created_at for other in others
         )
 

@@ -57,7 +57,7 @@ async def _follow(volumes: Volumes, events: Events, since: float, report: Report
     report(frozenset(names))
     async with aclosing(events.follow(since, 0.0)) as changes:
         async for event in changes:
-            if event.kind != "volume" or event.action not in ("create", "destroy"):
+            if event.kind != "volume" or event.action not in ("create", "update", "destroy"):
                 continue
             if await asyncio.to_thread(_is_local, volumes, event.id) != (event.id in names):
                 names ^= {event.id}

@@ -164,7 +164,9 @@ class Volumes:
     def set_options(self, name: str, options: Mapping[str, str]) -> Volume:
         """Replace a volume's options. One that had none must be empty."""
         with self._writing:
-            return self._write(self.get(name).with_options(options))
+            changed = self._write(self.get(name).with_options(options))
+        self.on_change("update", name, LOCAL)
+        return changed
 
     def share(self, name: str) -> None:
         """Make an anonymous volume outlive its task, unless it is gone already."""

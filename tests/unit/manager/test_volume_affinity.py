@@ -21,6 +21,7 @@ from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.required_levels import required_levels
 from swarmpy.model.spec import Mount, Placement, Resources, UpdateConfig
 from swarmpy.model.states import Availability, MountType, NodeState, TaskState, UpdateOrder, VolumeAffinity
+from swarmpy.model.volume_claim import VolumeClaim
 from tests.support.clock import FakeClock
 from tests.support.cluster import Does, FakeCluster, leading, random_source, service_spec
 from tests.support.store import put, running_store
@@ -308,3 +309,67 @@ async def test_existing_services_get_affinity_during_an_upgrade():
 def test_an_explicit_affinity_needs_upgraded_managers():
     assert max(level for _, level in required_levels(database(volume_affinity=VolumeAffinity.REQUIRE))) == 7
     assert not [level for _, level in required_levels(database(PER_SLOT)) if level > 6]
+
+
+async def test_a_renamed_service_waits_for_the_old_task_on_its_volume():
+    async with three_nodes() as swarm:
+        await swarm.deploy(database())
+        swarm.workers.script = lambda task: Does.HANG_ON_STOP
+        await swarm.remove("db")
+        await swarm.deploy(database(name="pg"))
+        assert swarm.newest("pg").pending_reason.endswith("(volume db): other tasks there are stopping")
+        swarm.workers.script = lambda task: Does.SERVE
+        await swarm.settle()
+        assert swarm.nodes("pg") == ["a"]
+
+
+async def test_a_node_that_returns_gets_the_successor_only_after_its_old_task_has_stopped():
+    async with three_nodes() as swarm:
+        await swarm.deploy(database(PER_SLOT))
+        await swarm.set_node("a", state=NodeState.DOWN)
+        swarm.workers.script = lambda task: Does.HANG_ON_STOP
+        await swarm.set_node("a", state=NodeState.READY)
+        assert swarm.newest().state is TaskState.PENDING
+        swarm.workers.script = lambda task: Does.SERVE
+        await swarm.settle()
+        assert swarm.nodes() == ["a"]
+
+
+async def test_a_single_replica_finds_the_data_that_it_had_under_another_slot_number():
+    async with three_nodes() as swarm:
+        claim = VolumeClaim(id="db/2/c/db", service="db", slot=2, source="db", node_id="c", node_name="c")
+        await put(swarm.store, VOLUME_CLAIMS, claim)
+        await swarm.deploy(database())
+        assert swarm.nodes() == ["c"]
+
+
+async def test_scaling_down_keeps_a_low_slot_that_waits_for_its_node():
+    async with three_nodes() as swarm:
+        spec = partial(database, volume_affinity=VolumeAffinity.REQUIRE)
+        await swarm.deploy(spec(replicas=2))
+        await swarm.set_node("a", availability=Availability.DRAIN)
+        await swarm.deploy(spec(replicas=1))
+        assert {task.slot for task in swarm.tasks("db")} == {1}
+
+
+async def test_claims_on_directories_that_a_service_no_longer_mounts_are_bounded(monkeypatch):
+    monkeypatch.setattr(volume_claims, "MAX_ORPHANS_PER_NODE", 2)
+    async with three_nodes() as swarm:
+        for number in range(8):
+            await swarm.deploy(database(f"/releases/{number}", constraints=("node.id==a",)))
+        assert [source for source, _ in swarm.claims()] == [f"/releases/{number}" for number in range(4, 8)]
+
+
+async def test_a_task_does_not_wait_for_capacity_that_a_paused_update_holds():
+    async with three_nodes() as swarm:
+        await start_on_c(swarm, database(memory=40))
+        await swarm.deploy(database(replicas=0, memory=40))
+        other = partial(database, "x", name="other", memory=40, constraints=("node.id==c",))
+        await swarm.deploy(other(order=UpdateOrder.START_FIRST))
+        swarm.workers.script = lambda task: Does.NEVER_READY if task.service_id == "other" else Does.SERVE
+        await swarm.deploy(other(order=UpdateOrder.START_FIRST, image="db:2"))
+        await swarm.deploy(database(memory=40))
+        assert swarm.newest().state is TaskState.PENDING
+        await swarm.clock.advance(700)
+        await swarm.settle()
+        assert swarm.newest().volume_warning == "its data is on node c (volume db)"
