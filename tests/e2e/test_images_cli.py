@@ -201,7 +201,8 @@ async def test_a_volume_with_options_is_mounted_while_containers_run(
     await node.cli("start", "user")
     assert is_mounted(document["Mountpoint"])
     await node.cli("rm", "-f", "user")
-    assert "disk" in (await node.cli("volume", "prune", "-f", "--filter", "all=1")).out
+    assert "disk" not in (await node.cli("volume", "prune", "-f", "--filter", "all=1")).out, "as in Docker"
+    await node.cli("volume", "rm", "disk")
     assert (tmp_path / "file").read_text() == "kept\n"
 
     mount = "type=volume,src=none,dst=/d,volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/no/such"

@@ -104,7 +104,8 @@ def check_vips(kernel: FakeNetfilter, wanted: dict[IPv4Address, set[IPv4Address]
     assert verdicts == {
         vip: Verdict(Outcome.GOTO, chain(vip)) if backends else REFUSED for vip, backends in wanted.items()
     }
-    assert set(table.chains) == {"output", "refuse", *(chain(vip) for vip, backends in wanted.items() if backends)}
+    of_vips = {chain(vip) for vip, backends in wanted.items() if backends}
+    assert set(table.chains) == {"output", "ports", "refuse", *of_vips}
     assert len(table.sets[BACKENDS]) == sum(map(len, wanted.values()))
     for vip, expected in wanted.items():
         numbered = [table.sets[BACKENDS][vip.packed + native(place)].value for place in range(len(expected))]
