@@ -31,6 +31,8 @@ async def _stat(call: Call) -> str:
     path = call.query("path")
     if not path:
         raise ApiError(400, "bad parameter: path cannot be empty")
+    if "\0" in path:
+        raise ApiError(400, "bad parameter: path cannot contain a NUL character")
     try:
         found = await call.client.containers.stat(await call.container(), path)
     except SwarmError as error:
@@ -69,6 +71,8 @@ async def write(call: Call) -> web.Response:
     """Unpack an archive with its own owners, or with `copyUIDGID` as the container's user."""
     if not call.query("path"):
         raise ApiError(400, "bad parameter: path cannot be empty")
+    if "\0" in path:
+        raise ApiError(400, "bad parameter: path cannot contain a NUL character")
     pieces = unpacked(call.request.content.iter_chunked(256 * 1024))
     replace, as_user = not call.switch("noOverwriteDirNonDir"), call.switch("copyUIDGID")
     container = await call.container()
