@@ -26,13 +26,18 @@ async def stat(call: Call) -> web.Response:
     return web.Response(headers={STAT_HEADER: await _stat(call)})
 
 
-async def _stat(call: Call) -> str:
-    """Return what the path is, in the form of the header."""
+def _path(call: Call) -> str:
     path = call.query("path")
     if not path:
         raise ApiError(400, "bad parameter: path cannot be empty")
     if "\0" in path:
         raise ApiError(400, "bad parameter: path cannot contain a NUL character")
+    return path
+
+
+async def _stat(call: Call) -> str:
+    """Return what the path is, in the form of the header."""
+    path = _path(call)
     try:
         found = await call.client.containers.stat(await call.container(), path)
     except SwarmError as error:
@@ -69,14 +74,9 @@ async def export(call: Call) -> web.StreamResponse:
 
 async def write(call: Call) -> web.Response:
     """Unpack an archive with its own owners, or with `copyUIDGID` as the container's user."""
-    if not call.query("path"):
-        raise ApiError(400, "bad parameter: path cannot be empty")
-    if "\0" in path:
-        raise ApiError(400, "bad parameter: path cannot contain a NUL character")
+    path = _path(call)
     pieces = unpacked(call.request.content.iter_chunked(256 * 1024))
     replace, as_user = not call.switch("noOverwriteDirNonDir"), call.switch("copyUIDGID")
     container = await call.container()
-    await call.client.containers.copy_in(
-        container, call.query("path"), pieces, owners=True, replace=replace, as_user=as_user
-    )
+    await call.client.containers.copy_in(container, path, pieces, owners=True, replace=replace, as_user=as_user)
     return done(200)
