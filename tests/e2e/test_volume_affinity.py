@@ -38,7 +38,8 @@ UNTIL_STOPPED = "trap 'sleep 0.5; echo down >> /d/log; exit 0' TERM; echo up >> 
 def redis_image():
     """Return an image with this machine's Redis and the libraries that it loads."""
     programs = [Path("/usr/bin/redis-server"), Path("/usr/bin/redis-cli")]
-    linked = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=True).stdout
+    trace = {"LD_TRACE_LOADED_OBJECTS": "1"}  # what ldd does
+    linked = "".join(subprocess.check_output([program], env=trace, text=True) for program in programs)
     libraries = {Path(path) for path in re.findall(r"(/\S+) \(0x", linked)}
     files = [Entry(str(path).lstrip("/"), path.read_bytes(), 0o755) for path in (*programs, *sorted(libraries))]
     return busybox_image(files=files, env=("PATH=/bin:/usr/bin",))
