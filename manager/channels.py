@@ -1,4 +1,4 @@
-"""Connections to other managers: one for each address, made when it is first asked for."""
+"""Cache of gRPC channels to other managers: one per address, opened on first use."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MOST: Final = 16
 
 
 class Channels:
-    """Keeps the connections that were used last; those beyond `MOST` are let go with the last of them at the end."""
+    """LRU cache of up to `MOST` channels. Evicted channels stay open until the `kept` block ends."""
 
     def __init__(self, identity: Callable[[], Identity]) -> None:
         self._identity = identity
@@ -37,7 +37,7 @@ class Channels:
         """Return the connection to the manager at `address` (host:port)."""
         identity = self._identity()
         if identity is not self._made_as:
-            self._open.clear()  # those would show a certificate that ends soon when they connect again
+            self._open.clear()  # the cached channels would reconnect with the old certificate, which expires soon
             self._made_as = identity
         channel = self._open.get(address)
         if channel is None:
@@ -49,7 +49,7 @@ class Channels:
         return channel
 
     async def ask_consensus(self, address: str, timeout_s: float) -> pb.GetConsensusResponse:
-        """Ask the manager at `address` how the managers agree."""
+        """Query the manager at `address` for its Raft status."""
         stub = control_pb2_grpc.ControlStub(self.to(address))
         try:
             answer: pb.GetConsensusResponse = await stub.GetConsensus(pb.GetConsensusRequest(), timeout=timeout_s)

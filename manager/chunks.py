@@ -1,4 +1,4 @@
-"""Bytes in pieces, as snapshots are read and written."""
+"""Iteration over the byte chunks in which snapshots are read and written."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Iterable
 
 
 async def in_turns(chunks: Iterable[bytes] | AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-    """Yield chunks of either kind."""
+    """Yield the chunks of a synchronous or asynchronous iterable."""
     if isinstance(chunks, AsyncIterable):
         async for chunk in chunks:
             yield chunk

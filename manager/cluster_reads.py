@@ -15,7 +15,7 @@ from swarmpy.rpc.reads import READS
 
 
 class Blanking(grpc.aio.ServerInterceptor):
-    """Stands between what authorises a call and its handler."""
+    """Interceptor that redacts responses to workers. It runs after authorization and before the handler."""
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
         """Return the handler of `details.method`, wrapped if workers may call it."""
@@ -25,7 +25,7 @@ class Blanking(grpc.aio.ServerInterceptor):
 
         async def call(request: Any, context: Any) -> Any:
             if "page" in request.DESCRIPTOR.fields_by_name:
-                # Nobody could blank packed rows, least of all a manager of an earlier release that passes them on.
+                # Packed rows cannot be redacted, especially by an older manager that only relays them.
                 request.page.ClearField("packed")
             answer = await handler.unary_unary(request, context)
             return without_values(answer) if peer_name(context).role is NodeRole.WORKER else answer
@@ -70,11 +70,13 @@ _VISIBLE: Final[Mapping[str, str]] = {
     "Ulimit": "name",
     "UnservedPort": "address reason",
 }
-"""The texts and maps that workers see, by message. Numbers, enums and booleans are always visible."""
+"""The string and map fields that workers may see, by message type. Numbers, enums and booleans are always visible."""
 
 
 def without_values(answer: Message) -> Message:
-    """Return a copy of a response with only the allowed texts; environment variables and options keep their names."""
+    """Return a copy of a response with disallowed strings cleared. Environment variables and
+    options keep their names.
+    """
     blanked = type(answer)()
     blanked.CopyFrom(answer)
     blanked.DiscardUnknownFields()

@@ -1,9 +1,9 @@
-"""Keeps the log short: a snapshot of the store after so many entries, or so many bytes of them.
+"""Raft log compaction: snapshots the store after a set number of entries or bytes.
 
-Runs on every manager, leader or not. Bytes count because an entry holds up to 200 changes: it is they that a restarted
-manager has to apply again before it answers.
+Runs on every manager, not only the leader. Bytes count because an entry holds up to 200 changes, and a restarted
+manager must replay all of them before it serves requests.
 
-A manager whose state cannot be saved goes on serving it: its log grows until the disk is full, and refuses writes then.
+A manager that cannot save a snapshot keeps serving. Its log grows until the disk is full, and then it rejects writes.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ LONGEST_LOG_BYTES: Final = 128 * 1024 * 1024
 
 
 class Log(Protocol):
-    """The replicated log as compaction sees it."""
+    """The part of the Raft log interface that compaction needs."""
 
     def status(self) -> Status: ...
 
@@ -37,10 +37,10 @@ class Log(Protocol):
 
 
 class Compaction:
-    """Compares the log's length with the cluster's snapshot interval once a second.
+    """Checks once a second whether the log has outgrown the cluster's snapshot interval or its size limit.
 
-    A log as large as the last snapshot may be kept, up to 128 MiB of it, so that a large store is not written over and
-    over: the entries are in memory, too.
+    The log may grow as large as the last snapshot, so that a large store is not rewritten constantly. The cap is 128
+    MiB, because the entries are also held in memory.
     """
 
     def __init__(self, store: Store, raft: Log, clock: Clock, applied_bytes: Callable[[], int] = lambda: 0) -> None:
@@ -51,11 +51,11 @@ class Compaction:
         self._applied_bytes = applied_bytes
         self._bytes_before = 0
         self.problem = ""
-        """Why no snapshot could be taken the last time; empty where it could."""
+        """The error of the last snapshot attempt; empty if it succeeded."""
         self._snapshot_bytes = 0
 
     async def run(self) -> None:
-        """Take snapshots when they are due, until cancelled; one that fails is tried again later."""
+        """Take snapshots when they are due, until cancelled. A failed snapshot is retried later."""
         while True:
             await self._clock.sleep(CHECK_S)
             if not self._is_due():
@@ -64,7 +64,7 @@ class Compaction:
             try:
                 mark = await self._raft.snapshot(snapshot.index, self._counted(snapshot))
             except SwarmError as error:
-                # A log that has failed ends the manager, but says so itself.
+                # A failed log stops the manager, but that is reported by the log itself.
                 self.problem = error.message
                 log.warning("snapshot_failed", reason=error.message)
                 await self._clock.sleep(RETRY_S)

@@ -1,4 +1,4 @@
-"""What this manager knows of who leads, as the rooms that need no more of Raft see it."""
+"""This manager's view of Raft leadership, for packages that need nothing else from Raft."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from swarmpy.model.node import ManagerStatus
 
 
 class Lead:
-    """Who leads, and where that manager is. Told of every change, in order with what is applied.
+    """Tracks the current leader and its address. Changes arrive in order with the applied log entries.
 
     Args:
         barrier: the log's read barrier.
-        status: the state of this member.
-        addr: `host:port` at which the others are to reach it.
+        status: returns this member's Raft status.
+        addr: this manager's advertised `host:port`.
     """
 
     def __init__(
@@ -29,22 +29,22 @@ class Lead:
         self._callbacks: set[Callable[[], None]] = set()
 
     def set_leadership(self, leadership: Leadership) -> None:
-        """Be told who leads now."""
+        """Record a leadership change and run the callbacks."""
         self._leadership = leadership
         for callback in tuple(self._callbacks):
             callback()
 
     @property
     def is_leader(self) -> bool:
-        """Whether this manager leads, and has applied all that was committed before it did."""
+        """Whether this manager is the leader and has applied everything committed before its term."""
         return self._leadership.is_leader
 
     @property
     def leader_addr(self) -> str:
-        """`host:port` of the manager that leads; empty if nobody does, as far as this one knows."""
+        """`host:port` of the leader; empty if this manager knows of no leader."""
         status = self._status()
         if status.leader_id == status.member_id and not self.is_leader:
-            return ""  # it does not lead yet, or stands still
+            return ""  # not ready to lead yet, or stalled
         leader_id = status.leader_id
         return next((m.addr for m in self._managers() if m.raft_id == leader_id), "") if leader_id else ""
 
@@ -55,7 +55,7 @@ class Lead:
 
     @property
     def unheard(self) -> str:
-        """Why this manager knows nothing, if it has joined and no other one has reached it yet; else empty."""
+        """An error message if this manager has joined but no other manager has contacted it yet; otherwise empty."""
         status = self._status()
         return "" if status.term or status.conf.voters else unreached(self._addr).message
 

@@ -1,6 +1,4 @@
-"""Keeps the garbage collector from going through what was restored at the start, such as a million rows,
-and through the sessions of thousands of nodes again and again.
-"""
+"""Garbage collector tuning: avoids repeated scans of the restored rows and of thousands of node sessions."""
 
 from __future__ import annotations
 
@@ -15,20 +13,21 @@ OBJECTS_A_SESSION: Final = 10
 
 
 def set_aside() -> None:
-    """Collect garbage, and leave out of later collections what lives now.
+    """Collect garbage, then exclude all surviving objects from later collections.
 
-    Once, when what was restored is there: what of it dies later in a cycle is never found. With a million tasks each
-    look at the whole would stop everything for 25 to 50 ms.
+    Call this once, after the store is restored: frozen objects that later become cyclic garbage are never freed.
+    Without it, each full collection would pause the process for 25 to 50 ms at a million tasks.
     """
     gc.collect()
     gc.freeze()
 
 
 async def collect_by_size(sessions: Callable[[], int], clock: Clock) -> None:
-    """Collect the more rarely the more sessions there are, until cancelled.
+    """Scale the garbage collection threshold with the number of sessions, until cancelled.
 
-    Each waits with a few objects that its next message replaces. They outlive the usual collections of young objects,
-    and so bring those of all objects about: with 5,000 sessions every few seconds, each long enough to lose the lead.
+    Each idle session holds a few objects until its next message. They survive young-generation collections and so
+    trigger full ones. With 5,000 sessions that would happen every few seconds, each time long enough to lose
+    leadership.
     """
     usual, *_ = gc.get_threshold()
     try:

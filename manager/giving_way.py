@@ -1,4 +1,4 @@
-"""How a control loop with much to do lets more urgent work go first."""
+"""Callback that lets a busy control loop yield to more urgent work."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
 GiveWay: TypeAlias = Callable[[], Awaitable[None]]
-"""Is awaited before each piece of work, and returns when that may begin."""
+"""Awaited before each unit of work; returns when that work may start."""
 
 
 async def to_nobody() -> None:
-    """Let each piece of work begin at once."""
+    """Return immediately: the default `GiveWay`, which never delays work."""

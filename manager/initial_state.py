@@ -18,20 +18,20 @@ log = structlog.get_logger()
 
 
 class InitialState:
-    """Stores the seed's rows if the store has no cluster yet, then deletes the file.
+    """Stores the seed's rows if the store has no cluster yet, then deletes the seed file.
 
     Args:
-        node_key: opens the file of a node that is locked from the first; else empty.
+        node_key: decrypts the file if the node was created locked; otherwise empty.
     """
 
     def __init__(self, store: Store, path: Path, node_key: bytes = b"") -> None:
         self._store, self._path, self._node_key = store, path, node_key
 
     async def run(self) -> None:
-        """Sow, once.
+        """Store the seed's rows, once.
 
         Raises:
-            SwarmError: CORRUPT or NOT_FOUND, there is neither a cluster in the store nor a seed to make it from.
+            SwarmError: CORRUPT or NOT_FOUND, the store has no cluster and the seed file is damaged or missing.
         """
         if not self._store.view().all(CLUSTERS):
             seed = _read(self._path, self._node_key)

@@ -1,4 +1,4 @@
-"""What runs only while this manager leads: the control loops, together or not at all."""
+"""Supervisor of the control loops, which run only on the leader and start and stop together."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ log = structlog.get_logger()
 
 
 class Loop(Protocol):
-    """A control loop: runs until it is cancelled, and fails rather than go on with what it does not understand."""
+    """A control loop. It runs until cancelled, and raises rather than continue in an unexpected state."""
 
     async def run(self) -> None: ...
 
@@ -26,16 +26,16 @@ async def _nobody() -> bool:
 
 
 class Leader:
-    """Starts the loops when leadership comes, ends them when it goes.
+    """Starts the control loops when this manager becomes leader and stops them when it loses leadership.
 
-    The first loop that fails takes all of them down, and this manager hands the lead over; one that has nobody to
-    hand it to fails, unless it is told to try again.
+    If one loop fails, all are stopped and leadership is transferred. If no other manager can take over, the failure is
+    raised, unless `wait` asks for a retry.
 
     Args:
-        prepare: run to its end before the loops, on every taking of the lead.
-        loops: makes fresh loops by name for each term: what they remember belongs to one term.
-        hand_over: gives the lead to another manager; returns whether there is one that can take it.
-        wait: asked where there is none; returns True when the loops are to be tried again here, False if never.
+        prepare: runs to completion before the loops, each time leadership is gained.
+        loops: creates new loops, by name, for each term, because their state is valid for one term only.
+        hand_over: transfers leadership; returns whether another manager can take it.
+        wait: called if no manager can take over; returns True to restart the loops here, False to give up.
     """
 
     def __init__(
@@ -60,12 +60,14 @@ class Leader:
         return self._leadership.term if self._leadership is not None else 0
 
     def set_leadership(self, leadership: Leadership) -> None:
-        """Be told who leads now."""
+        """Record a leadership change."""
         self._leadership = leadership
         self._changed.set()
 
     async def run(self) -> None:
-        """Lead whenever it is our turn. A loop's failure comes out of here if no other manager can lead."""
+        """Run the loops whenever this manager is the leader. Raises a loop's failure if no other
+        manager can take over.
+        """
         while True:
             await self._changed.wait()
             self._changed.clear()
@@ -79,9 +81,9 @@ class Leader:
                         raise
 
     async def _outlive(self, failure: Exception) -> bool:
-        """Return whether this manager can go on without leading."""
+        """Return whether this manager can survive the failure by continuing as a follower."""
         if not self.is_leader:
-            # What failed because the lead was lost has ended with it.
+            # A failure caused by losing leadership needs no further handling.
             log.info("stopped_leading_in_mid_work", reason=str(failure))
             return True
         return await self._hand_over()
@@ -107,16 +109,16 @@ async def _named(name: str, loop: Loop) -> None:
         else:
             log.error("loop_failed", loop=name, exc_info=error)
         if isinstance(error, SwarmError) and error.code is not Code.CORRUPT:
-            # What one loop stumbled on says nothing of this manager's configuration: it may be started again.
+            # A loop's error does not mean that this manager is misconfigured, so the process may be restarted.
             raise SwarmError(Code.INTERNAL, f"the {name} loop failed: {error.message}") from error
         raise
     raise AssertionError(f"the {name} loop returned: it must run until it is cancelled")
 
 
 def _is_of_the_log(error: BaseException) -> bool:
-    """Tell whether a write failed, and that as it does when another manager leads or the disk is full."""
+    """Return whether the error is a write that failed because leadership was lost or the disk is full."""
     if not isinstance(error, SwarmError):
         return False
-    # A transaction that is too large is refused by the same code, for good: that is a loop's bug.
+    # An oversized transaction has the same code but is not retryable: that is a bug in the loop.
     is_full = error.code is Code.RESOURCE_EXHAUSTED and error.retryable
     return is_full or error.code in (Code.NOT_LEADER, Code.UNAVAILABLE)

@@ -1,4 +1,4 @@
-"""What a leader does when one of its control loops has failed: hand the lead over, or wait for disk space."""
+"""Handling of a failed control loop: transfer leadership, or wait for disk space."""
 
 from __future__ import annotations
 
@@ -17,27 +17,29 @@ PAUSE_S: Final = 2.0
 
 
 class Log(Protocol):
-    """The replicated log as a leader sees it that has failed."""
+    """The part of the Raft log interface that `LeaderFailure` needs."""
 
     def status(self) -> Status: ...
 
     async def transfer(self) -> None:
-        """Hand the lead to another member; raises SwarmError if none takes it."""
+        """Transfer leadership to another member. Raises SwarmError if none takes over."""
 
     async def resign(self) -> None: ...
 
 
 class LeaderFailure:
-    """Another manager leads on; where there is none, a log without room for what the loops write is waited for."""
+    """Transfers leadership after a loop fails. If no manager can take over and the log is full,
+    waits for disk space.
+    """
 
     def __init__(self, raft: Log, clock: Clock) -> None:
         self._raft, self._clock = raft, clock
 
     async def hand_over(self) -> bool:
-        """Give the lead to another manager, if there is one that is there."""
+        """Give up leadership if another voter is active; return whether this manager is no longer to lead."""
         status = self._raft.status()
         if status.role is not Role.LEADER:
-            return True  # it is lost already, and the word of it on its way
+            return True  # leadership is already lost; the notification is on its way
         if not (active_of(status) & frozenset(status.conf.voters)) - {status.member_id}:
             return False
         try:
@@ -48,7 +50,7 @@ class LeaderFailure:
         return True
 
     async def wait_for_room(self) -> bool:
-        """Return, after a pause, whether the log takes no writes: this manager serves reads until it does."""
+        """Return whether the log is full, pausing first if it is. The manager still serves reads meanwhile."""
         reason = self._raft.status().log_full
         if reason is not None:
             log.warning("leading_without_writes", reason=reason)

@@ -1,6 +1,6 @@
-"""Has what this manager keeps on disk locked while the cluster's managers are, and waits for the key at a start.
+"""Autolock: encrypts this manager's on-disk keys when the cluster is locked, and waits for unlocking at startup.
 
-The node's key is the worker's to make; swarmpyd keeps it in memory. See `swarmpy.security.node_key`.
+The worker process generates the node key, and swarmpyd keeps it in memory. See `swarmpy.security.node_key`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LOOK_S: Final = 0.25
 
 
 async def unlocked(state_dir: Path, identity: Identity, clock: Clock) -> tuple[Identity, bytes]:
-    """Return the identity with its key, and the node's key; waits while the node is locked."""
+    """Wait until the node is unlocked; return the decrypted identity and the node key."""
     is_said = False
     while identity.is_locked:
         key = await node_key.find(state_dir, identity.node_id)
@@ -41,11 +41,11 @@ async def unlocked(state_dir: Path, identity: Identity, clock: Clock) -> tuple[I
 
 
 class ManagerLock:
-    """Seals the key of the log by the node's key, once the cluster's managers are to be locked.
+    """Encrypts the Raft log's key with the node key once the cluster has autolock enabled.
 
     Args:
-        key_path: the file with the key of the log.
-        key: the node's key, if this manager began with one.
+        key_path: the file that holds the log's key.
+        key: the node key, if this manager started with one.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class ManagerLock:
         self.node_key = key
 
     async def run(self) -> None:
-        """Follow the cluster's settings until cancelled."""
+        """Watch the cluster's autolock setting until cancelled."""
         while True:
             with self._store.watch(CLUSTERS) as watch:
                 try:

@@ -1,4 +1,4 @@
-"""The manager process: arguments, identity, lock, and then the manager."""
+"""Entry point of the manager process: parses arguments, loads and unlocks the identity, and runs the manager."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def main() -> int:
         if identity is None:
             raise SwarmError(Code.FAILED_PRECONDITION, "this node is in no cluster, so it cannot be a manager")
         identity, node_key = await unlocked(state_dir, identity, SystemClock())
-        # The worker finds out the same and stores it, sooner or later than this.
+        # The worker computes and stores the same address, but may not have done so yet.
         identity = identities.at_address(identity, arguments.addr)
         settings = Settings(
             state_dir=state_dir,
@@ -47,5 +47,5 @@ def main() -> int:
             await serve_manager(settings, SystemClock())
 
     logging.configure("manager")
-    leave_memory_out()  # secrets
+    leave_memory_out()  # keep secrets out of core dumps
     return run("manager", state_dir, serve)

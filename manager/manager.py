@@ -1,4 +1,4 @@
-"""The manager, put together: log, store, servers and, while it leads, the control loops."""
+"""Composition root of the manager: the Raft log, the store, the servers and, on the leader, the control loops."""
 
 from __future__ import annotations
 
@@ -108,9 +108,10 @@ ADMIT_WITHIN_S: Final = 12.0
 
 @dataclass(frozen=True)
 class Settings:
-    """Where a manager lives. `listen` and `advertise` are of the control port; `open_files` is the process's limit.
+    """A manager's configuration.
 
-    `node_key` seals its keys on disk, if the node is locked.
+    `listen` and `advertise` are addresses of the control port. `open_files` is the process's file descriptor limit.
+    `node_key` encrypts the keys on disk if the node is locked.
     """
 
     state_dir: Path
@@ -132,7 +133,7 @@ class Settings:
 
 
 async def serve(settings: Settings, clock: Clock, random_bytes: RandomBytes = os.urandom) -> None:
-    """Take this manager's place in the group, and be a manager until cancelled.
+    """Join or rejoin the Raft group, then run the manager until cancelled.
 
     Raises:
         SwarmError: as `recover`, `find_or_join` and `Manager.run`.
@@ -145,7 +146,9 @@ async def serve(settings: Settings, clock: Clock, random_bytes: RandomBytes = os
 
 
 class Manager:
-    """One manager with its place in the group. `run` serves until cancelled or what it cannot do without fails."""
+    """A manager that is a member of the Raft group. `run` serves until cancelled or until an
+    essential component fails.
+    """
 
     def __init__(
         self,
@@ -197,9 +200,9 @@ class Manager:
             lambda: self._compaction.problem,
             lambda: self._lead.unheard,
         )
-        self._members_lock = asyncio.Lock()  # Raft makes one change of the members at a time
+        self._members_lock = asyncio.Lock()  # Raft allows one membership change at a time
         self._placement = Placement(self._store, self._raft, clock, self._members_lock)
-        self._scheduler: Scheduler | None = None  # of this term, or of the last one that this manager led in
+        self._scheduler: Scheduler | None = None  # of the current term, or the last one that this manager led
         way_out = LeaderFailure(self._raft, clock)
         self._leader = Leader(self._sowing, self._loops, way_out.hand_over, way_out.wait_for_room)
 
@@ -207,10 +210,10 @@ class Manager:
         """Serve until cancelled.
 
         Raises:
-            SwarmError: the log cannot be opened, a port cannot be had, or the log failed.
+            SwarmError: the log cannot be opened, a port cannot be bound, or the log failed.
         """
         await self._raft.start()
-        garbage.set_aside()  # what was restored stays
+        garbage.set_aside()  # the restored rows are long-lived
         try:
             async with AsyncExitStack() as stack, asyncio.TaskGroup() as group:
                 await stack.enter_async_context(self._channels.kept())
@@ -228,11 +231,12 @@ class Manager:
                 bootstrap_server = BootstrapServer(self._authority.root, self._admit, self._clock)
                 joining = bootstrap_address(self._settings.listen)
                 await stack.enter_async_context(bootstrap_server.serve(self._live.current, joining))
-                # Behind the other port: a manager that others can reach may get a vote, and must not fail any more.
+                # After the bootstrap port: once reachable, this manager may become a voter, so startup must not fail
+                # later.
                 await stack.enter_async_context(self._serve_network())
                 group.create_task(self._lag.measure())
                 await stack.enter_async_context(serve_metrics(self._figures, self._settings.metrics))
-                # Last: who asks here is told that the manager serves, so every port must have been had by then.
+                # Last: health checks on this socket report the manager as serving, so all ports must be bound by now.
                 await stack.enter_async_context(self._serve_local())
                 log.info("manager_serves", address=self._address, cluster=self._settings.identity.cluster_id)
                 await asyncio.get_running_loop().create_future()
@@ -262,7 +266,7 @@ class Manager:
         self._leader.set_leadership(leadership)
 
     async def _admit(self, request: node_pb2.IssueCertificateRequest) -> node_pb2.IssueCertificateResponse:
-        """Take a node in that came to this manager's bootstrap port: only the leader can."""
+        """Admit a node that contacted this manager's bootstrap port, forwarding the request to the leader if needed."""
 
         async def ask_leader(channel: grpc.aio.Channel, left_s: float) -> node_pb2.IssueCertificateResponse:
             stub = membership_pb2_grpc.MembershipStub(channel)
@@ -303,13 +307,13 @@ class Manager:
 
     @asynccontextmanager
     async def _serve_local(self) -> AsyncIterator[None]:
-        """Serve the user's API on a socket that file mode protects."""
+        """Serve the control API on a Unix socket protected by file permissions."""
         path = self._settings.control_socket
         path.unlink(missing_ok=True)
         server = grpc.aio.server(interceptors=(Boundary(), self._relay()), options=SERVER)
         self._add_control(server)
         events_pb2_grpc.add_EventHistoryServicer_to_server(self._events, server)
-        # Managers whose certificates have run out cannot talk to each other: each renews its own by what it has stored.
+        # Managers with expired certificates cannot reach each other, so each renews its own from its local store.
         renewals = CAServicer(self._authority, lambda _: self._settings.identity.name, _as_stored)
         node_pb2_grpc.add_CAServicer_to_server(renewals, server)
         server.add_insecure_port(f"unix:{path}")
@@ -321,7 +325,7 @@ class Manager:
 
     @asynccontextmanager
     async def _serve_network(self) -> AsyncIterator[None]:
-        """Serve nodes, each named by its certificate."""
+        """Serve the network port, where nodes authenticate with their certificates."""
         identity = self._settings.identity
         reads = read_node_file(self._settings.state_dir).cluster_reads
         admission = Admission(self._store, identity.cluster_id, lambda: self._lead.is_leader, workers_read=reads)
@@ -390,7 +394,8 @@ class Manager:
         return why_not_without(self._raft.status(), node.manager.raft_id, node.name, going)
 
     def _health(self) -> node_pb2.HealthResponse:
-        # The cluster's row is the sign that the first leader has done its first work; a joiner has a vote last.
+        # A nonzero revision shows that the first leader has created the cluster. Becoming a voter is the last step of a
+        # join.
         status, addr = self._raft.status(), self._lead.leader_addr
         return node_pb2.HealthResponse(
             serving=bool(addr) and self._store.revision > 0 and status.member_id in status.conf.voters,
@@ -402,4 +407,4 @@ class Manager:
 
 
 async def _as_stored() -> None:
-    """Take what is stored here for current."""
+    """No-op read barrier: treats the local store as up to date."""

@@ -1,4 +1,4 @@
-"""Which member of the Raft group this manager is: kept on disk, or asked for when it joins."""
+"""This manager's Raft membership record: loaded from disk, or obtained by joining the group."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ FOUNDER: Final = 1
 
 
 class Known(Model, frozen=True):
-    """Another manager, as it was when this one joined: enough to know it by until the rows have come."""
+    """Another manager as it was when this one joined. Identifies the peer until the node rows have been replicated."""
 
     node_id: str
     addr: str
 
 
 class MemberRecord(Model, frozen=True):
-    """What `place.msgpack` holds. `member_id` 0: asked for with `request_id`, and not given yet."""
+    """The contents of `place.msgpack`. `member_id` is 0 while the join request `request_id` is still pending."""
 
     member_id: int = 0
     request_id: str = ""
@@ -61,16 +61,17 @@ async def find_or_join(
     feature_level: int,
     node_key: bytes = b"",
 ) -> tuple[MemberRecord, Sealer]:
-    """Return this manager's record, its log begun, and what the log is encrypted with.
+    """Return this manager's membership record and the log's cipher, joining the group and creating the log if needed.
 
-    A manager whose log is gone asks to join anew, as another member: what the old one has voted for is forgotten.
+    A manager that has lost its log joins again as a new member, because the old member's votes are lost.
 
     Args:
-        directory: the manager's own; made if it is not there.
-        node_key: seals the log's key on a locked node; else empty.
+        directory: the manager's state directory; created if missing.
+        node_key: encrypts the log's key on a locked node; otherwise empty.
 
     Raises:
-        SwarmError: CORRUPT, FAILED_PRECONDITION: what is on disk cannot be used, or the others refuse it.
+        SwarmError: CORRUPT or FAILED_PRECONDITION, the files on disk are unusable or the other managers reject the
+            join.
     """
     place, sealer = _find(directory, identity, random_bytes, node_key)
     if place.member_id:
@@ -89,7 +90,9 @@ async def find_or_join(
 def _find(
     directory: Path, identity: Identity, random_bytes: RandomBytes, node_key: bytes
 ) -> tuple[MemberRecord, Sealer]:
-    """Return the record that is on disk, a founder's log begun; one without a member is still to be asked for."""
+    """Return the stored record and the log's cipher; create the log of a founding manager. Member id 0 means it must
+    join.
+    """
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     path, raft = directory / FILE, directory / LOG
     has_log = storage.exists(OsDisk(), raft)
@@ -98,7 +101,7 @@ def _find(
     key = load_or_make_key(key_file(raft), random_bytes, must_exist=must_exist, node_key=node_key)
     sealer = AesGcm((key,), random_bytes, key_file(raft))
     if has_log:
-        # The first release had no such file, and one manager.
+        # The first release had no member file and supported only one manager.
         return (place if place.member_id else MemberRecord(member_id=FOUNDER)), sealer
     if (directory / SEED_FILE).exists():
         place = MemberRecord(member_id=FOUNDER)

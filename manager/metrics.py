@@ -1,4 +1,4 @@
-"""What a manager shows on /metrics, read from the store and the log when it is asked."""
+"""The manager's Prometheus metrics, read from the store and the Raft log at scrape time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from swarmpy.model.states import word
 
 
 class ManagerCollector(Collector):
-    """Counts objects by state. Asked rarely, so it counts then rather than at every change."""
+    """Counts objects by state. Scrapes are rare, so it counts at scrape time rather than on every change."""
 
     def __init__(self, store: Store, raft: Callable[[], Status], lag: LoopLag) -> None:
         self._store = store
@@ -55,7 +55,7 @@ class ManagerCollector(Collector):
 
 
 def registry(store: Store, raft: Callable[[], Status], lag: LoopLag) -> CollectorRegistry:
-    """Return a registry of its own for this manager."""
+    """Return a new Prometheus registry with this manager's metrics."""
     metrics = CollectorRegistry()
     metrics.register(ManagerCollector(store, raft, lag))
     return metrics

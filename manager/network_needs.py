@@ -1,4 +1,4 @@
-"""What the cluster's networks ask of tasks and nodes: who needs addresses, who can encrypt or put tasks on the LAN."""
+"""Requirements that networks place on tasks and nodes: addresses, encryption support and LAN attachment."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarmpy.model.spec import targets
 
 
 def awaits_allocation(service: Service, version: ServiceVersion) -> bool:
-    """Tell whether a new task needs the allocator: for addresses of its own, or as its service lacks something."""
+    """Return whether a new task must wait for the allocator, for its own addresses or for its service's allocation."""
     joined = (*version.task.networks, *service.spec.task.networks)
     is_answered = service.allocated_for == service.spec.endpoint and not service.endpoint.vips
     return not is_answered or bool(targets(joined))
@@ -22,11 +22,11 @@ def encrypted_networks(view: View) -> frozenset[str]:
 
 
 def network_needs(view: View) -> dict[str, str]:
-    """Return what networks need of the nodes of their tasks, by id; those that need nothing beyond all are left out."""
+    """Return the node capability that each network requires, by network id. Networks that require none are omitted."""
     return {network.id: needed for network in view.all(NETWORKS) if (needed := needed_for(network.spec))}
 
 
 def has_container_on_encrypted(view: View, node_id: str) -> bool:
-    """Tell whether a node has a single container on an encrypted network, running or not."""
+    """Return whether a node has a standalone container, running or not, on an encrypted network."""
     joined = {one.target for row in view.find(ATTACHMENTS, "node_id", node_id) for one in row.networks}
     return any(network is not None and network.spec.is_encrypted for network in (view.get(NETWORKS, n) for n in joined))

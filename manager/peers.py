@@ -1,4 +1,4 @@
-"""Who may call what: callers on the network are named by their certificate and must have a node row."""
+"""Authorization of network callers, which are identified by their certificate and must have a node row."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from swarmpy.rpc.reads import READS
 from swarmpy.security.names import NodeName, from_alternative_names
 
 SERVICES_OF_MANAGERS: Final = frozenset({"swarmpy.api.v1.Control", "swarmpy.api.v1.Membership"})
-# Its callers are checked by the members that they are: a manager that has just come knows of no node yet.
+# Callers are checked against the Raft membership instead, because a newly joined manager has no node rows yet.
 CONSENSUS: Final = "swarmpy.api.v1.Raft"
 
 
 def peer_name(context: Any) -> NodeName:
-    """Return whose certificate the caller has shown.
+    """Return the node identity in the caller's certificate.
 
     Raises:
         SwarmError: UNAUTHENTICATED, the certificate names no node.
@@ -32,10 +32,10 @@ def peer_name(context: Any) -> NodeName:
 
 
 def caller_of(context: Any, here: str) -> str:
-    """Return the node that makes a call: that of its certificate, or of what the manager that relays it says.
+    """Return the id of the calling node, from its certificate or from the metadata set by a relaying manager.
 
-    Only a manager relays calls: a worker that names another node is taken for what its certificate says. On the local
-    socket it is `here`.
+    Only managers may relay, so that metadata is ignored if a worker sends it. Calls on the local socket default to
+    `here`.
     """
     named = dict(context.invocation_metadata()).get(CALLER_KEY)
     found = from_alternative_names(context.auth_context().get("x509_subject_alternative_name", ()))
@@ -45,7 +45,7 @@ def caller_of(context: Any, here: str) -> str:
 
 
 class Admission:
-    """Authorises calls on the network port. A worker may make no control call but reads, and those where it is let."""
+    """Authorizes calls on the network port. Workers may make no control API calls except reads, and only if enabled."""
 
     def __init__(
         self,
@@ -57,8 +57,8 @@ class Admission:
     ) -> None:
         """
         Args:
-            workers_read: whether workers may look at the cluster by the calls of `READS`.
-            is_leader: whether this manager knows of every node; one that does not lead may be behind.
+            workers_read: whether workers may call the read methods in `READS`.
+            is_leader: returns whether this manager is the leader. A follower may lag and not know every node yet.
         """
         self._store = store
         self._cluster_id = cluster_id

@@ -1,4 +1,4 @@
-"""The reasons for which a task stays pending, and which of them the end of an older task can remove."""
+"""Reasons why a task stays pending, and which of them stopping its predecessor can resolve."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ RESOURCES: Final = "insufficient resources"
 HOST_PORT: Final = "host-mode port already in use"
 MAX_REPLICAS: Final = "max replicas per node reached"
 NEIGHBOUR: Final = "a task of"
-"""Begins the word on a service that has a task where none is wanted: the service itself, as a rule."""
+"""Prefix of the reason given when another task, usually of the same service, rules out a node (anti-affinity)."""
 ADDRESS: Final = "no address is free"
 
 
 def ends_with_older(reason: str, *, was_offered: bool) -> bool:
-    """Tell whether the end of the task before it may give a task what it lacks, by its `pending_reason`.
+    """Return whether stopping a task's predecessor may resolve the task's `pending_reason`.
 
     Args:
-        was_offered: the scheduler has reckoned with the room that the other one leaves (`scheduler.place.succeed`), so
-            that what lacks still would lack then, too. It knows nothing of addresses.
+        was_offered: the scheduler already counted the capacity that the predecessor frees (`scheduler.place.succeed`),
+            so stopping it can only help with addresses, which the scheduler does not track.
     """
     lacks = (ADDRESS,) if was_offered else (RESOURCES, HOST_PORT, MAX_REPLICAS, NEIGHBOUR, ADDRESS)
     return any(lack in reason for lack in lacks)

@@ -1,4 +1,4 @@
-"""Moves tasks to other nodes to spread them evenly: when that may begin, and how it is stored. Pure."""
+"""Preconditions for rebalancing a service's tasks across nodes, and storage of the planned moves. Pure."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ _STEP_S: Final = 1e-6
 
 @dataclass(frozen=True)
 class Plan:
-    """What is to move; where nothing is, `note` says why."""
+    """The planned moves. If there are none, `note` explains why."""
 
     moves: tuple[Move, ...] = ()
     note: str = ""
 
 
 def hindrance(service: Service) -> str:
-    """Return why no tasks of a service can be moved now; empty if they can.
+    """Return why a service cannot be rebalanced now; empty if it can.
 
-    An update places tasks anew by itself. One that was paused while it moved some may be begun again.
+    An update in progress already reschedules tasks. A paused rebalance may be started again.
     """
     state = service.update_status.state
     if state in _UNDER_WAY or (state is UpdateState.NONE and (service.moves or service.spec_version > 1)):
@@ -38,12 +38,14 @@ def hindrance(service: Service) -> str:
 
 
 def is_moving(service: Service) -> bool:
-    """Tell whether tasks of a service are on their way to other nodes."""
+    """Return whether a rebalance of the service is in progress and not paused."""
     return bool(service.moves) and service.update_status.state not in _PAUSED
 
 
 def begin(tx: Transaction, service: Service, moves: Sequence[Move], now_s: float) -> Service:
-    """Have tasks of a service moved: by its update policy, as an update that changes no template."""
+    """Start a rebalance. It is rolled out under the update policy, like an update that leaves the
+    template unchanged.
+    """
     changed = msgspec.structs.replace(
         service,
         moves=tuple(moves),

@@ -1,4 +1,4 @@
-"""Seals what secrets hold, with a key of the cluster: who sees rows as they are stored does not see that."""
+"""Encryption of secret payloads with a cluster key, so that stored rows do not expose them."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ KEY_BYTES: Final = sealing.KEY_BYTES
 
 
 def seal(key: bytes, payload: str, data: bytes, random_bytes: RandomBytes) -> bytes:
-    """Return sealed data, bound to the id of its payload."""
+    """Encrypt `data`, binding the ciphertext to the payload id."""
     return sealing.seal(key, payload, data, random_bytes)
 
 
 def unseal(key: bytes, payload: str, sealed: bytes) -> bytes:
-    """Return what was sealed. CORRUPT: it was so with another key, or for another payload."""
+    """Decrypt a secret's data. Raises CORRUPT if it was encrypted with another key or for another payload."""
     data = sealing.unseal(key, payload, sealed)
     if data is None:
         raise SwarmError(Code.CORRUPT, f"the payload {payload} cannot be opened: create its secret anew")

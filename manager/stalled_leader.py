@@ -1,7 +1,7 @@
-"""Who leads, as the rest of the manager is told: not this one once its Raft thread has stood still for seconds.
+"""Detection of a stalled leader: stops acting as leader when the Raft thread has been blocked for several seconds.
 
-That thread waits for the disk. While one hangs without an error the other managers elect a leader, of which this one
-does not hear. Nodes would stay in touch with it, and the new leader take them for dead.
+The Raft thread blocks on disk I/O. If the disk hangs without an error, the other managers elect a new leader and this
+one never finds out. Nodes would stay connected to it, and the new leader would mark them as down.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ log = structlog.get_logger()
 
 LOOK_S: Final = 1.0
 MOST_LOOKS: Final = 3
-"""How many looks in a row may find no tick: a whole machine that was asleep shows in one."""
+"""Consecutive checks without a Raft tick that count as a stall. A suspended machine misses only one."""
 
 LEAST_VOTERS: Final = 3
-"""With fewer the others are no majority, and nobody leads in its place."""
+"""With fewer voters the others have no majority, so they cannot elect a new leader."""
 
 
 class Log(Protocol):
-    """The replicated log, of which only its thread's ticks tell whether it goes on."""
+    """The Raft log interface for stall detection; `ticks` advances while its thread is making progress."""
 
     @property
     def ticks(self) -> int: ...
@@ -34,11 +34,12 @@ class Log(Protocol):
 
 
 class StalledLeader:
-    """Passes on who leads; `watch` must be under way.
+    """Forwards leadership changes, and reports leadership as lost while Raft is stalled. Requires `watch` to be
+    running.
 
     Args:
-        tell: is told of every change.
-        slowdown: returns how many times as long as usual the others wait before they elect.
+        tell: callback for each leadership change.
+        slowdown: returns the factor by which the election timeout is currently extended.
     """
 
     def __init__(
@@ -49,12 +50,12 @@ class StalledLeader:
         self._is_passed_over = False
 
     def hear(self, leadership: Leadership) -> None:
-        """Take what the Raft thread says, which goes on then."""
+        """Forward a leadership change from the Raft thread, which also shows that the thread is running."""
         self._heard, self._is_passed_over = leadership, False
         self._tell(leadership)
 
     async def watch(self, raft: Log) -> None:
-        """Look after the thread until cancelled."""
+        """Monitor the Raft thread for stalls until cancelled."""
         ticks, looks = raft.ticks, 0
         while True:
             await self._clock.sleep(LOOK_S)
@@ -67,4 +68,4 @@ class StalledLeader:
                 self._tell(Leadership(is_leader=False, term=self._heard.term, leader_id=NOBODY))
             elif not looks and self._is_passed_over:
                 log.info("raft_goes_on")
-                self.hear(self._heard)  # if another one leads, that is told next
+                self.hear(self._heard)  # if there is a new leader, Raft reports it next

@@ -1,4 +1,4 @@
-"""Whether two versions of a service make the same tasks, wherever these are placed. Pure."""
+"""Comparison of service versions by the tasks they produce, regardless of placement. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 
 
 def version_of(spec: ServiceSpec, versions: Iterable[ServiceVersion]) -> ServiceVersion | None:
-    """Return the newest of a service's versions that tasks of a spec are made from."""
+    """Return the newest service version with the same task template and ports as `spec`, if any."""
     wanted = (spec.task, target_ports(spec))
     found = (version for version in versions if (version.task, version.ports) == wanted)
     return max(found, key=lambda version: version.number, default=None)

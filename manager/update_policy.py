@@ -1,4 +1,4 @@
-"""Which policy a rollout follows: an update the spec's update policy, a rollback its rollback policy. Pure."""
+"""Choice between a service's update policy and its rollback policy for the current rollout. Pure."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ _ROLLBACK: Final = frozenset(
 
 
 def is_rollback(service: Service) -> bool:
-    """Tell whether the present template came by a rollback; the API says so when it puts the template back."""
+    """Return whether the current template was restored by a rollback, as recorded in the update status."""
     return service.update_status.state in _ROLLBACK
 
 
 def is_proven(service: Service) -> bool:
-    """Tell whether the present template is one to go back to: it was the first, or its update was seen through.
+    """Return whether the current template is a valid rollback target: it is the first, or its update finished.
 
-    Moving tasks to other nodes changes no template, and a rollback leads to one that was there before.
+    A rebalance does not change the template, and a rollback restores one that was already in use.
     """
     status = service.update_status
     if status.state is UpdateState.NONE:
@@ -33,5 +33,5 @@ def is_proven(service: Service) -> bool:
 
 
 def policy(service: Service) -> UpdateConfig:
-    """Return how tasks of the present template take over."""
+    """Return the policy for the current rollout: the rollback config during a rollback, otherwise the update config."""
     return service.spec.rollback if is_rollback(service) else service.spec.update

@@ -1,4 +1,4 @@
-"""A release that is too old for what the cluster stores must not run: it could not read what the others write."""
+"""Guard that stops a manager whose release is too old to read what the other managers write."""
 
 from __future__ import annotations
 

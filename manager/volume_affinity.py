@@ -25,7 +25,7 @@ from swarmpy.model.volume_claim import VolumeClaim, slot_key
 from swarmpy.template import Steps
 
 _SOURCE_STEPS: Final = 1000
-"""The budget of a template in a mount's source, which is expanded several times for each task."""
+"""Step limit for expanding a template in a mount's source, which happens several times per task."""
 
 _PER_TASK: Final = (".Task.ID", ".Task.Name")
 """Placeholders that give each task a new volume, which no successor can use."""
@@ -33,12 +33,12 @@ _PER_TASK: Final = (".Task.ID", ".Task.Name")
 
 @dataclass(frozen=True, slots=True)
 class Affinity:
-    """Where one task should go for the sake of its data.
+    """The nodes on which a task should run to find its slot's volume data.
 
     Attributes:
         claims: the slot's claims on sources that the task mounts, newest first.
-        binding: those of them whose node the task must wait for, newest first.
-        reported: those that the user is warned about when the task runs on another node.
+        binding: the claims whose node the task must wait for, newest first.
+        reported: the claims that cause a warning if the task runs on another node.
     """
 
     claims: tuple[VolumeClaim, ...] = ()
@@ -51,7 +51,7 @@ class Affinity:
         return [self.binding[0].node_id] if self.binding else list(dict.fromkeys(c.node_id for c in self.claims))
 
     def left_behind(self, node_id: str) -> VolumeClaim | None:
-        """Return the latest data that a task on this node goes without, if there is any to report."""
+        """Return the claim on the latest data that a task on this node would miss, if it warrants a warning."""
         latest = _latest(self.claims)
         return next((claim for claim in self.reported if claim.node_id != node_id and claim in latest), None)
 
@@ -73,10 +73,10 @@ def has_affinity(version: ServiceVersion) -> bool:
 
 
 def affinity_of(view: View, task: Task, *, as_of: float = float("inf")) -> Affinity:
-    """Return where a task's slot has its data.
+    """Return the volume affinity of a task, based on where its slot's data is.
 
     Args:
-        as_of: only tasks that were created before this wall time count.
+        as_of: only tasks created before this wall-clock time count.
     """
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     if version is None or not task.slot or not has_affinity(version):
