@@ -1,6 +1,9 @@
-"""Services: which places their tasks hold, which of them run, when they restart, and how updates roll.
+"""The orchestrator: reconciles services into tasks, restarts tasks and performs rolling updates.
 
-Owns the creation of tasks, their desired state and restart fields, `Service.update_status`, and the deletion of
-task and service version rows. Reads services, versions, nodes, and what workers report of tasks. Decisions are
-pure (`modes`, `restart`, `slot`, `updater`, `history`, `fitness`); `loop`, `enforcer` and `reaper` carry them out.
+It creates tasks, writes their desired state and restart fields and `Service.update_status`, and deletes task and
+service version rows. It reads services, versions, nodes and the task status that workers report. Decisions are pure
+(`modes`, `restart`, `slot`, `updater`, `history`, `fitness`); `loop`, `enforcer` and `reaper` carry them out.
+
+A `Place` identifies one replica: a slot number or, for a global service, a node, plus the run number for a job. This
+package calls all of them slots. A task is *wanted* while it is meant to run and has not stopped.
 """

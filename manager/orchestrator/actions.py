@@ -1,4 +1,4 @@
-"""What the orchestrator may decide to do, as values."""
+"""The actions that the orchestrator can decide on, as plain values."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from swarmpy.model.states import TaskState
 
 @dataclass(frozen=True, slots=True)
 class StartTask:
-    """Create a task. With `desired` READY it waits for a release.
+    """Create a task. With `desired` READY, it does not start until a `ReleaseTask`.
 
-    `hold_until` is in wall seconds. `after` is the creation time of the youngest task of the place: the new one's
-    is greater, so that a place's tasks have an order.
+    `hold_until` is a wall-clock time. `after` is the creation time of the slot's newest task; the new task gets a later
+    one, so that a slot's tasks are strictly ordered.
     """
 
     place: Place
@@ -30,8 +30,7 @@ class StartTask:
 class StopTask:
     """Set a task's desired state to SHUTDOWN or REMOVE.
 
-    An empty `reason` is for a task that ended by itself, and only for that: whoever asks a running task to stop
-    says why.
+    An empty `reason` is reserved for a task that exited on its own. Stopping a running task always requires a reason.
     """
 
     task_id: str
@@ -41,7 +40,7 @@ class StopTask:
 
 @dataclass(frozen=True, slots=True)
 class ReleaseTask:
-    """Let a task that waits at desired READY run."""
+    """Raise a task's desired state from READY to RUNNING."""
 
     task_id: str
 
@@ -51,7 +50,9 @@ Action = StartTask | StopTask | ReleaseTask
 
 @dataclass(frozen=True, slots=True)
 class PlaceActions:
-    """Actions that take effect together or not at all, decided while `holders` were the place's wanted tasks."""
+    """Actions on one slot that are applied atomically. `holders` are the slot's wanted tasks at the time of the
+    decision.
+    """
 
     place: Place
     holders: frozenset[str]

@@ -1,4 +1,4 @@
-"""Carrying decisions out: in the transaction each is looked at again, and dropped if it no longer applies."""
+"""Writes orchestrator decisions to the store, rechecking each in the transaction and dropping stale ones."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from swarmpy.model.task import Task
 
 MAX_CHANGES: Final = 200
 _OF_SERVICE: Final = 2
-"""Rows that change with a status at most: the service's, and that of a version which is put back."""
+"""Maximum rows written by a status change: the service, and the version restored by a rollback."""
 
 _PART: Final = 50 * MAX_CHANGES
 _CREATION_STEP_S: Final = 1e-6
@@ -31,9 +31,10 @@ _CREATION_STEP_S: Final = 1e-6
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """What was decided for one service as it was then; `service` None: it is gone. `ended` are runs that are over.
+    """The changes decided for one service, based on its state at the time.
 
-    The `status` ROLLBACK_STARTED puts the template from before the update back, unless that has been done.
+    `service` is None if the service was removed. `ended` lists job runs that have finished. A `status` of
+    ROLLBACK_STARTED restores the previous template, unless that has already happened.
     """
 
     service: Service | None
@@ -42,7 +43,9 @@ class Decision:
     ended: tuple[Run, ...] = ()
 
     def parts(self) -> Iterator[Decision]:
-        """Give it in parts of a size that can be copied for each transaction, the service's row with the first."""
+        """Split the decision into parts that are cheap to copy per transaction. The first part
+        updates the service row.
+        """
         yield Decision(self.service, self.groups[:_PART], self.status, self.ended)
         for start in range(_PART, len(self.groups), _PART):
             yield Decision(self.service, self.groups[start : start + _PART])
@@ -51,10 +54,10 @@ class Decision:
 def apply(
     tx: Transaction, decision: Decision, *, now: float, new_id: Callable[[], str]
 ) -> tuple[list[Action], Decision | None]:
-    """Write as much of a decision as fits, groups whole and the service's row first.
+    """Write as much of a decision as fits in one transaction: the service row first, then whole action groups.
 
-    Returns the actions that were carried out, and what is left for the next transaction, if anything is. Nothing is
-    done if the user has changed the service meanwhile: the watch has the change, and all is decided anew.
+    Returns the applied actions and the remainder for the next transaction, if any. Writes nothing if the user has
+    changed the service since the decision; the watch delivers that change and triggers a new decision.
     """
     decided_for, service = decision.service, None
     room = MAX_CHANGES
@@ -75,7 +78,7 @@ def apply(
             runs = tuple(outcomes.get(run.iteration, run) if run.is_active else run for run in service.runs)
             tx.update(SERVICES, msgspec.structs.replace(service, runs=runs))
     groups = _first(decision.groups, room)
-    # All are looked at before any is written, so that the new rows need not be indexed.
+    # Check all groups before writing any, so that the new rows need not be indexed.
     holds = [decided_for is None or _still_holds(tx, decided_for.id, group) for group in groups]
     starter = _Starter(tx, service, now, new_id)
     done: list[Action] = []
@@ -90,7 +93,7 @@ def apply(
 
 
 def _first(groups: Iterable[PlaceActions], room: int) -> list[PlaceActions]:
-    """Return the groups for one transaction: at least one, and none that must see what another of them writes."""
+    """Return the groups for one transaction: at least one, and none that depends on another's writes."""
     some: list[PlaceActions] = []
     places: set[Place] = set()
     for group in groups:
@@ -103,10 +106,10 @@ def _first(groups: Iterable[PlaceActions], room: int) -> list[PlaceActions]:
 
 
 def _put_back(tx: Transaction, service: Service, now: float) -> Service:
-    """Return the service with the spec from before its update, as a new version: a copy of the one before.
+    """Return the service rolled back to its previous spec, and store a copy of that template as a new version.
 
-    It has no previous spec then: a user who asks for a rollback as well must not get the failed one back.
-    Where a later change has taken that spec's place, the update is paused instead.
+    `previous_spec` is cleared, so that a manual rollback on top does not restore the failed spec. If a later change has
+    overwritten the previous spec, the update is paused instead.
     """
     before = service.previous_spec
     versions = tx.find(SERVICE_VERSIONS, "service_id", service.id)
@@ -141,13 +144,13 @@ def _starts(group: PlaceActions) -> bool:
 
 
 def _still_holds(tx: Transaction, service_id: str, group: PlaceActions) -> bool:
-    """Tell whether no task unknown to the decision holds the place."""
+    """Return whether the group is still valid: its slot has no wanted task that the decision did not know of."""
     there = tasks_at(tx, service_id, group.place) if _starts(group) else ()
     return not there or all(task.id in group.holders for task in there if task.is_wanted)
 
 
 def _carry_out(tx: Transaction, action: Action, starter: _Starter, now: float) -> bool:
-    """Write an action; tell whether it still applied."""
+    """Write an action; return whether it was still applicable."""
     if isinstance(action, StartTask):
         starter.start(action)
         return True
@@ -184,8 +187,8 @@ class _Starter:
             slot=action.place.slot,
             pinned_to=action.place.node_id,
             iteration=action.place.iteration,
-            # Not before the update that called for it, whatever this manager's clock says: failures of an update are
-            # told from earlier ones by their times.
+            # Never earlier than the update that caused it, even if this manager's clock is behind: failures are
+            # attributed to an update by creation time.
             created_at=max(self._now, service.updated_at, action.after + _CREATION_STEP_S),
             desired_state=action.desired,
             hold_until=action.hold_until,
@@ -202,7 +205,7 @@ def _stopped(task: Task, action: StopTask, now: float) -> Task:
     task = msgspec.structs.replace(task, desired_state=action.desired, desired_reason=action.reason)
     if task.state > TaskState.PENDING:
         return task
-    # It never reached a node, so that no worker will ever report its end.
+    # The task was never assigned to a node, so no worker will report that it stopped.
     return msgspec.structs.replace(
         task, state=TaskState.SHUTDOWN, status_at=now, message="stopped before it was assigned", pending_reason=""
     )

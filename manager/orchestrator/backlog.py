@@ -1,4 +1,6 @@
-"""What has to be looked at: told from changes, so that ordinary progress of tasks costs next to nothing."""
+"""The orchestrator's work queue, fed by store changes and filtered so that routine task progress
+costs almost nothing.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +16,17 @@ from swarmpy.model.states import Availability, NodeState, TaskState
 from swarmpy.model.task import Task
 
 WHOLE: Final = Place()
-"""No place: the service's update."""
+"""Sentinel for timers that belong to the service's update rather than to one slot."""
 
 Key = tuple[str, Place]
 
 
 class Backlog:
-    """Services to look at as a whole, single places to look at, and times at which more will be due.
+    """The services and individual slots that need reconciling, plus timers for later work.
 
-    `waiting` are places in which a hand-over is under way, so that every change of their tasks counts; `rolling` are
-    services with an update under way, of which the same is true. `spread` are global services, `global_jobs` such jobs.
-    Of services whose tasks are `moving` to other nodes all is looked at when a node changes.
+    Every task change is relevant in `waiting` (slots with a handover in progress) and `rolling` (services being
+    updated). `spread` holds the global services and `global_jobs` the global jobs. Services in `moving` are being
+    rebalanced and are reconciled in full whenever a node changes.
     """
 
     def __init__(self) -> None:
@@ -41,7 +43,7 @@ class Backlog:
         return bool(self.services or self.places)
 
     def take(self) -> tuple[str, set[Place] | None]:
-        """Take the next service: with the places to look at, or None for all of it."""
+        """Pop the next service, with the slots to reconcile or None for the whole service."""
         if self.services:
             service_id = self.services.pop()
             self.places.pop(service_id, None)
@@ -64,13 +66,13 @@ class Backlog:
             (self.global_jobs if after.spec.mode.kind.is_job else self.spread).add(change.id)
 
     def node_changed(self, change: Change[Node]) -> None:
-        """Note what a node's change may mean for services that have a place on each, or have tasks go there."""
+        """Queue the global services, global jobs and rebalancing services that a node change may affect."""
         before, after = change.before, change.after
         if before is not None and after is not None and _traits(before) == _traits(after):
             return
         self.services |= self.global_jobs | self.moving
         if before is not None and (before.spec.availability is Availability.PAUSE or before.state is NodeState.DOWN):
-            # An update has passed over its tasks.
+            # An update may have skipped this node's tasks.
             self.services |= self.spread
             return
         for service_id in self.spread:
@@ -90,7 +92,7 @@ class Backlog:
             self.places[task.service_id].add(task.place)
 
     def wait(self, key: Key, waits: bool, wake_at: float | None) -> None:
-        """Note whether a place's tasks are to be followed, and when to look at it again (wall seconds)."""
+        """Record whether to follow a slot's task changes, and the wall-clock time at which to recheck the slot."""
         service_id, place = key
         if waits:
             self.waiting[service_id].add(place)
@@ -99,13 +101,13 @@ class Backlog:
         self.timers.set(key, wake_at)
 
     def forget(self, service_id: str) -> None:
-        """Drop all notes about a service that is gone."""
+        """Drop the state kept for a removed service."""
         self.waiting.pop(service_id, None)
         self.rolling.discard(service_id)
         self.timers.set((service_id, WHOLE), None)
 
     def due(self, now: float) -> None:
-        """Note what is due at wall time `now`."""
+        """Queue the work whose timers have expired at wall-clock time `now`."""
         for service_id, place in self.timers.due(now):
             places = self.places[service_id]
             if place != WHOLE:
@@ -113,7 +115,7 @@ class Backlog:
 
 
 def _opens_a_gap(before: Task | None, after: Task | None) -> bool:
-    """Tell whether a task that held its place no longer does, and the place goes on."""
+    """Return whether a task just stopped being wanted in a slot that is not being removed."""
     return (
         before is not None
         and after is not None
@@ -124,17 +126,17 @@ def _opens_a_gap(before: Task | None, after: Task | None) -> bool:
 
 
 def _asks(service: Service) -> object:
-    """Return what of a service is for the orchestrator to bring about."""
+    """Return the fields of a service whose change requires reconciling it."""
     return service.spec, service.updated_at, service.runs
 
 
 def _traits(node: Node) -> object:
-    """Return what of a node says whether a task is to be there."""
+    """Return the fields of a node that determine whether tasks belong on it."""
     return node.state is NodeState.DOWN, node.spec, node.addr, node.description
 
 
 def matters_to_tasks(before: Node | None, after: Node | None) -> bool:
-    """Tell whether a change of a node decides anew which of its tasks stay, wait or go."""
+    """Return whether a node change requires re-evaluating the tasks on that node."""
     if before is None:
         return False
     if after is None:
@@ -144,21 +146,21 @@ def matters_to_tasks(before: Node | None, after: Node | None) -> bool:
 
 
 def may_take_over(before: Node | None, after: Node | None) -> bool:
-    """Tell whether a change of a node may let it take the tasks of nodes that are silent."""
+    """Return whether a node change may allow that node to take over tasks from nodes that are down."""
     if after is None or after.state is not NodeState.READY:
         return False
     return before is None or _traits(before) != _traits(after)
 
 
 class Timers:
-    """One time (wall seconds) for each key; setting it again replaces it."""
+    """One wall-clock timer per key; setting a key again replaces its timer."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[float, Key]] = []
         self._at: dict[Key, float] = {}
 
     def set(self, key: Key, at: float | None) -> None:
-        """Wake `key` at `at`; None: not at all."""
+        """Set the timer of `key` to `at`, or cancel it if `at` is None."""
         if at is None:
             self._at.pop(key, None)
         elif self._at.get(key) != at:
@@ -172,7 +174,7 @@ class Timers:
         return self._heap[0][0] if self._heap else None
 
     def due(self, now: float) -> list[Key]:
-        """Take the keys whose time has come."""
+        """Remove and return the keys whose timers have expired."""
         keys = []
         while (at := self.next()) is not None and at <= now:
             _, key = heapq.heappop(self._heap)

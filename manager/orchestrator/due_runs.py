@@ -1,4 +1,4 @@
-"""What happens to a job when its schedule is due. Pure."""
+"""Decisions for a scheduled job whose next run is due. Pure."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from swarmpy.model.states import ConcurrencyPolicy, RunState, TaskState
 from swarmpy.model.task import Task
 
 RETRY_S: Final = 3600.0
-"""After this a schedule is looked at again that this manager cannot read."""
+"""Retry interval for a schedule that this manager cannot evaluate."""
 
 
 def fired(service: Service, now_s: float, tasks: Iterable[Task] = ()) -> Service | None:
-    """Return a job that its schedule has begun anew, or left as it was with the reason; None if nothing is due.
+    """Return the job with a new run started, or with the reason for skipping it recorded; None if nothing is due.
 
-    A next time that a clock far ahead has stored is put right: the job would not run until then.
+    A next run time stored by a clock that was far ahead is corrected, since the job would otherwise not run until then.
 
-    However many times have passed while nobody led, it runs once: the others are counted as missed. The next time is
-    stored with the run, so that no leader begins one twice, and none is lost between two.
+    If several scheduled times passed without a leader, the job runs once and the rest count as missed. The next time is
+    stored together with the run, so a leader change neither repeats nor loses a run.
 
     Args:
-        tasks: the job's tasks, which show whether an earlier run is stuck and must give way.
+        tasks: the job's tasks, used to detect an earlier run that is stuck and must be ended.
     """
     schedule = service.spec.mode.schedule
     try:
@@ -38,7 +38,7 @@ def fired(service: Service, now_s: float, tasks: Iterable[Task] = ()) -> Service
             return msgspec.structs.replace(service, timetable=table)
         times = due(schedule, service.timetable.next_at, now_s) if schedule is not None else None
     except SwarmError as error:
-        # Another manager knew that time zone.
+        # The time zone was known to another manager, but not to this one.
         table = msgspec.structs.replace(service.timetable, next_at=now_s + RETRY_S, message=error.message)
         return msgspec.structs.replace(service, timetable=table)
     if schedule is None or times is None:

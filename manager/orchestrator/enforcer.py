@@ -27,7 +27,9 @@ _log = structlog.get_logger()
 
 
 class Enforcer:
-    """Sets desired SHUTDOWN, with the reason; the orchestrator fills the slot. Drained nodes are not its business."""
+    """Sets such tasks to desired SHUTDOWN with a reason; the orchestrator then replaces them. Does not handle node
+    drains.
+    """
 
     def __init__(self, store: Store, give_way: GiveWay = to_nobody) -> None:
         self._store = store
@@ -35,7 +37,7 @@ class Enforcer:
         self._nodes: set[str] = set()
 
     async def run(self) -> None:
-        """Work until cancelled. Raises what the store raises when this manager loses its leadership."""
+        """Run until cancelled. Propagates the store's error when this manager loses leadership."""
         while True:
             try:
                 with self._store.watch(NODES) as watch:
@@ -50,7 +52,7 @@ class Enforcer:
                 await self._give_way()
                 await self._check(self._nodes.pop())
                 await asyncio.sleep(0)
-                self._absorb(watch.drain())  # a look at all nodes can take longer than the history reaches
+                self._absorb(watch.drain())  # checking all nodes can outlast the watch history
             self._absorb([await watch.next(), *watch.drain()])
 
     def _absorb(self, commits: Iterable[Commit]) -> None:
@@ -85,7 +87,7 @@ def _stop(node: Node, tx: Transaction, found: tuple[Task, str]) -> None:
 
 
 def _traits(node: Node) -> object:
-    """Return what of a node constraints and reservations are about."""
+    """Return the fields of a node that constraints and reservations depend on."""
     return node.spec.labels, node.spec.role, node.spec.name, node.addr, node.data_addr, node.description, node.state
 
 
@@ -95,10 +97,10 @@ def _template(view: View, task: Task) -> TaskSpec | None:
 
 
 def _placements(view: View, task: Task) -> list[Placement]:
-    """Return the placements of which the task's node must fit at least one.
+    """Return the placements of which the task's node must satisfy at least one.
 
-    That is the service's present placement. Until the update to it is over, the task's own will do too, so that tasks
-    move by the update policy. A run of a job keeps the template that it began with.
+    Normally that is the service's current placement. Until an update finishes, the task's own placement also counts, so
+    that tasks move at the pace of the update policy. A job run keeps the template it started with.
     """
     template = _template(view, task)
     own = [] if template is None else [template.placement]

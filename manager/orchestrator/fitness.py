@@ -1,4 +1,4 @@
-"""Whether a node still suits the tasks that are there."""
+"""Checks of whether a node still satisfies the constraints and reservations of its tasks."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ def misfits(
     template: Callable[[Task], TaskSpec | None],
     placements: Callable[[Task], Sequence[Placement]],
 ) -> list[tuple[Task, str]]:
-    """Return the wanted tasks that may not stay on a node, with the reason.
+    """Return the wanted tasks that may no longer run on a node, each with the reason.
 
     Args:
-        node: the node as it is now.
+        node: the node's current state.
         tasks: the tasks on it.
-        template: gives a task's template, None if it is not known.
-        placements: gives the placements of which at least one must fit a task's node.
+        template: returns a task's template, or None if unknown.
+        placements: returns the placements of which a task's node must satisfy at least one.
     """
     if is_going(node):
         return [(task, f"node {node.name} goes down") for task in tasks if task.is_wanted]
@@ -37,7 +37,7 @@ def misfits(
         if problems and all(problems):
             found.append((task, problems[0]))
         elif task.desired_state is TaskState.READY and (task.service_id, task.place) in held:
-            continue  # it is prepared in the room of the task before it, which is to stop first
+            continue  # it shares the reservation of its predecessor, which stops first
         elif (spec := template(task)) is not None:
             held.add((task.service_id, task.place))
             fitting.append((task, spec))
@@ -45,10 +45,10 @@ def misfits(
 
 
 def _over_capacity(node: Node, fitting: Sequence[tuple[Task, TaskSpec]]) -> list[tuple[Task, str]]:
-    """Return the youngest tasks, those for which a node that has shrunk has no room any more."""
+    """Return the tasks that no longer fit on a node whose resources have shrunk. Older tasks have priority."""
     capacity = node.description.resources
     if capacity == NO_RESOURCES:
-        return []  # The node has not said what it has.
+        return []  # The node has not reported its resources.
     left = {"cpu": capacity.nano_cpus, "memory": capacity.memory_bytes, **_generic(capacity)}
     found = []
     for task, spec in fitting:

@@ -1,4 +1,4 @@
-"""Which rows have had their time: removed tasks, old tasks of a slot, and templates that nobody refers to."""
+"""Retention rules for removed tasks, a slot's task history and unreferenced service versions."""
 
 from __future__ import annotations
 
@@ -13,21 +13,23 @@ from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
 
 _UPDATE_MEMORY: Final = 2
-"""Tasks of a slot that an update needs to see: its latest, and the one before."""
+"""Tasks per slot that an update needs: the latest and its predecessor."""
 
 NodeOf = Callable[[str], Node | None]
 
 
 def is_gone(task: Task, node_of: NodeOf) -> bool:
-    """Tell whether nobody will ever hear of the task again: it has stopped, or its node was removed."""
+    """Return whether no further status can arrive for the task: it has stopped, has no node, or its
+    node was removed.
+    """
     return task.state.is_stopped or not task.node_id or node_of(task.node_id) is None
 
 
 def can_be_removed(task: Task, node_of: NodeOf) -> bool:
-    """Tell whether a task that is to be removed may go now.
+    """Return whether the row of a task with desired state REMOVE can be deleted now.
 
-    On a node that is DOWN it may still run. Its row may go nevertheless: when the node comes back, it learns all
-    that it is to run, and stops what is not among that.
+    A task on a DOWN node may still be running, but its row can be deleted anyway. When the node reconnects, it receives
+    its full set of assignments and stops everything else.
     """
     if task.desired_state is not TaskState.REMOVE:
         return False
@@ -38,13 +40,13 @@ def can_be_removed(task: Task, node_of: NodeOf) -> bool:
 
 
 def expired(tasks: Sequence[Task], service: Service, limit: int, node_of: NodeOf) -> list[Task]:
-    """Return what a slot has too much of, oldest first.
+    """Return the tasks to delete from a slot: removed ones, then those beyond the history limit, oldest first.
 
     Args:
         tasks: all tasks of one slot, oldest first.
         service: their service.
-        limit: how many tasks of a slot are kept, the running one counted; below 0: all.
-        node_of: gives a node by its id.
+        limit: how many tasks to keep per slot, including the running one; negative keeps all.
+        node_of: returns a node by id.
     """
     removed = [task for task in tasks if can_be_removed(task, node_of)]
     if limit < 0:
@@ -52,7 +54,7 @@ def expired(tasks: Sequence[Task], service: Service, limit: int, node_of: NodeOf
     if service.update_status.state in UNDER_WAY:
         limit = max(limit, _UPDATE_MEMORY)
     rest = [task for task in tasks if task.desired_state is not TaskState.REMOVE]
-    # The youngest says what became of the slot, and whether it is to be restarted: it always stays.
+    # The newest task is always kept: it records the slot's outcome and whether it needs a restart.
     old = [task for task in rest[:-1] if not task.is_wanted and is_gone(task, node_of)]
     # Without the task that was replaced, a failing slot would not count as part of the update when that resumes.
     replaced = [task.id for task in rest if task.spec_version != service.spec_version]
@@ -63,12 +65,12 @@ def expired(tasks: Sequence[Task], service: Service, limit: int, node_of: NodeOf
 def unused_versions(
     service: Service | None, versions: Iterable[ServiceVersion], in_use: Collection[int]
 ) -> list[ServiceVersion]:
-    """Return the templates that no task has, no run of a job goes on with and no rollback needs, oldest first.
+    """Return the service versions that no task, active job run or rollback needs, oldest first.
 
     Args:
-        service: the service, None if it was removed.
-        versions: its templates.
-        in_use: numbers of the templates that its tasks have.
+        service: the service, or None if it was removed.
+        versions: its versions.
+        in_use: the version numbers that its tasks use.
     """
     ordered = sorted(versions, key=lambda version: version.number)
     kept = set(in_use)

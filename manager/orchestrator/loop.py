@@ -1,4 +1,4 @@
-"""The control loop of services: watch, decide, write. All it remembers can be made anew from the store."""
+"""The orchestrator's control loop: watch, decide, write. All of its in-memory state can be rebuilt from the store."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ from swarmpy.model.wishes import Want, Wish
 T = TypeVar("T")
 
 _SLICE: Final = 100
-"""Places that are looked at between two turns of the event loop, about a millisecond's work."""
+"""Slots reconciled between yields to the event loop; about a millisecond of work."""
 
 _log = structlog.get_logger()
 
 
 class Orchestrator:
-    """Keeps a task at each place that a service wants, restarts what ends, and rolls updates out.
+    """Keeps a task in every desired slot of each service, restarts tasks that exit, and rolls out updates.
 
-    Run it on the leader only, once the leader has applied everything that was committed before its term.
+    Run it on the leader only, once the leader has applied everything committed before its term.
     """
 
     def __init__(self, store: Store, *, clock: Clock, random_bytes: RandomBytes, give_way: GiveWay = to_nobody) -> None:
@@ -53,10 +53,10 @@ class Orchestrator:
         self._random_bytes = random_bytes
         self._backlog = Backlog()
         self._progress: dict[str, Progress] = {}
-        self._since = 0.0  # wall seconds: the clock has not been set since
+        self._since = 0.0  # wall-clock time since which the clock has not jumped
 
     async def run(self) -> None:
-        """Work until cancelled. Raises what the store raises when this manager loses its leadership."""
+        """Run until cancelled. Propagates the store's error when this manager loses leadership."""
         while True:
             try:
                 with self._store.watch(SERVICES, TASKS, NODES) as watch:
@@ -65,7 +65,9 @@ class Orchestrator:
                 _log.info("orchestrator_starts_over", revision=error.revision)
 
     async def _follow(self, watch: Watch) -> None:
-        """Work until the wall clock is set: then all times that lie ahead are to be told anew, as by another leader."""
+        """Reconcile until the wall clock jumps. The caller then starts over, as a new leader would, to recompute all
+        timers.
+        """
         self._backlog = Backlog()
         self._progress = {}
         self._since = self._clock.now()
@@ -84,12 +86,12 @@ class Orchestrator:
         _log.info("orchestrator_starts_over", reason="the wall clock was set")
 
     def _deadline_s(self) -> float | None:
-        """Return the monotonic time of the earliest timer, or of the next look at the wall clock."""
+        """Return the monotonic time of the earliest timer or of the next check for a wall-clock jump."""
         at = self._backlog.timers.next()
         return None if at is None else look_by_s(self._clock, at)
 
     async def _take_stock(self) -> None:
-        """Look at everything once: all services, and tasks whose service is gone."""
+        """Queue every service, including removed services that still have tasks."""
         view = self._store.view()
         for service in view.all(SERVICES):
             self._backlog.service_changed(Change(SERVICES, None, service))
@@ -116,12 +118,12 @@ class Orchestrator:
                     self._look_at_node(node.id)
 
     def _look_at_node(self, node_id: str) -> None:
-        """Have the tasks of a node judged anew."""
+        """Queue the slots of a node's tasks for reconciliation."""
         for task in self._store.view().find(TASKS, "node_id", node_id):
             self._backlog.task_on_changed_node(task)
 
     async def _work(self, service_id: str, places: set[Place] | None, watch: Watch) -> None:
-        """Decide what a service needs, as a whole or at some places, and write it."""
+        """Reconcile a whole service, or only the given slots, and write the result."""
         service = self._store.view().get(SERVICES, service_id)
         if service is None:
             await self._write(self._removal(service_id), watch)
@@ -154,7 +156,7 @@ class Orchestrator:
         return Decision(None, tuple(group for task in tasks for group in give_up(task.place, [task], gone)))
 
     def _next_step(self, context: ServiceContext, progress: Progress) -> Step:
-        """Plan what is next of the service, and keep its progress until it is over."""
+        """Plan the next step of the service's update or job, and keep its progress tracker until that finishes."""
         service_id = context.service.id
         step = progress.next(context, partial(self._tasks, service_id))
         self._backlog.timers.set((service_id, WHOLE), step.wake_at)
@@ -169,7 +171,7 @@ class Orchestrator:
         return step
 
     async def _write(self, decision: Decision, watch: Watch) -> None:
-        """Carry a decision out, a transaction after another; meanwhile keep up with the watch."""
+        """Write a decision in as many transactions as needed, draining the watch between them."""
         done: Counter[str] = Counter()
         for part in decision.parts():
             left: Decision | None = part
@@ -185,7 +187,7 @@ class Orchestrator:
             _log.info("orchestrated", service=name, update=update, **done)
 
     def _context(self, service: Service) -> ServiceContext:
-        # Each look is at a fresh view, since a view does not outlive an await.
+        # Each lookup takes a fresh view, because a view is not valid across an await.
         return ServiceContext(
             service,
             node=lambda node_id: self._store.view().get(NODES, node_id),
@@ -200,7 +202,7 @@ class Orchestrator:
         return tasks_at(self._store.view(), service_id, place)
 
     async def _slots(self, service_id: str) -> dict[Place, list[Task]]:
-        """Return a service's tasks by place, each place's oldest first."""
+        """Return a service's tasks grouped by slot, oldest first."""
         slots: defaultdict[Place, list[Task]] = defaultdict(list)
         tasks = list(self._store.view().find(TASKS, "service_id", service_id))
         for start in range(0, len(tasks), _SLICE * 10):
@@ -217,7 +219,7 @@ class Orchestrator:
 
 
 async def _in_slices(items: Iterable[T]) -> AsyncIterator[T]:
-    """Give items as they come, and a turn to others after every hundred."""
+    """Yield the items, letting the event loop run after every `_SLICE` of them."""
     for turn, item in enumerate(items, 1):
         yield item
         if turn % _SLICE == 0:

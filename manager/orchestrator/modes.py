@@ -1,4 +1,4 @@
-"""The modes of services: each says which places a service wants. What is behind works on places, and knows no mode."""
+"""The desired slots of a service in each mode: replicated, global or job. Later stages work on slots in any mode."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from swarmpy.model.task import Task
 from swarmpy.model.wishes import HELD, LEFT, Want, Wish, wish_for_node
 
 Slots = Mapping[Place, Sequence[Task]]
-"""The tasks of a service by place, each place's oldest first."""
+"""A service's tasks grouped by slot, oldest first."""
 
 
 def wishes(context: ServiceContext, slots: Slots) -> dict[Place, Wish]:
-    """Return what the service wants of each place that it has or is to have: new ones first, then all in order."""
+    """Return the desired state of each existing or new slot: new slots first, then the rest in order."""
     return _WISHES[context.service.spec.mode.kind](context, slots)
 
 
 def wish_at(context: ServiceContext, place: Place, tasks: Sequence[Task]) -> Wish:
-    """Return what the service wants of one place, as far as that is told without the others."""
+    """Return the desired state of one slot, as far as it can be determined without the other slots."""
     kind = context.service.spec.mode.kind
     if kind.is_job:
         return _of_run(context, place)
@@ -47,12 +47,11 @@ def _replicated(context: ServiceContext, slots: Slots) -> dict[Place, Wish]:
 
 
 def _surplus(context: ServiceContext, slots: Slots, used: Sequence[Place]) -> list[Place]:
-    """Return which of the used places are too many, first to go first.
+    """Return the slots to remove when scaling down, in removal order.
 
-    Slots that do not run go first, then those that must leave their node anyway. The others go so that the rest stays
-    spread over the preferences' labels and over the nodes; among equals the highest slot goes.
-
-    Slots with local volumes keep the lowest numbers, since a new deploy of the service finds its data by them.
+    Slots without a running task go first, then those that must leave their node anyway. Further slots are chosen so
+    that the rest stay spread over the placement preferences and the nodes; ties remove the highest slot. With per-slot
+    volumes the lowest slots are kept, because a redeployed service finds its data by slot number.
     """
     spec = context.service.spec
     excess = len(used) - spec.mode.replicas
@@ -79,10 +78,10 @@ def _surplus(context: ServiceContext, slots: Slots, used: Sequence[Place]) -> li
 
 
 def _interleaved(groups: Mapping[Place, tuple[str, ...]]) -> list[Place]:
-    """Return the places in an order of which every prefix is spread evenly over nested groups.
+    """Order the slots so that every prefix is spread evenly over the nested groups.
 
     Args:
-        groups: the names of each place's groups, widest first; all have as many.
+        groups: each slot's group names, outermost first; all tuples have the same length.
     """
     if not next(iter(groups.values()), ()):
         return sorted(groups)
@@ -107,22 +106,25 @@ def _global(context: ServiceContext, slots: Slots) -> dict[Place, Wish]:
 
 
 def open_runs(service: Service) -> list[Run]:
-    """Return the runs of a job that may have new tasks: those that go on, and of a global job the last one.
+    """Return the job runs that may get new tasks: the active ones, and the last run of an unscheduled global job.
 
-    A node that joins late has its share of that, or waits for the next time where there is a schedule.
+    A node that joins late therefore still runs a global job. If the job has a schedule, the node waits for the next
+    run.
     """
     stays_open = service.spec.mode.kind.is_global and service.spec.mode.schedule is None
     return [run for run in service.runs if run.is_active or (stays_open and run.iteration == service.iteration)]
 
 
 def is_replaced(service: Service, run: Run) -> bool:
-    """Tell whether another run took its place: one of a global job may be over but for nodes that came late."""
+    """Return whether a later run superseded this one. A finished global run may still have tasks on nodes that joined
+    late.
+    """
     is_last = run.iteration == service.iteration
     return run.state is RunState.REPLACED or not (is_last or run in open_runs(service))
 
 
 def _job(context: ServiceContext, slots: Slots) -> dict[Place, Wish]:
-    """Which completions come next is told by those under way: see `runs`."""
+    """Return the desired state of a job's existing slots. New slots are chosen from the run's progress; see `runs`."""
     return {place: _of_run(context, place) for place in sorted(slots)}
 
 

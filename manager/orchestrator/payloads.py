@@ -16,21 +16,21 @@ from swarmpy.model.payloads import files_of
 from swarmpy.model.spec import TaskSpec
 
 PAUSE_S: Final = 1.0
-"""Between two looks at all services, which take some milliseconds where there are thousands."""
+"""Pause between scans, which take several milliseconds with thousands of services."""
 
 _BATCH: Final = 200
 _log = structlog.get_logger()
 
 
 class PayloadReaper:
-    """Looks whenever services, or versions of theirs, have changed, and there is a former version at all."""
+    """Deletes unneeded payloads, rescanning after changes to services, their versions, secrets or configs."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store = store
         self._clock = clock
 
     async def run(self) -> None:
-        """Work until cancelled. Raises what the store raises when this manager loses its leadership."""
+        """Run until cancelled. Propagates the store's error when this manager loses leadership."""
         while True:
             try:
                 with self._store.watch(CONFIGS, PAYLOADS, SECRETS, SERVICES, SERVICE_VERSIONS) as watch:
@@ -45,13 +45,15 @@ class PayloadReaper:
 
 
 def unneeded(view: View) -> list[str]:
-    """Return the versions that no service has, was updated from or has tasks of, and all of what was removed."""
+    """Return the ids of old payloads that no spec, previous spec or service version uses, and of all whose owner was
+    removed.
+    """
     kept = {payload.id for payload in view.all(PAYLOADS)}
     if not kept:
         return []
     present = {config.id: config.payload for config in view.all(CONFIGS)}
     present |= {secret.id: secret.payload for secret in view.all(SECRETS)}
-    # The present one is there while the next is being written.
+    # The current payload must remain while its successor is being written.
     needed = set(present.values())
     for service in view.all(SERVICES):
         needed |= _needs(service.spec.task)

@@ -1,4 +1,4 @@
-"""Where each slot of a service stands in the rolling update to the present spec. Told from stored rows alone."""
+"""The phase of each slot in a rolling update, derived from stored rows alone."""
 
 from __future__ import annotations
 
@@ -17,11 +17,16 @@ from swarmpy.model.task import Task
 
 
 class Phase(enum.Enum):
-    """STEADY: no part of the update. IDLE: outdated, but nothing runs there that the update could take away.
-    OUTDATED: serves with an old template. WAITING: its new task has no node, and the update took none from it: the
-    slot keeps the update open, but neither uses up its parallelism nor fails it.
-    SWITCHING: its new task is not ready yet, or has to prove itself while the old one serves. DONE: switched and ready.
-    FAILED: a new task ended before it had served for the monitored time.
+    """The phase of a slot in a rolling update.
+
+    STEADY: not part of the update.
+    IDLE: outdated, but nothing is running that the update could disrupt.
+    OUTDATED: running an old template.
+    WAITING: the new task has no node, and the update did not cost the slot its node. The slot keeps the update open,
+    but counts toward neither parallelism nor failures.
+    SWITCHING: the new task is not ready yet, or is being monitored while the old one still serves.
+    DONE: switched and ready.
+    FAILED: a new task exited before it had served for the monitor period.
     """
 
     STEADY = 0
@@ -35,7 +40,9 @@ class Phase(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """A slot's phase, the task that put it there, and since when (wall seconds; `since` 0: unknown)."""
+    """A slot's update phase, the task responsible for it, and the wall-clock time it began (`since`
+    is 0 if unknown).
+    """
 
     phase: Phase
     task_id: str = ""
@@ -46,12 +53,13 @@ class Standing:
 STEADY: Final = Standing(Phase.STEADY)
 
 PREPARING_S: Final = 3600.0
-"""How much longer a new task may take while its node prepares it and tells of no trouble: images may be large, and the
-node itself gives up what does not come."""
+"""Extra time for a new task that is being prepared and reports no problem. Images may be large, and the node times out
+stalled pulls itself.
+"""
 
 
 def standing(context: ServiceContext, tasks: Sequence[Task]) -> Standing | None:
-    """Return where a slot (its tasks oldest first) stands; None for a free slot."""
+    """Return the update status of a slot, given its tasks oldest first; None for a free slot."""
     if is_free(tasks):
         return None
     failed = _failure(context, tasks)
@@ -60,7 +68,7 @@ def standing(context: ServiceContext, tasks: Sequence[Task]) -> Standing | None:
     holders = [task for task in tasks if task.is_wanted and context.fate(task) is not Fate.LOST]
     head = holders[-1] if holders else tasks[-1]
     if context.is_outdated(head):
-        # A prepared task that was not started is in nobody's way, unless an older one serves in its place.
+        # Replacing a task that has not started disrupts nothing, unless an older task is still serving in the slot.
         runs = any(task.state >= TaskState.STARTING for task in holders) or not holders
         return Standing(Phase.OUTDATED if runs else Phase.IDLE, head.id)
     before = _replaced(context, tasks, head)
@@ -81,7 +89,7 @@ def standing(context: ServiceContext, tasks: Sequence[Task]) -> Standing | None:
     elif head.state is TaskState.PREPARING and not head.not_ready_reason:
         since += PREPARING_S
     if len(holders) == 1:
-        # Nobody serves in its place, so those before it had to stop first: that may take as long as they were given.
+        # No older task is serving, so the predecessors had to stop first. Allow for their stop grace period.
         since += context.stop_s(task for task in tasks if task.desired_reason)
     return Standing(Phase.SWITCHING, head.id, since, head.not_ready_reason or head.pending_reason)
 
@@ -99,16 +107,16 @@ def _gave_up_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:
 
 
 def _failure(context: ServiceContext, tasks: Sequence[Task]) -> Task | None:
-    """Return the first task of this update that ended by itself within the monitored time."""
+    """Return the first task of this update that exited on its own within the monitor period."""
     if not context.has_part(tasks[-1]):
         return None
     return next((task for task in tasks if _belongs(context, task) and _failed(context, task)), None)
 
 
 def _belongs(context: ServiceContext, task: Task) -> bool:
-    """Tell whether a task is of the present update: one that nobody has written since it was asked for ended before.
+    """Return whether a task belongs to the current update. One last written before the update was requested does not.
 
-    By its time alone it might not be told: the clock of the manager that took the update may be behind.
+    Creation time alone is not enough, because the clock of the manager that accepted the update may be behind.
     """
     service = context.service
     is_since = task.created_at >= service.updated_at and task.version >= service.spec_revision
@@ -116,7 +124,9 @@ def _belongs(context: ServiceContext, task: Task) -> bool:
 
 
 def _failed(context: ServiceContext, task: Task) -> bool:
-    """A success that the restart policy leaves alone is what the task was for, and no failure."""
+    """Return whether a task failed within the monitor period. A successful exit that needs no
+    restart is not a failure.
+    """
     spec = context.service.spec
     if not ended_by_itself(task):
         return False

@@ -1,4 +1,4 @@
-"""The tasks at one place of a service, as they are stored."""
+"""Lookup of the stored tasks in one slot of a service."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from swarmpy.model.task import Task
 
 
 def age_order(task: Task) -> tuple[float, str]:
-    """Return the key that puts the tasks of a place in the order of their creation."""
+    """Return the sort key that orders a slot's tasks by creation."""
     return (task.created_at, task.id)
 
 
 def tasks_at(view: View, service_id: str, place: Place) -> list[Task]:
-    """Return the tasks that hold or held a place, oldest first."""
+    """Return the current and former tasks of a slot, oldest first."""
     there = view.find(TASKS, "place", f"{service_id}/{place}")
     return sorted([task for task in there if task.iteration == place.iteration], key=age_order) if there else []

@@ -1,4 +1,4 @@
-"""A service as a whole: its places looked at one by one, so that a caller may let others run between two of many."""
+"""Plans a service one slot at a time, so that the caller can yield to the event loop between slots."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from swarmpy.model.wishes import Want, Wish
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What came of looking at one place: what to do, whether to follow its tasks, when to look again (wall seconds)."""
+    """The result of reconciling one slot: its actions, whether to follow its task changes, and when to recheck (wall
+    clock).
+    """
 
     place: Place
     groups: tuple[PlaceActions, ...] = ()
@@ -27,7 +29,7 @@ class Look:
 
 
 def look_at_all(context: ServiceContext, slots: Slots, progress: Progress) -> Iterator[Look]:
-    """Bring a service to the places that it wants, and look at each."""
+    """Yield a plan for each existing or desired slot of a service."""
     for place, wish in wishes(context, slots).items():
         yield look_at(context, progress, place, slots.get(place, ()), wish)
 
@@ -35,7 +37,7 @@ def look_at_all(context: ServiceContext, slots: Slots, progress: Progress) -> It
 def look_at(
     context: ServiceContext, progress: Progress | None, place: Place, tasks: Sequence[Task], wish: Wish
 ) -> Look:
-    """Plan one place, its tasks oldest first, and tell `progress` how it stands."""
+    """Plan one slot, given its tasks oldest first, and report its state to `progress`."""
     if wish.want is not Want.HELD:
         if progress is not None:
             progress.note(context, place, tasks, None)
@@ -52,7 +54,9 @@ def look_at(
 
 
 def give_up(place: Place, tasks: Sequence[Task], wish: Wish) -> Iterator[PlaceActions]:
-    """Stop the tasks of a place that is to be empty; of one that is to be gone, each row goes once it has stopped."""
+    """Yield actions that stop the tasks of a slot that should be EMPTY, or mark them for removal if
+    it should be GONE.
+    """
     for task in tasks:
         if wish.want is Want.GONE and task.desired_state is not TaskState.REMOVE:
             yield PlaceActions(place, frozenset(), (StopTask(task.id, wish.why, TaskState.REMOVE),))

@@ -1,4 +1,4 @@
-"""How far a service is as a whole: in the update of one that goes on, or in the runs of a job. Pure."""
+"""Service-wide progress of a rolling update or of a job's runs. Pure."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from swarmpy.model.task import Task
 from swarmpy.model.wishes import wanted_nodes
 
 TasksAt = Callable[[Place], Sequence[Task]]
-"""Gives the tasks of a place, oldest first."""
+"""Returns the tasks of a slot, oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What is next: actions, given piece by piece; what to store of the service; when to look again (wall seconds).
+    """The next step for a service: lazily produced actions, status to store, and when to recheck (wall clock).
 
-    `is_over`: nothing is left to follow. `follows`: meanwhile each change of a task counts.
+    `is_over` means that nothing is left to track. Until then, `follows` means that every task change is relevant.
     """
 
     groups: Iterable[PlaceActions] = ()
@@ -43,24 +43,25 @@ NOTHING: Final = Step()
 
 
 class Progress(Protocol):
-    """Is told how each place stands, and says what is next."""
+    """Collects the state of each slot and decides the service's next step."""
 
     def note(self, context: ServiceContext, place: Place, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
-        """Take in a place with its plan; None: it is to have no task."""
+        """Record a slot and its plan; `plan` is None if the slot should have no task."""
 
     def next(self, context: ServiceContext, tasks_at: TasksAt) -> Step: ...
 
 
 def progress_of(service: Service, earlier: Progress | None) -> Progress:
-    """Return the progress to tell of all places of a service.
+    """Return the progress tracker for a full pass over a service's slots.
 
-    An update goes on with its own. A job counts anew: what it began may never have been written.
+    An update reuses its earlier tracker. A job starts a new count, because tasks that it planned may never have been
+    written.
     """
     return Runs() if service.spec.mode.kind.is_job else earlier or Update()
 
 
 class Update:
-    """The rolling update to the present spec."""
+    """Progress of the rolling update to the current spec."""
 
     def __init__(self) -> None:
         self.rollout = Rollout()
@@ -90,7 +91,7 @@ class Update:
 
 
 class Runs:
-    """The runs of a job that are not over."""
+    """Progress of a job's unfinished runs."""
 
     def __init__(self) -> None:
         self.tally = Tally()
@@ -105,7 +106,7 @@ class Runs:
         self.tally.put(place, Stage.STOPPING if may_run else None)
 
     def next(self, context: ServiceContext, tasks_at: TasksAt) -> Step:
-        """Begin what has room, unless tasks of a run that was replaced may still be running."""
+        """Start as many tasks as concurrency allows, unless tasks of a replaced run may still be running."""
         mode = context.service.spec.mode
         starts: list[Place] = []
         ended: list[Run] = []

@@ -1,4 +1,4 @@
-"""The control loop that deletes task rows and service versions whose time is over."""
+"""The control loop that deletes expired task rows and unused service versions."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Spot = tuple[str, Place]
 
 
 class Reaper:
-    """Deletes at once what there is to delete when idle, and in batches of up to 200 rows when there is more."""
+    """Deletes expired rows as soon as they are found, in batches of up to 200."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -41,7 +41,7 @@ class Reaper:
         self._all_places = False
 
     async def run(self) -> None:
-        """Work until cancelled. Raises what the store raises when this manager loses its leadership."""
+        """Run until cancelled. Propagates the store's error when this manager loses leadership."""
         while True:
             try:
                 with self._store.watch(CLUSTERS, NODES, SERVICES, TASKS) as watch:
@@ -63,7 +63,7 @@ class Reaper:
             self._absorb([await watch.next(), *watch.drain()])
 
     async def _gather_all(self) -> None:
-        """Mark every place that could hold something to delete, if all are to be looked at."""
+        """If a full scan was requested, queue every slot that may have tasks to delete."""
         if not self._all_places:
             return
         self._all_places = False
@@ -93,12 +93,14 @@ class Reaper:
                 self._template_left(before)
         elif task.state.is_stopped or task.desired_state is TaskState.REMOVE:
             if before is None or (before.state, before.desired_state) != (task.state, task.desired_state):
-                self._places.add((task.service_id, task.place))  # it may go itself
+                self._places.add((task.service_id, task.place))  # this task may now be deletable
         elif before is None and self._store.view().count(TASKS, "place", task.place_key) > 1:
-            self._places.add((task.service_id, task.place))  # a new task pushes the place's oldest out
+            self._places.add((task.service_id, task.place))  # a new task may push the oldest out of the history
 
     def _template_left(self, task: Task) -> None:
-        """Note that a template may have lost its last task: of a service that is gone, or of an old version."""
+        """Queue the service if the deleted task may have been the last user of an old version or of
+        a removed service.
+        """
         service = self._store.view().get(SERVICES, task.service_id)
         if service is None or task.spec_version < service.spec_version - 1:
             self._services.add(task.service_id)
@@ -108,7 +110,7 @@ class Reaper:
         if before is None or service is None or before.spec_version != service.spec_version:
             self._services.add(change.id)
         elif before.update_status.state != service.update_status.state:
-            # What an update had to remember may go at its end.
+            # Task history kept for an update can be deleted when the update ends.
             for task in self._store.view().find(TASKS, "service_id", service.id):
                 if task.state.is_stopped:
                     self._places.add((task.service_id, task.place))
@@ -183,7 +185,7 @@ def _delete_present(table: Table[T], row_ids: Sequence[str], tx: Transaction) ->
 
 
 def history_limit(view: View) -> int:
-    """Return how many tasks of a place the cluster keeps."""
+    """Return the cluster's task history limit per slot."""
     return next((_history_limit(cluster) for cluster in view.all(CLUSTERS)), ClusterSpec().task_history_limit)
 
 

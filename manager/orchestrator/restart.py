@@ -1,7 +1,7 @@
-"""Whether a task that ended by itself is replaced, and when. All history is in the task's own row.
+"""Restart policy: whether and when to replace a task that exited on its own. All restart history is in the task's row.
 
-A task ended by itself if it stopped though nobody had asked it to: it was still wanted, or was only marked as
-replaced afterwards, which is the one desired SHUTDOWN without a reason.
+A stopped task exited on its own if its desired state is still at most RUNNING, or if it was only marked as handled
+afterwards: desired SHUTDOWN with an empty reason.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _MAX_DOUBLINGS: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """When the replacement may run (wall seconds; 0: at once), and the counts that it carries on."""
+    """When the replacement may start (wall clock; 0 means immediately), and the restart counters that it inherits."""
 
     hold_until: float
     restarts: int
@@ -31,7 +31,7 @@ class Restart:
 
 
 def ended_by_itself(task: Task) -> bool:
-    """Tell whether the task stopped without having been asked to."""
+    """Return whether the task stopped without being asked to."""
     return task.state.is_stopped and (task.desired_state <= TaskState.RUNNING or not task.desired_reason)
 
 
@@ -41,34 +41,34 @@ def served_s(task: Task) -> float:
 
 
 def lived_s(task: Task, now: float) -> float:
-    """Return how long a task that stopped just now served or, where that is not known, was there to be run, in seconds.
+    """Return how long a just-stopped task was ready or, if unknown, how long since it was allowed to start, in seconds.
 
-    The second may count time spent waiting and preparing: a task that takes a minute to fail is none to be held back.
-    Each is the difference of two times of one clock, the worker's or the managers': theirs may be hours apart.
+    The fallback may include scheduling and preparation: a task that takes a minute to fail needs no backoff. Each value
+    uses a single clock, the worker's or the managers', because the two may be hours apart.
     """
     return served_s(task) or now - max(task.created_at, task.hold_until)
 
 
 def calls_for_restart(state: TaskState, condition: RestartCondition) -> bool:
-    """Tell whether a policy replaces tasks that end in `state`."""
+    """Return whether the restart condition replaces tasks that end in `state`."""
     if condition is RestartCondition.NONE:
         return False
     return condition is RestartCondition.ANY or state is not TaskState.COMPLETE
 
 
 def restart(task: Task, policy: RestartPolicy, now: float) -> Restart | None:
-    """Decide what follows a task that ended by itself; None if nothing does.
+    """Return the restart of a task that exited on its own, or None if it is not to be restarted.
 
-    One that its node could not prepare for now was no attempt: it is tried until it has run.
+    A task that its node was temporarily unable to prepare does not count as an attempt and is always retried.
 
     Args:
         task: the stopped task.
-        policy: the policy in force now, which may be newer than the task.
-        now: wall seconds.
+        policy: the current policy, which may be newer than the task.
+        now: wall-clock seconds.
     """
     if not task.gave_way and not calls_for_restart(task.state, policy.condition):
         return None
-    # A window that began far ahead is over, too: the clock was set back since.
+    # A window that starts far in the future has also expired: the clock was set back.
     expired = 0 < policy.window_s < abs(now - task.attempts_since)
     attempts = 0 if expired else task.attempts
     if policy.max_attempts and attempts >= policy.max_attempts and not task.gave_way:
@@ -84,19 +84,19 @@ def restart(task: Task, policy: RestartPolicy, now: float) -> Restart | None:
 
 
 def held_until(task: Task, policy: RestartPolicy, now: float) -> float:
-    """Return the wall time until which a restart delay holds a task back; 0 if it does not, or no more.
+    """Return the wall-clock time at which a task's restart delay ends; 0 if no delay is in effect.
 
-    No delay is so long that its end lies beyond the longest one: the clock was set back since.
+    An end time beyond the longest possible delay is ignored, because it means that the clock was set back.
     """
     longest_s = max(MAX_BACKOFF_S, policy.delay_s or 0.0)
     return task.hold_until if now < task.hold_until <= now + longest_s else 0.0
 
 
 def backoff_s(in_a_row: int, task_id: str) -> float:
-    """Return the delay after `in_a_row` restarts: 0, then about 1, 2, 4, ... up to 30 seconds.
+    """Return the backoff after `in_a_row` consecutive restarts: 0, then about 1, 2, 4, ... up to 30 seconds.
 
-    The jitter of up to a half comes from the id, so that tasks which fail together do not return together, and
-    a decision that is made again is the same.
+    Jitter shortens it by up to half, so that tasks that fail together do not restart together. The jitter is derived
+    from the task id, which keeps the decision deterministic.
     """
     if in_a_row <= 0:
         return 0.0

@@ -1,7 +1,7 @@
-"""The tally of a rolling update: every slot's standing, and since when it has been settled.
+"""In-memory state of a rolling update: each slot's phase, and when it finished or failed.
 
-Held in memory while an update goes on, so that each event costs what it changes and not a look at every slot.
-It is made from stored rows, and made again from them by the next leader.
+It is updated incrementally, so that an event does not require a scan of all slots. A new leader rebuilds it from stored
+rows.
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ _SETTLED: Final = frozenset({Phase.DONE, Phase.FAILED})
 
 
 class Rollout:
-    """Slots by phase. `settled_at` is when a slot was seen to be done or failed, on this manager's wall clock.
+    """An update's slots, indexed by phase. `settled_at` is when each was seen to be done or failed, by this manager's
+    clock.
 
-    Workers' clocks may be wrong. Theirs counts only for what was settled before this leader looked, and then never
-    as later than now.
+    Worker clocks may be wrong. Their timestamps are used only for slots that had settled before this leader first saw
+    them, and are capped at the current time.
     """
 
     def __init__(self) -> None:
@@ -37,18 +38,18 @@ class Rollout:
 
     @property
     def total(self) -> int:
-        """How many slots the update is about."""
+        """The number of slots that take part in the update."""
         return len(self._standings) - len(self._slots[Phase.STEADY])
 
     def since(self, place: Place) -> float:
-        """Return since when a place has stood where it does, as far as this leader can have seen it.
+        """Return when a slot entered its phase, but no earlier than when this leader began tracking the update.
 
-        What went before may have been an outage, in which nothing could get on.
+        Earlier time may have been an outage, during which no progress was possible.
         """
         return max(self._standings[place].since, self._began_at)
 
     def put(self, place: Place, now_standing: Standing | None, now: float) -> None:
-        """Note where a place stands now; None: it is nobody's any more."""
+        """Record a slot's current phase; None removes the slot."""
         self._began_at = min(self._began_at, now)
         before = self._standings.pop(place, None)
         if before is not None:

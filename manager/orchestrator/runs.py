@@ -1,7 +1,7 @@
-"""The tally of a job: how many completions are under way, which come next, and when a run is over.
+"""In-memory state of a job: which completions are in progress, which start next, and when a run is finished.
 
-Held in memory while a run goes on, so that each event costs what it changes and not a look at every completion.
-It is made from stored rows, and made again from them by the next leader.
+It is updated incrementally, so that an event does not require a scan of all completions. A new leader rebuilds it from
+stored rows.
 """
 
 from __future__ import annotations
@@ -20,8 +20,12 @@ from swarmpy.model.task import Task
 
 
 class Stage(enum.Enum):
-    """ACTIVE: a task is there, or will be. COMPLETE: one has succeeded. FAILED: none has, and no other follows.
-    STOPPING: of a run that another took the place of, and may still run.
+    """The stage of one slot of a job run.
+
+    ACTIVE: it has a task, or is about to.
+    COMPLETE: a task succeeded.
+    FAILED: no task succeeded, and there will be no retry.
+    STOPPING: its run was replaced, but its task may still be running.
     """
 
     ACTIVE = 0
@@ -31,7 +35,7 @@ class Stage(enum.Enum):
 
 
 class Tally:
-    """The places of a job's runs by stage, with the first reason for a failure in each run."""
+    """The slots of a job's runs by stage, with the first failure reason of each run."""
 
     def __init__(self) -> None:
         self._stages: dict[Place, Stage] = {}
@@ -39,7 +43,7 @@ class Tally:
         self._reasons: dict[int, str] = {}
 
     def put(self, place: Place, stage: Stage | None, reason: str = "") -> None:
-        """Note how a place stands now; None: nothing is left to do there, and nothing came of it."""
+        """Record a slot's current stage; None removes a slot that has neither pending work nor an outcome."""
         before = self._stages.pop(place, None)
         if before is not None:
             self._counts[place.iteration, before] -= 1
@@ -59,21 +63,21 @@ class Tally:
 
     @property
     def is_busy(self) -> bool:
-        """Whether anything is still to happen."""
+        """Whether any slot is still active or stopping."""
         return any(count and stage in (Stage.ACTIVE, Stage.STOPPING) for (_, stage), count in self._counts.items())
 
     def missing(self, places: Iterable[Place]) -> list[Place]:
-        """Return those that nothing has begun at."""
+        """Return the given slots that have not been started."""
         return [place for place in places if place not in self._stages]
 
     def next_slots(self, run: Run, total: int, max_concurrent: int) -> list[Place]:
-        """Return the completions to begin with now: they are begun in order, so many at a time."""
+        """Return the slots to start now, in order, keeping at most `max_concurrent` active."""
         begun = self.count(run.iteration, Stage.ACTIVE, Stage.COMPLETE, Stage.FAILED)
         room = (max_concurrent or total) - self.count(run.iteration, Stage.ACTIVE)
         return [Place(slot, iteration=run.iteration) for slot in range(begun + 1, min(total, begun + room) + 1)]
 
     def ended(self, run: Run, total: int, now: float) -> Run | None:
-        """Return the run with its outcome once all `total` places of it are through; None while they are not."""
+        """Return the run with its outcome if all `total` slots have finished; otherwise None."""
         complete, failed = (self.count(run.iteration, stage) for stage in (Stage.COMPLETE, Stage.FAILED))
         if complete + failed < total or self.count(run.iteration, Stage.ACTIVE):
             return None
@@ -84,7 +88,7 @@ class Tally:
 
 
 def stage_of(tasks: Sequence[Task], plan: SlotPlan) -> tuple[Stage, str]:
-    """Return how a place of a run that goes on stands once `plan` is carried out, and why it failed if it did."""
+    """Return the stage of an active run's slot after `plan` is applied, and the failure reason if it failed."""
     after = plan.foresee(tasks)
     if plan.starts or plan.wake_at is not None or any(task.is_wanted for task in after):
         return Stage.ACTIVE, ""

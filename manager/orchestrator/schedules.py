@@ -1,4 +1,4 @@
-"""The control loop that begins the runs of scheduled jobs when they are due."""
+"""The control loop that starts the runs of scheduled jobs when they are due."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _log = structlog.get_logger()
 
 
 class Schedules:
-    """Stores a run and the time of the next one together. Run it on the leader only."""
+    """Starts due runs, storing each run atomically with the next run time. Run it on the leader only."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store = store
@@ -28,7 +28,7 @@ class Schedules:
         self._next_at: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Work until cancelled. Raises what the store raises when this manager loses its leadership."""
+        """Run until cancelled. Propagates the store's error when this manager loses leadership."""
         while True:
             try:
                 with self._store.watch(SERVICES) as watch:
@@ -37,7 +37,9 @@ class Schedules:
                 _log.info("schedules_start_over", revision=error.revision)
 
     async def _follow(self, watch: Watch) -> None:
-        """Work until the wall clock is set. All are looked at first, as one far ahead may have stored their times."""
+        """Run until the wall clock jumps. Checks every job first, since a clock that was far ahead may have set its
+        next time.
+        """
         wall = WallWatcher(self._clock)
         self._next_at = {}
         for service in self._store.view().all(SERVICES):
@@ -56,7 +58,7 @@ class Schedules:
         _log.info("schedules_start_over", reason="the wall clock was set")
 
     def _deadline_s(self) -> float | None:
-        """Return the monotonic time of the next look."""
+        """Return the monotonic time of the next check."""
         return look_by_s(self._clock, min(self._next_at.values())) if self._next_at else None
 
     def _absorb(self, commits: Iterable[Commit]) -> None:

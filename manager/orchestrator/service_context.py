@@ -1,4 +1,4 @@
-"""What decisions on a service's slots depend on: its spec, its templates, and the nodes of its tasks."""
+"""The inputs to decisions about a service's slots: its spec, its task templates and its tasks' nodes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarmpy.model.wishes import is_going, misfit
 
 
 class Fate(enum.Enum):
-    """What a task's node means for the task: LOST is gone with its node, LEAVING must go once replaced."""
+    """The effect of a node's state on a task. LOST: the node is down or removed. LEAVING: the node is being drained."""
 
     STAYS = 0
     LEAVING = 1
@@ -29,7 +29,7 @@ class Fate(enum.Enum):
 
 
 class ServiceContext:
-    """A service and its surroundings at one moment. Asks for nodes and versions only as needed."""
+    """A service and the related cluster state at one moment. Nodes and versions are looked up lazily."""
 
     def __init__(
         self,
@@ -44,11 +44,11 @@ class ServiceContext:
     ) -> None:
         """
         Args:
-            version: gives a template of this service by its number.
-            now: wall seconds.
-            since: wall seconds from which this leader's clock has not been set.
-            nodes: gives all nodes.
-            network_needs: gives what networks need of nodes (`swarmpy.model.needs.needed_for`), by id.
+            version: returns a version of this service by number.
+            now: wall-clock seconds.
+            since: wall-clock time since which this leader's clock has not jumped.
+            nodes: returns all nodes.
+            network_needs: returns the node capability each network requires (`swarmpy.model.needs.needed_for`), by id.
         """
         self.service = service
         self.now = now
@@ -76,10 +76,10 @@ class ServiceContext:
 
     @cached_property
     def _can_go_elsewhere(self) -> bool:
-        """Whether there is a node that could take tasks of this service.
+        """Whether any node could accept tasks of this service.
 
-        A node that is silent may only be busy. Where nobody could take over, replacing its tasks would end healthy ones
-        and keep it busy with starting them anew.
+        A node marked down may only be overloaded. If no other node can take over, replacing its tasks would kill
+        healthy containers and add the load of restarting them.
         """
         spec = self.service.spec.task
         needed = needed_capabilities(spec, self._network_needs())
@@ -92,7 +92,7 @@ class ServiceContext:
         )
 
     def why(self, task: Task) -> str:
-        """Say why a task that is LOST or LEAVING has to go."""
+        """Return the stop reason for a task that is LOST or LEAVING."""
         node = self.node(task.node_id)
         if node is None:
             return f"node {task.node_id} was removed"
@@ -102,7 +102,7 @@ class ServiceContext:
 
     @cached_property
     def _moves(self) -> Mapping[str, str]:
-        """The nodes that tasks are to go to, by the tasks' ids; none of it counts while that is paused."""
+        """The target node of each task being rebalanced, by task id; empty while the rebalance is paused."""
         return {} if self.is_paused else {move.task_id: move.node_id for move in self.service.moves}
 
     @cached_property
@@ -110,22 +110,22 @@ class ServiceContext:
         return frozenset(move.slot for move in self.service.moves)
 
     def is_moving(self, task: Task) -> bool:
-        """Tell whether the task is to go to another node, for which that node must still take tasks."""
+        """Return whether the task is being rebalanced to a node that still accepts tasks."""
         node = self.node(self._moves.get(task.id, "")) if self._moves else None
         return node is not None and _takes_tasks(node)
 
     def has_part(self, task: Task) -> bool:
-        """Tell whether what is under way is about the task's place: where tasks move, the others are none of it."""
+        """Return whether the task's slot takes part in the current rollout. In a rebalance, only the moved slots do."""
         return not self.service.moves or task.slot in self._moving_slots
 
     def why_replaced(self, task: Task, number: int) -> str:
-        """Say why a task that `is_outdated` goes for one of version `number`."""
+        """Return the stop reason for an outdated task that is replaced by one of version `number`."""
         return "moved to another node" if self.is_moving(task) else f"replaced by version {number}"
 
     def is_outdated(self, task: Task) -> bool:
-        """Tell whether the task's template differs from the present one so that it must be replaced, or its node does.
+        """Return whether the task must be replaced, because its template has changed or it must move to another node.
 
-        Where only the eligible nodes differ, a task stays while its node is one of them.
+        If only the placement changed, the task stays as long as its node is still eligible.
         """
         if self.is_moving(task):
             return True
@@ -152,18 +152,18 @@ class ServiceContext:
         return task.spec_version if self.is_paused else self.wanted_version(task.iteration)
 
     def wanted_version(self, iteration: int) -> int:
-        """Return the template that tasks are made from now; a job's run keeps its own."""
+        """Return the version number for new tasks. A job run keeps the version it started with."""
         run = self.service.run(iteration) if iteration else None
         return self.service.spec_version if run is None else run.spec_version
 
     def placement(self, iteration: int) -> Placement:
-        """Return where tasks may be: as the service says now, or for a job's run as its own template does."""
+        """Return the service's current placement or, for a job run, the placement in that run's template."""
         version = self._version(self.wanted_version(iteration)) if iteration else None
         return self.service.spec.task.placement if version is None else version.task.placement
 
     @property
     def hands_over(self) -> bool:
-        """Whether a task may run beside the one that it takes over from; what is to be done once must not."""
+        """Whether a task may overlap with its replacement. Job tasks must not, since their work should be done once."""
         return not self.service.spec.mode.kind.is_job
 
     def is_exclusive(self, task: Task) -> bool:
@@ -181,31 +181,32 @@ class ServiceContext:
         return node is not None and _takes_tasks(node) and not is_going(node)
 
     def proven_at(self, task: Task) -> float:
-        """Return from when on (wall seconds) a task that is ready may be relied on, so that others may go for it.
+        """Return the wall-clock time from which a ready task is trusted enough to stop its predecessors.
 
-        Without a check all that is known is that its program was started: it has to run for the monitored time.
+        Without a health or readiness check, ready only means started, so the task must first run for the monitor
+        period.
         """
         if _is_checked(self._version(task.spec_version)):
             return 0.0
         monitor_s = policy(self.service).monitor_s
-        times = (task.ready_since, task.created_at)  # the second, too, may lie ahead: where our clock was set back
+        times = (task.ready_since, task.created_at)  # `created_at` may also be in the future, if our clock was set back
         return next((at + monitor_s for at in times if at <= self.now + monitor_s), 0.0)
 
     def created_at(self, task: Task) -> float:
-        """Return when a task was created; where a clock that was ahead has told that, since when it is in its state."""
+        """Return the task's creation time, or the time of its last status if the creation time is in the future."""
         return task.created_at if task.created_at <= self.now + SET_BY_S else task.status_at
 
     def lasts_until(self, begun_at: float, length_s: float) -> float:
-        """Return when something is over (wall seconds) that has a limit; it began by a clock that may have been set."""
-        is_told = begun_at <= self.now + SET_BY_S  # tasks of one moment are created a little after another
+        """Return the wall-clock deadline `length_s` after `begun_at`, allowing for clock jumps since then."""
+        is_told = begun_at <= self.now + SET_BY_S  # tolerance: tasks created together get slightly increasing times
         return max(begun_at if is_told else 0.0, self._since) + length_s
 
     def blocks(self, task: Task) -> bool:
-        """Tell whether a task was asked to stop and may still be running."""
+        """Return whether a task was asked to stop but may still be running."""
         return task.desired_state > TaskState.RUNNING and task.occupies_node and self.fate(task) is not Fate.LOST
 
     def stop_s(self, tasks: Iterable[Task]) -> float:
-        """Return how long the most patient of the tasks is given to stop, in seconds; 0 without tasks."""
+        """Return the longest drain timeout plus stop grace period among the tasks, in seconds; 0 if there are none."""
         versions = (self._version(task.spec_version) for task in tasks)
         containers = (version.task.container for version in versions if version is not None)
         return max((each.drain_timeout_s + each.stop_grace_period_s for each in containers), default=0.0)
@@ -216,7 +217,9 @@ def _takes_tasks(node: Node) -> bool:
 
 
 def _is_checked(version: ServiceVersion | None) -> bool:
-    """Tell whether tasks are ready only once something has answered; TCP ports are asked by themselves."""
+    """Return whether readiness depends on a probe: a health check, a readiness check or the
+    automatic TCP port check.
+    """
     if version is None:
         return False
     container = version.task.container

@@ -1,8 +1,8 @@
-"""One slot's needs: a task that holds it, and at most one more while a successor takes over.
+"""Reconciliation of one slot, which has one wanted task, or two during a handover.
 
-A slot's tasks in order of creation tell everything. The youngest wanted one is its *head*. An older wanted one
-serves on until the head has proved itself (start-first updates, drained nodes), or is prepared and may run in its place
-(stop-first updates, and any hand-over of an exclusive task). What the head replaces may still be stopping.
+Decisions depend on the slot's tasks in creation order. The newest wanted task is the *head*. An older wanted task keeps
+serving until the head has proved healthy (start-first updates, drained nodes) or until the head is prepared (stop-first
+updates, and any handover of an exclusive task). Tasks that the head replaces may still be stopping.
 """
 
 from __future__ import annotations
@@ -25,17 +25,19 @@ from swarmpy.model.states import RestartCondition, TaskState, UpdateOrder
 from swarmpy.model.task import Task
 
 HANDOVER_S: Final = 60.0
-"""How long a task on a drained node waits for its successor, and a successor for a task whose time to stop is over."""
+"""How long a task on a drained node waits for its successor, and how long a successor waits beyond
+a stop grace period.
+"""
 
 STUCK_RESTARTS: Final = 5
-"""A successor that failed this often keeps no task on a drained node."""
+"""After this many restarts of its successor, a task on a drained node is stopped anyway."""
 
 
 @dataclass(slots=True)
 class SlotPlan:
-    """What to do now.
+    """The actions to take on a slot now.
 
-    `waits`: progress of the slot's tasks can call for more; so can `wake_at` (wall seconds).
+    If `waits` is set, the slot is replanned whenever its tasks change. It is also replanned at `wake_at` (wall clock).
     """
 
     actions: list[Action] = field(default_factory=list)
@@ -70,12 +72,12 @@ class SlotPlan:
 
 
 def is_free(tasks: Sequence[Task]) -> bool:
-    """Tell whether a slot (its tasks oldest first) is nobody's: scaled down, or never used."""
+    """Return whether a slot is unused (scaled down or never filled), given its tasks oldest first."""
     return not tasks or (tasks[-1].desired_state is TaskState.REMOVE and not any(t.is_wanted for t in tasks))
 
 
 def fill(context: ServiceContext, place: Place, tasks: Sequence[Task]) -> SlotPlan:
-    """Start the first task of a free place; what was removed from there a moment ago has to stop first."""
+    """Plan the first task of a free slot. It waits for any recently removed task in that slot to stop."""
     waits = any(context.blocks(task) for task in tasks)
     desired = TaskState.READY if waits else TaskState.RUNNING
     after = tasks[-1].created_at if tasks else 0.0
@@ -83,11 +85,11 @@ def fill(context: ServiceContext, place: Place, tasks: Sequence[Task]) -> SlotPl
 
 
 def plan_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
-    """Decide what one used slot needs: replacements for what ended or must leave, hand-overs, releases.
+    """Plan a slot in use: replace tasks that exited or must move, complete handovers, and start tasks that were held.
 
     Args:
-        context: what the slot is judged by.
-        tasks: all tasks of the slot, oldest first, at least one.
+        context: the service and related cluster state.
+        tasks: all tasks of the slot, oldest first; at least one.
     """
     plan = SlotPlan()
     holders = []
@@ -111,7 +113,7 @@ def plan_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
 
 
 def _hand_over(context: ServiceContext, holders: list[Task], plan: SlotPlan) -> list[Task]:
-    """Where two tasks hold the slot, stop the one that is not needed any more; return who is left."""
+    """If the slot has several wanted tasks, stop those that are no longer needed; return the rest."""
     if len(holders) < 2:
         return holders
     *older, head = holders
@@ -158,12 +160,14 @@ def _must_stop_first(context: ServiceContext, older: Sequence[Task]) -> bool:
 
 
 def _is_blocked_by(head: Task, task: Task) -> bool:
-    """Return whether the successor waits for a port or GPU on the task's node; then no update order can help it."""
+    """Return whether the successor is waiting for a port or GPU on the task's node, which forces stop-first order."""
     return head.node_id == task.node_id and head.not_ready_reason.endswith(HELD_PORT)
 
 
 def _can_take_over(context: ServiceContext, task: Task, head: Task) -> bool:
-    """Tell whether a task is to stop for its successor: that is prepared, or may get what it lacks from this one."""
+    """Return whether to stop a task for its successor, which is either prepared or waiting for resources the task
+    holds.
+    """
     if head.node_id:
         return head.state >= TaskState.READY
     was_offered = head.desired_state is TaskState.READY
@@ -171,7 +175,7 @@ def _can_take_over(context: ServiceContext, task: Task, head: Task) -> bool:
 
 
 def _is_stuck(context: ServiceContext, head: Task) -> bool:
-    """Tell whether a task on a drained node has waited enough for its successor."""
+    """Return whether a task on a drained node should stop waiting for its successor."""
     return (
         (bool(head.pending_reason) and not head.node_id)
         or head.restarts >= STUCK_RESTARTS
@@ -180,9 +184,9 @@ def _is_stuck(context: ServiceContext, head: Task) -> bool:
 
 
 def _give_up_leaving(context: ServiceContext, tasks: Sequence[Task], holders: list[Task], plan: SlotPlan) -> None:
-    """Stop what sits on a drained node and is not needed there, or will have no successor; drop it from `holders`.
+    """Stop a head on a drained node if it is not serving or will get no successor, and drop it from `holders`.
 
-    Whoever was to take over, and has to leave himself before he has, makes room for another one: the one before serves.
+    A successor whose node is drained before it has taken over is itself replaced, while its predecessor keeps serving.
     """
     if not holders or context.fate(holders[-1]) is not Fate.LEAVING:
         return
@@ -198,7 +202,9 @@ def _give_up_leaving(context: ServiceContext, tasks: Sequence[Task], holders: li
 def _successor(
     context: ServiceContext, tasks: Sequence[Task], holders: Sequence[Task], plan: SlotPlan
 ) -> StartTask | None:
-    """Return the task that must be created to hold the slot, if any. Marks the end of the youngest as dealt with."""
+    """Return the action that creates the slot's next task, if one is needed. Marks the newest
+    task's exit as handled.
+    """
     youngest = tasks[-1]
     head = holders[-1] if holders else None
     if head is youngest:
@@ -217,7 +223,7 @@ def _successor(
 
 
 def _ran_for_good(context: ServiceContext, task: Task) -> bool:
-    """Tell whether a task that had to stop was of the kind that runs only once, and may have run."""
+    """Return whether a stopped task may already have run and its restart policy forbids running it again."""
     once = context.service.spec.restart.condition is RestartCondition.NONE
     return once and task.state >= TaskState.STARTING
 
@@ -225,14 +231,14 @@ def _ran_for_good(context: ServiceContext, task: Task) -> bool:
 def _restarted(
     context: ServiceContext, tasks: Sequence[Task], head: Task | None, plan: SlotPlan, *, needed: bool
 ) -> StartTask | None:
-    """Apply the restart policy to the youngest task, which ended by itself."""
+    """Apply the restart policy to the newest task, which exited on its own."""
     youngest = tasks[-1]
     if youngest.is_settled:
         return None
     number = context.version_for(youngest)
     same = number == youngest.spec_version
     if needed and same and (hold_until := held_until(youngest, context.service.spec.restart, context.now)):
-        # It failed while it was only being prepared: the delay that it did not sit out holds for its successor.
+        # It failed during preparation, so its successor must wait out the rest of the restart delay.
         plan.wake(hold_until)
         return None
     plan.stop(youngest, "")
@@ -258,9 +264,10 @@ def _restarted(
 
 
 def replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: bool) -> StartTask:
-    """Return the task that takes over from the slot's youngest through no fault of that: it keeps delay and counts.
+    """Return a replacement for the slot's newest task that is not a restart: the delay and counters carry over
+    unchanged.
 
-    With `waits` it runs only once those that may still run in its slot have stopped.
+    With `waits`, it starts only after all tasks that may still be running in the slot have stopped.
     """
     youngest = tasks[-1]
     number = context.version_for(youngest)
@@ -293,7 +300,7 @@ def _release(context: ServiceContext, tasks: Sequence[Task], head: Task, plan: S
         plan.waits = True
         if any(map(context.is_exclusive, stopping)):
             return
-        # Those before it were asked to stop when it was created, or had been prepared: by its node's clock.
+        # The predecessors were asked to stop when the head was created, or when it became READY (by its node's clock).
         asked_at = min(head.status_at, context.now) if head.state is TaskState.READY else 0.0
         at = max(at, context.lasts_until(max(head.created_at, asked_at), context.stop_s(stopping) + HANDOVER_S))
     if context.now >= at:

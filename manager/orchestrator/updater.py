@@ -1,8 +1,8 @@
-"""Rolling updates: which slots to switch next, when to pause, and when it is over.
+"""Rolling updates: choosing the next slots to switch, pausing on failure, and detecting completion.
 
-Everything is told from the stored state, so that a plan can be made again at any moment, by any leader, and goes
-on where the last one stopped. `update_status.started_at` equals the service's `updated_at` while the status is
-about the present spec: a user's next update of the service, whatever it changes, begins anew.
+Plans are derived from stored state, so any leader can resume an update at any point. The status belongs to the current
+spec while `update_status.started_at` equals the service's `updated_at`. Any further update by the user therefore starts
+a new rollout.
 """
 
 from __future__ import annotations
@@ -26,13 +26,16 @@ from swarmpy.model.states import FailureAction, TaskState, UpdateOrder, UpdateSt
 from swarmpy.model.task import Task
 
 PROGRESS_S: Final = 600.0
-"""A new task that is not ready so long after its creation, or after this leader began to look, counts as failed: so no
-update is stuck for ever."""
+"""Progress deadline: a new task counts as failed if it is not ready this long after its creation, or after this leader
+began tracking the update. This keeps updates from hanging forever.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class UpdatePlan:
-    """Slots to switch now, the status to store if it changes, when to look again (wall seconds), whether it is over."""
+    """The next step of an update: slots to switch, any new status, when to recheck (wall clock), and whether it is
+    finished.
+    """
 
     switch: tuple[Place, ...] = ()
     status: UpdateStatus | None = None
@@ -47,7 +50,7 @@ def plan_update(service: Service, rollout: Rollout, now: float) -> UpdatePlan:
     if is_current and stored.state in PAUSED:
         return UpdatePlan(is_over=True)
     outdated = rollout.slots(Phase.IDLE) or rollout.slots(Phase.OUTDATED)
-    # A new template that no task must be replaced for is rolled out as it is: whoever waits for it is told so.
+    # A new template that replaces no task must still be marked completed, because clients may be waiting for that.
     unanswered = stored.state is UpdateState.NONE and (service.spec_version > 1 or bool(service.moves))
     waiting = rollout.slots(Phase.WAITING)
     if not outdated and stored.state not in UNDER_WAY and not (unanswered and waiting):
@@ -58,7 +61,7 @@ def plan_update(service: Service, rollout: Rollout, now: float) -> UpdatePlan:
         message=f"{_noun(service)} in progress",
     )
     if is_current and stored.state is UpdateState.ROLLBACK_STARTED:
-        status = msgspec.structs.replace(stored, completed_at=0.0)  # its message says why
+        status = msgspec.structs.replace(stored, completed_at=0.0)  # keep the message, which gives the rollback's cause
     overdue = _overdue(rollout, now)
     if is_current and stored.completed_at and not outdated:
         return _wait_for_nodes(service, rollout, overdue, now)
@@ -84,7 +87,7 @@ def plan_update(service: Service, rollout: Rollout, now: float) -> UpdatePlan:
 
 
 def _wait_for_nodes(service: Service, rollout: Rollout, overdue: set[Place], now: float) -> UpdatePlan:
-    """Go on with an update that was seen through, but for tasks without a node: no failure counts for it any more."""
+    """Continue an update that is complete except for tasks without a node. Failures no longer count against it."""
     coming = rollout.slots(Phase.SWITCHING) - overdue
     if coming or rollout.slots(Phase.WAITING):
         return UpdatePlan(wake_at=min((rollout.since(slot) + PROGRESS_S for slot in coming), default=None))
@@ -121,7 +124,7 @@ def _reason_to_pause(service: Service, rollout: Rollout, overdue: set[Place]) ->
         return ""
     if failures / rollout.total <= config.max_failure_ratio:
         return ""
-    # Where tasks only move there is no spec to go back to: those that have not moved yet stay where they are.
+    # A rebalance has no spec to roll back to; tasks that have not moved yet stay where they are.
     goes_back = config.failure_action is FailureAction.ROLLBACK and not service.moves
     what = f"{_noun(service)} {'rolled back' if goes_back else 'paused'}"
     if failed:
@@ -136,7 +139,7 @@ def _reason_to_pause(service: Service, rollout: Rollout, overdue: set[Place]) ->
 def _next_slots(
     service: Service, rollout: Rollout, overdue: set[Place], now: float
 ) -> tuple[tuple[Place, ...], float | None]:
-    """Return the slots to switch now, and when there may be more to do (wall seconds) if nothing happens before."""
+    """Return the slots to switch now, and the wall-clock time at which to recheck if no event arrives first."""
     config = policy(service)
     wakes = [rollout.since(slot) + PROGRESS_S for slot in rollout.slots(Phase.SWITCHING) - overdue]
     outdated = rollout.slots(Phase.OUTDATED)
@@ -164,7 +167,7 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     """
     plan = SlotPlan(waits=True)
     holders = [task for task in tasks if task.is_wanted and context.fate(task) is not Fate.LOST]
-    # The youngest that runs may never get ready, and be what this update mends: one that serves goes before it.
+    # Prefer a task that is serving: the newest running one may never become ready, and may be what this update fixes.
     running = [task for task in reversed(holders) if task.state is TaskState.RUNNING]
     kept = max(running, key=lambda task: task.is_endpoint, default=None)
     for task in reversed(holders):
