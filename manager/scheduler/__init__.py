@@ -1,6 +1,6 @@
-"""Gives each pending task a node: filters say where it may go, the order says where it goes.
+"""The scheduler: assigns each pending task to a node. Filters select the eligible nodes, and a ranking picks one.
 
-Owns `node_id`, the step from PENDING to ASSIGNED and `pending_reason`. Reads nodes, tasks and service versions.
-What runs may be given another node (`balance`, `moves`): when a user asks for it, or after nodes came (`rebalancer`).
-`fleet` holds what is known of the nodes, `filters` and `place` decide purely, `loop` acts.
+It writes `node_id`, `pending_reason` and the transition from PENDING to ASSIGNED. It reads nodes, tasks and service
+versions. Running tasks can be rebalanced (`balance`, `moves`) on request, or automatically after nodes join
+(`rebalancer`). `nodes` holds the node state, `filters` and `place` make pure decisions, and `loop` writes them.
 """

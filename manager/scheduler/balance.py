@@ -1,9 +1,8 @@
-"""Spreading anew what is there: steps from one node to another, each of which makes the spread better. Pure.
+"""The rebalancing algorithm: moves tasks between nodes one at a time, each move improving the spread. Pure.
 
-A step is worth it if the node that gets the task would even then come before the one that gives it, in the order in
-which the scheduler gives tasks to nodes. So with each step the squares of what that order compares sum up to less
-(where nodes are to be filled up: to more), and there is an end. Groups that share a label's value are compared by the
-service's tasks alone.
+A move is made if the target node, even with the extra task, would rank ahead of the source node in the scheduler's
+order. Each move thus lowers the sum of squares of the compared values (or raises it, with binpack), so the algorithm
+terminates. Groups of nodes that share a label value are compared by the service's task count alone.
 """
 
 from __future__ import annotations
@@ -14,11 +13,11 @@ from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
 Order: TypeAlias = tuple[int, ...]
-"""What the lowest of gets the next task."""
+"""Sort key of a node or group; the lowest gets the next task."""
 
 
 class Member(Protocol):
-    """A node, or a group of them; `spare` tasks may leave it, and it has `room` for others."""
+    """A node or a group of nodes. It can give up `spare` tasks and accept `room` more."""
 
     @property
     def name(self) -> str: ...
@@ -32,17 +31,17 @@ class Member(Protocol):
     def room(self) -> int: ...
     def order_with_one_more(self) -> Order: ...
     def give(self) -> str:
-        """Let a task go, and return the node that it leaves."""
+        """Remove a task and return the id of the node that it leaves."""
         ...
 
     def take(self) -> str:
-        """Take a task, and return the node that it comes to."""
+        """Add a task and return the id of the node that receives it."""
         ...
 
 
 @dataclass(slots=True, eq=False)
 class Holder:
-    """One node; each task more changes its order by `step`. `load` are its tasks of the service."""
+    """One node. Each added task changes its `order` by `step`. `load` is its number of tasks of the service."""
 
     name: str
     order: Order
@@ -68,7 +67,7 @@ class Holder:
 
 
 class Circle:
-    """Nodes, or groups of them, among which tasks are to be spread."""
+    """A group of nodes, or of subgroups, across which tasks are balanced."""
 
     def __init__(self, name: str, members: Sequence[Member]) -> None:
         self.name = name
@@ -105,7 +104,9 @@ class Circle:
         return node_id
 
     def steps(self) -> Iterator[tuple[str, str]]:
-        """Take the steps that are worth it; yield from which node each is, and to which. Groups go before members."""
+        """Make every beneficial move, yielding its source and target node. Balances between groups first, then within
+        them.
+        """
         while (giver := self._givers.first()) is not None and (taker := self._takers.first()) is not None:
             if giver is taker or not taker.order_with_one_more() < giver.order:
                 break
@@ -122,7 +123,7 @@ class Circle:
 
 
 class _Line:
-    """Members in the order of who takes the next task, or of who gives one; what is out of date is passed over."""
+    """Priority queue of the members that should next receive, or give up, a task. Stale heap entries are skipped."""
 
     def __init__(self, members: Iterable[Member], *, gives: bool) -> None:
         self._sign = -1 if gives else 1
@@ -148,10 +149,10 @@ class _Line:
 
 
 def circle(holders: Sequence[tuple[Holder, Sequence[str]]], name: str = "") -> Circle:
-    """Return nodes in groups that share a label's value, and within these by the next label, and so on.
+    """Group nodes by the value of the first label, then within each group by the next label, and so on.
 
     Args:
-        holders: nodes with their values of the labels, as many for each.
+        holders: each node with its label values; all have the same number of values.
     """
     if not holders or not holders[0][1]:
         return Circle(name, [holder for holder, _ in holders])

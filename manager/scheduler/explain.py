@@ -1,4 +1,4 @@
-"""Why each node would or would not get the next task of a service: what the filters say, each of them. Pure."""
+"""Per-node explanation of where a service's next task would go, with the result of every filter. Pure."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _NEXT: Final = "next"
 def verdicts(
     demand: Demand, nodes: Mapping[str, NodeInfo], now_s: float, *, on_each_node: bool
 ) -> tuple[NodeVerdict, ...]:
-    """Return what is to be said of each node, in order of name.
+    """Return a verdict for each node, sorted by name.
 
     Args:
-        now_s: wall seconds, as `place` has them.
-        on_each_node: whether the service has a task on each node that fits, and none that goes to the best one.
+        now_s: wall-clock seconds, as for `place`.
+        on_each_node: whether the service runs on every eligible node, so that no single node is chosen.
     """
     chosen = "" if on_each_node else place(demand, [_NEXT], nodes, now_s).nodes.get(_NEXT, "")
     found = [
@@ -49,7 +49,7 @@ def _obstacles(demand: Demand, info: NodeInfo) -> Iterator[str]:
 
 
 def _of_constraints(demand: Demand, info: NodeInfo) -> str:
-    """Return the constraints that the node does not meet, with what it has instead."""
+    """Describe the constraints that the node fails, with the node's actual values."""
     missed = []
     for one in unmet(demand, info):
         held = info.node.addr if one.key == "node.ip" else value_of(one.key, info.node)
@@ -58,7 +58,7 @@ def _of_constraints(demand: Demand, info: NodeInfo) -> str:
 
 
 def _of_resources(demand: Demand, info: NodeInfo) -> str:
-    """Return what a task reserves and the node has not left."""
+    """Describe the reservations that exceed the node's free resources."""
     wanted = demand.need.reservations
     short = []
     if info.nano_cpus < wanted.nano_cpus > 0:
@@ -78,4 +78,4 @@ _DETAILS: Final[Mapping[Filter, Callable[[Demand, NodeInfo], str]]] = {
     constraint: _of_constraints,
     resource: _of_resources,
 }
-"""More than the number of nodes that `service ps` gives for these filters."""
+"""Extra detail for these filters, beyond the node counts that `service ps` shows."""

@@ -1,4 +1,4 @@
-"""Where a task may go. Each filter explains itself: its sentence is what `service ps` shows. Pure."""
+"""Node filters for scheduling. Each returns None or a rejection reason, which `service ps` shows. Pure."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ Reason = str
 
 @dataclass(frozen=True)
 class Demand:
-    """What a group of tasks of one service version asks of a node; `spread_over` are labels whose values share them.
+    """The node requirements of one service version's tasks.
 
-    `neighbours` are the constraints on tasks of services beside them. `is_start_first`: those of the template before go
-    only once these are ready.
+    `spread_over` lists the labels over whose values tasks are spread. `neighbours` holds the service affinity and
+    anti-affinity constraints. `is_start_first` means that old tasks stop only after these are ready.
     """
 
     version: ServiceVersion
@@ -43,10 +43,10 @@ class Demand:
         *,
         is_start_first: bool = False,
     ) -> Demand:
-        """Read a service version; its constraints were validated when it was stored.
+        """Build the requirements of a service version. Its constraints were validated when it was stored.
 
         Args:
-            networks: what networks need of nodes (`swarmpy.model.needs.needed_for`), by id.
+            networks: the node capability each network requires (`swarmpy.model.needs.needed_for`), by id.
         """
         placement = version.task.placement
         constraints = tuple(parse(text) for text in placement.constraints)
@@ -69,7 +69,7 @@ Filter = Callable[[Demand, NodeInfo], Reason | None]
 
 
 def accepts_tasks(node: Node) -> bool:
-    """Tell whether a node takes new tasks at all."""
+    """Return whether a node is ready and available for new tasks."""
     return node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
 
 
@@ -93,7 +93,7 @@ def constraint(demand: Demand, info: NodeInfo) -> Reason | None:
 
 
 def unmet(demand: Demand, info: NodeInfo) -> Iterator[Constraint]:
-    """Yield the constraints that a node does not meet by itself."""
+    """Yield the constraints that the node's own attributes do not satisfy."""
     return (one for one in demand.constraints if not matches(one, info.node))
 
 
@@ -108,7 +108,9 @@ def platform(demand: Demand, info: NodeInfo) -> Reason | None:
 
 
 def resource(demand: Demand, info: NodeInfo) -> Reason | None:
-    """Ask for what is reserved, and nothing else: a node that has shrunk has less than nothing left for a while."""
+    """Check only the resources that the task reserves, since a node that has shrunk may briefly have negative free
+    capacity.
+    """
     reserved = demand.need.reservations
     lacks = info.nano_cpus < reserved.nano_cpus > 0 or info.memory_bytes < reserved.memory_bytes > 0
     lacks = lacks or any(info.lacks(kind, amount) for kind, amount in reserved.generic.items())
@@ -126,26 +128,26 @@ def max_replicas(demand: Demand, info: NodeInfo) -> Reason | None:
 
 
 def _capped(demand: Demand, info: NodeInfo) -> int:
-    """Return how many tasks count for the cap: in a start-first update old ones must not keep the new ones out."""
+    """Return how many tasks count toward `max_replicas`. In a start-first update, old tasks must not block new ones."""
     need = demand.need
     return info.of_template[need.template] if demand.is_start_first else info.of_service[need.service_id]
 
 
 def neighbours(demand: Demand, info: NodeInfo) -> Reason | None:
-    """Ask for tasks of another service on the node, or for none."""
+    """Check service affinity constraints: the node must have, or must not have, a task of the named service."""
     for wanted in demand.neighbours:
         if any(map(wanted.holds, info.of_name)) != (wanted.sign == "=="):
             return f"{'no task of' if wanted.sign == '==' else pending_reasons.NEIGHBOUR} {wanted.value}"
     return None
 
 
-# In the order in which they are said; the last four are the ones that placing a task can change.
+# In reporting order. Placing a task can change only the results of the `CHANGING` filters.
 LASTING: tuple[Filter, ...] = (ready, capability, constraint, platform)
 CHANGING: tuple[Filter, ...] = (resource, host_port, max_replicas, neighbours)
 
 
 def _filters_for(demand: Demand) -> tuple[Filter, ...]:
-    """Return the filters that have something to ask: most services name little, and there may be thousands of nodes."""
+    """Return only the filters that apply: most services have few requirements, and there may be thousands of nodes."""
     need, placement = demand.need, demand.version.task.placement
     asked: dict[Filter, object] = {
         constraint: demand.constraints,

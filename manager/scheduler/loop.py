@@ -1,4 +1,4 @@
-"""The scheduler's loop: pending tasks in groups, placed and assigned; those that find no node wait with a reason."""
+"""The scheduler's control loop: assigns pending tasks in groups, and records why a task cannot be placed."""
 
 from __future__ import annotations
 
@@ -43,20 +43,22 @@ MAX_CHANGES: Final = 200
 WRITES_AT_ONCE: Final = 8
 GROUP_SLICE: Final = 1000
 SLICES_IN_TURN: Final = 10
-"""So much of a large group is placed before others have their turn."""
+"""Slices of one large group that are placed before other groups get their turn."""
 LOOK_HOLDS_S: Final = 5.0
-"""How long one look at all nodes serves the tasks of a group that come one after the other; failures there age."""
+"""How long a cached node ranking may be reused for a group's tasks. It expires because node failures age out."""
 
 Item = TypeVar("Item")
 
 
 def is_waiting(task: Task) -> bool:
-    """Whether the task is to be given a node."""
+    """Return whether the task is waiting to be assigned a node."""
     return task.state is TaskState.PENDING and task.desired_state <= TaskState.RUNNING
 
 
 class _Look(NamedTuple):
-    """A look at all nodes for one demand: as of so many changes of the fleet, and until a monotonic time."""
+    """A cached node ranking for one `Demand`, valid while `Fleet.changes` equals `changes` and until monotonic
+    `until_s`.
+    """
 
     dealer: Dealer
     demand: Demand
@@ -65,17 +67,17 @@ class _Look(NamedTuple):
 
 
 class Scheduler:
-    """Runs on the leader. What it knows of the nodes is rebuilt from the store whenever it starts."""
+    """Assigns pending tasks to nodes. Runs on the leader and rebuilds its node state from the store on every start."""
 
     def __init__(self, store: Store, clock: Clock, give_way: GiveWay = to_nobody) -> None:
         self._store = store
         self._give_way = give_way
         self._clock = clock
         self._fleet = Fleet()
-        self._groups: dict[str, OrderedDict[str, None]] = {}  # taken from the front, for which a dict is slow
+        self._groups: dict[str, OrderedDict[str, None]] = {}  # consumed from the front, which is slow with a plain dict
         self._due: dict[str, None] = {}
         self._demands: dict[str, Demand] = {}
-        self._beside: set[str] = set()  # versions whose tasks go where those of another service are
+        self._beside: set[str] = set()  # versions with an affinity for another service
         self._room_appeared = False
         self._look: _Look | None = None
 
@@ -93,11 +95,11 @@ class Scheduler:
                     log.warning("scheduler_fell_behind", reason=error.message)
 
     def explain(self, version: ServiceVersion, *, on_each_node: bool) -> tuple[NodeVerdict, ...]:
-        """Return what speaks for and against each node for the next task of a version, as of now."""
+        """Return each node's current verdict for the next task of a version."""
         return verdicts(self._demand_of(version), self._fleet.nodes, self._clock.now(), on_each_node=on_each_node)
 
     def plan_moves(self, service: Service, is_steady: Callable[[str], bool] = lambda _: True) -> Plan:
-        """Return which tasks of a service should go to other nodes now; `is_steady` says which nodes may get some."""
+        """Plan a rebalance of a service. `is_steady` returns whether a node may receive tasks."""
         view = self._store.view()
         version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
         assert version is not None, "each service has its version"
@@ -175,12 +177,14 @@ class Scheduler:
             self._fleet.note_failure(after, self._clock.now())
 
     async def _schedule(self, watch: Watch) -> None:
-        """Place every due group, a slice at a time, and take new commits in after each: none sees old room."""
+        """Place every queued group one slice at a time, applying new commits in between so that capacity is never
+        stale.
+        """
         while self._due or self._room_appeared:
             await self._give_way()
             self._take_all(watch)
             if self._room_appeared:
-                # Every group that waits may get it.
+                # Any waiting group may fit now.
                 self._room_appeared = False
                 self._due.update(dict.fromkeys(self._groups))
                 continue
@@ -190,7 +194,7 @@ class Scheduler:
                 self._due[version_id] = None
 
     async def _place_group(self, version_id: str, watch: Watch) -> bool:
-        """Place tasks of a group until it is the others' turn; return whether some are left that may find a node."""
+        """Place a group's tasks for one turn; return whether any remain that might still find a node."""
         for _ in range(SLICES_IN_TURN):
             some, demand = self._waiting(version_id, GROUP_SLICE), self._demand(version_id)
             if not some or demand is None:
@@ -225,29 +229,29 @@ class Scheduler:
         return Placement({**near.nodes, **spread.nodes}, {**near.waiting, **spread.waiting})
 
     def _spread(self, demand: Demand, tasks: Sequence[Task], *, is_whole_group: bool) -> Placement:
-        """Return nodes for tasks by the service's strategy, or the own node of each task of a global service.
+        """Choose nodes by the service's placement strategy or, for a global service, use each task's pinned node.
 
         Args:
-            is_whole_group: no other tasks of the version are to get the reason for which these wait.
+            is_whole_group: do not extend the pending reason of these tasks to the version's other waiting tasks.
         """
         if tasks[0].pinned_to:
             placement = place_pinned(demand, {task.id: task.pinned_to for task in tasks}, self._fleet.nodes)
         else:
             placement = self._dealer(demand).deal([task.id for task in tasks])
             if placement.waiting and not is_whole_group:
-                # The tasks of a group are alike: where one finds no node, none of the others does.
+                # A group's tasks are identical: if one finds no node, neither will the rest.
                 (reason,) = placement.waiting
                 tasks = self._waiting(demand.version.id)
                 waiting = [task.id for task in tasks if task.id not in placement.nodes]
                 placement = replace(placement, waiting={reason: waiting})
         if tasks[0].pinned_to or placement.waiting:
-            self._look = None  # tasks go to nodes past the dealer
+            self._look = None  # tasks may be placed without the cached ranking knowing
         if placement.waiting and not demand.is_start_first:
             placement = succeed(demand, placement, self._older(tasks, placement))
         return placement
 
     def _dealer(self, demand: Demand) -> Dealer:
-        """Return what deals a group's next tasks: the one that dealt the last, if nothing else has happened since."""
+        """Return the `Dealer` for a group's next tasks, reusing the cached one if nothing has changed since."""
         look, changes, now_s = self._look, self._fleet.changes, self._clock.monotonic()
         if look is None or look.demand is not demand or look.changes != changes or now_s > look.until_s:
             dealer = Dealer(demand, self._fleet.nodes, self._clock.now())
@@ -255,7 +259,9 @@ class Scheduler:
         return look.dealer
 
     def _older(self, tasks: Iterable[Task], placement: Placement) -> dict[str, Seat]:
-        """Return, for tasks that run only once an older one of their place has stopped, where that one is."""
+        """Return the node and resources of the predecessor of each unplaced task that must wait for it to stop, by task
+        id.
+        """
         found: dict[str, Seat] = {}
         for task in tasks:
             if task.desired_state is not TaskState.READY or task.id in placement.nodes:
@@ -267,7 +273,7 @@ class Scheduler:
         return found
 
     def _waiting(self, version_id: str, most: int | None = None) -> list[Task]:
-        """Return the first tasks of a group that still wait: all for nodes of their own, or none."""
+        """Return up to `most` waiting tasks of a group. Either all of them are pinned to nodes, or none is."""
         view = self._store.view()
         rows = (view.get(TASKS, task_id) for task_id in self._groups.get(version_id, ()))
         return list(islice((task for task in rows if task is not None and is_waiting(task)), most))
@@ -303,10 +309,10 @@ class Scheduler:
             group.pop(task_id, None)
         if not group:
             del self._groups[version_id]
-        if placement.nodes:  # others may wait for a task of this service beside theirs
+        if placement.nodes:  # other tasks may be waiting to run next to this service
             self._due.update(dict.fromkeys(one for one in self._beside if self._waits_for(one, demand.version.name)))
         chosen = list(placement.nodes.items())
-        # The counts in the reason change with every node. Where very many tasks wait, only other words are written.
+        # A reason's node counts change with every node. With many waiting tasks, write it only if its causes change.
         exact = sum(map(len, placement.waiting.values())) <= MAX_CHANGES
         waiting = [
             (task_id, reason)
@@ -339,18 +345,20 @@ class Scheduler:
 
 
 def _words(reason: str) -> list[str]:
-    """Return a reason's kinds, whatever their counts and their order."""
+    """Return the causes in a pending reason, ignoring their node counts and order."""
     kinds = re.sub(r" on \d+ nodes?", "", reason).removeprefix("no suitable node (").removesuffix(")")
     return sorted(kinds.split("; "))
 
 
 def _chunks(items: Sequence[Item]) -> list[Sequence[Item]]:
-    """Cut into as much as one transaction may change."""
+    """Split items into chunks that fit in one transaction."""
     return [items[start : start + MAX_CHANGES] for start in range(0, len(items), MAX_CHANGES)]
 
 
 def _may_help(change: Change[Node]) -> bool:
-    """Whether a node's change can make room for a task that waits, or end the wait for that node's tasks to stop."""
+    """Return whether a node change may free capacity for a pending task, or end a wait for that
+    node's tasks to stop.
+    """
     before, after = change.before, change.after
     if before is None or after is None:
         return True
@@ -360,7 +368,9 @@ def _may_help(change: Change[Node]) -> bool:
 
 
 def _assigner(nodes: Mapping[str, str], affinities: Mapping[str, Affinity]) -> Callable[[Transaction], list[str]]:
-    """Return a change that assigns tasks, and that returns those which do not fit the state any more."""
+    """Return a transaction function that assigns the tasks and returns the ids of those that can no
+    longer be assigned.
+    """
 
     def change(tx: Transaction) -> list[str]:
         skipped = []
@@ -380,7 +390,7 @@ def _assigner(nodes: Mapping[str, str], affinities: Mapping[str, Affinity]) -> C
 
 
 def _explainer(reasons: Mapping[str, str]) -> Callable[[Transaction], list[str]]:
-    """Return a change that writes why tasks wait."""
+    """Return a transaction function that stores the tasks' pending reasons."""
 
     def change(tx: Transaction) -> list[str]:
         for task_id, reason in reasons.items():

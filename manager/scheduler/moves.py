@@ -1,4 +1,4 @@
-"""Which of a service's tasks are to go to other nodes, so that all are spread as if they were placed now. Pure."""
+"""Selection of the tasks to move so that a service is spread as if it were scheduled now. Pure."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from swarmpy.model.states import Availability, ModeKind, NodeState, PlacementStr
 from swarmpy.model.task import Task
 
 MOST: Final = 1000
-"""So many tasks move at a time; what is left is seen by the next look."""
+"""Maximum moves per plan; the rest are left to the next plan."""
 
 
 def plan(
     view: View, fleet: Fleet, service: Service, demand: Demand, now_s: float, is_steady: Callable[[str], bool]
 ) -> Plan:
-    """Return what to move of a service now.
+    """Return a rebalance plan for a service.
 
     Args:
-        demand: of its present version.
-        now_s: wall seconds, as `place` has them.
-        is_steady: tells whether a node, by its id, is one to move tasks to.
+        demand: the requirements of its current version.
+        now_s: wall-clock seconds, as for `place`.
+        is_steady: returns whether the node with a given id may receive tasks.
     """
     kind = service.spec.mode.kind
     if kind is not ModeKind.REPLICATED:
@@ -55,7 +55,7 @@ def moves_of(
     now_s: float,
     is_steady: Callable[[str], bool] = lambda _: True,
 ) -> tuple[Move, ...]:
-    """Return the moves that make the spread of a service's tasks better: the fewest that bring it there."""
+    """Return the fewest moves that balance a service's tasks."""
     movable = _movable(tasks, nodes)
     most = min(MOST, sum(map(len, movable.values())))
     holders = []
@@ -69,7 +69,8 @@ def moves_of(
             holder = Holder(node_id, tuple(order), place.step, place.load[1], len(there), left)
             holders.append((holder, shares_of(demand, info)))
     steps = list(islice(circle(holders).steps(), most))
-    # The youngest go: they have the least to lose. In the order of slots they are replaced, and so are given nodes.
+    # Move the newest tasks, which have the least to lose. Sort by slot, the order in which they are replaced and
+    # scheduled.
     going = sorted(
         (
             task
@@ -83,7 +84,7 @@ def moves_of(
 
 
 def expected(view: View, fleet: Fleet) -> Mapping[str, NodeInfo]:
-    """Return the nodes as they will be once all that is on its way to another one is there."""
+    """Return the nodes as they will be once all moves in progress have finished."""
     changed: dict[str, NodeInfo] = {}
 
     def count(node_id: str, task_id: str, sign: int) -> None:
@@ -102,13 +103,15 @@ def expected(view: View, fleet: Fleet) -> Mapping[str, NodeInfo]:
 
 
 def _has_successor(view: View, task: Task) -> bool:
-    """Tell whether a younger task at the same place has a node."""
+    """Return whether a newer task in the same slot has a node."""
     there = view.find(TASKS, "place", task.place_key)
     return any(other.occupies_node and other.created_at > task.created_at for other in there)
 
 
 def _movable(tasks: Iterable[Task], nodes: Mapping[str, NodeInfo]) -> dict[str, list[Task]]:
-    """Return by node the tasks that can go elsewhere: those that run, and hold their places alone."""
+    """Return the tasks that can be moved, by node: those that are running and are the only wanted
+    task in their slot.
+    """
     wanted = [task for task in tasks if task.is_wanted]
     held = Counter(task.slot for task in wanted)
     found: defaultdict[str, list[Task]] = defaultdict(list)
@@ -120,5 +123,5 @@ def _movable(tasks: Iterable[Task], nodes: Mapping[str, NodeInfo]) -> dict[str, 
 
 
 def _lets_go(node: Node) -> bool:
-    """Tell whether a node's tasks are not being replaced already."""
+    """Return whether tasks can be moved off a node: it is ready and not already being drained."""
     return node.state is NodeState.READY and node.spec.availability is not Availability.DRAIN

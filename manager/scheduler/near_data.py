@@ -20,10 +20,10 @@ from swarmpy.model.volume_claim import VolumeClaim
 def place_near_data(
     view: View, fleet: Fleet, demand: Demand, tasks: Iterable[Task], affinities: Mapping[str, Affinity]
 ) -> Placement:
-    """Assign tasks to the nodes with their data, or make them wait for these. Tasks that are left out may go anywhere.
+    """Assign tasks to the nodes that hold their data, or make them wait for those nodes. Omitted tasks may go anywhere.
 
     A task may use the capacity of the task that it replaces. It also waits for capacity that other tasks are about to
-    free: a lack that passes within seconds is no reason to leave data behind.
+    free, since a shortage of a few seconds is no reason to leave data behind.
     """
     nodes = _Nodes(view, fleet, demand)
     chosen: dict[str, str] = {}
@@ -121,7 +121,7 @@ class _Nodes:
         )
 
     def _needs(self, tasks: Iterable[Task], node_id: str) -> dict[str, Need]:
-        """Return what these tasks still take up on the node, by task id."""
+        """Return the resources that these tasks still hold on the node, by task id."""
         seats = ((task.id, self._fleet.seat(task.id)) for task in tasks if task.id not in self._discounted)
         return {task_id: seat.need for task_id, seat in seats if seat is not None and seat.info.node.id == node_id}
 

@@ -1,4 +1,4 @@
-"""What the scheduler knows of the nodes: room, tasks, recent failures; kept up to date change by change. Pure."""
+"""The scheduler's incrementally updated view of each node: free capacity, tasks and recent failures. Pure."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ FAILURES_TO_AVOID: Final = 5
 Key = TypeVar("Key")
 
 HostPortKey = tuple[int, Transport, str]
-"""A port that a task takes of its node: number, transport, address (empty: the node's data address)."""
+"""A host port held by a task: number, transport and address (empty for the node's data address)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """What one task takes of its node; `template` is its version's `template_key`."""
+    """The resources and host ports that one task uses on its node. `template` is its version's `template_key`."""
 
     service_id: str
     template: bytes
@@ -36,7 +36,7 @@ class Need:
 
 
 def need_of(version: ServiceVersion) -> Need:
-    """Return what each task of this version takes."""
+    """Return the resources and host ports that each task of this version uses."""
     on_host = [p for p in version.ports if p.mode is PublishMode.HOST and p.published]
     ports = tuple((p.published, p.transport, p.address) for p in on_host)
     return Need(version.service_id, template_key(version), version.task.reservations, ports, version.name)
@@ -44,7 +44,7 @@ def need_of(version: ServiceVersion) -> Need:
 
 @dataclass(slots=True)
 class NodeInfo:
-    """One node with what is on it. `nano_cpus`, `memory_bytes` and `generic` are what is not reserved."""
+    """A node and its task counts. `nano_cpus`, `memory_bytes` and `generic` are the unreserved amounts."""
 
     node: Node
     nano_cpus: int
@@ -55,7 +55,8 @@ class NodeInfo:
     of_name: Counter[str] = field(default_factory=Counter)
     host_ports: Counter[HostPortKey] = field(default_factory=Counter)
     generic: Counter[str] = field(default_factory=Counter)
-    failures: dict[str, deque[tuple[float, bool]]] = field(default_factory=dict)  # when, and whether it never started
+    # (time, whether the task was rejected before starting)
+    failures: dict[str, deque[tuple[float, bool]]] = field(default_factory=dict)
     capabilities: frozenset[str] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -65,29 +66,31 @@ class NodeInfo:
         self.node, self.capabilities = node, _as_set(node.description.capabilities)
 
     def has_taken(self, wanted: HostPortKey) -> bool:
-        """Whether a task here has this port, on an address that is, or may be, the same."""
+        """Return whether a task on this node holds the port on an address that may overlap."""
         return any(held[:2] == wanted[:2] and addresses_meet(held[2], wanted[2]) for held in self.host_ports)
 
     def lacks(self, kind: str, amount: int) -> bool:
-        """Whether the node has too little left of a generic resource; who wants 0 of it wants a node that has some."""
+        """Return whether the node is short of a generic resource. An amount of 0 only requires that the node has the
+        resource.
+        """
         return self.generic[kind] < amount if amount else not self.node.description.resources.generic.get(kind)
 
     def setbacks(self, version_id: str, now_s: float) -> int:
-        """Return how much speaks against another task of this version, by the last 5 minutes before `now_s` (wall).
+        """Return the node's penalty for this version, from failures in the 5 minutes before wall-clock time `now_s`.
 
-        Each task that could not even be prepared counts, as another node may have what this one lacks; those that ran
-        and failed count from the fifth on, as that is rarely their node's fault.
+        Every rejected task counts, since another node may have what this one lacks. Tasks that ran and failed count
+        only once there are five failures, since that is rarely the node's fault.
         """
         times = self.failures.get(version_id)
         if not times:
             return 0
-        # Those from before this manager led are of the nodes' clocks, and need not be in order. One that lies ahead was
-        # noted before our clock was set back: nobody knows when.
+        # Failures from before this leader's term have node timestamps and may be out of order. A future timestamp
+        # predates our clock being set back, so its age is unknown.
         recent = [rejected for at, rejected in times if now_s - FAILURE_WINDOW_S <= at <= now_s]
         return len(recent) if len(recent) >= FAILURES_TO_AVOID else sum(recent)
 
     def copy(self) -> NodeInfo:
-        """Return the node for a reckoning of its own."""
+        """Return a copy whose counts can be changed for a what-if calculation."""
         return replace(
             self,
             of_service=Counter(self.of_service),
@@ -98,7 +101,7 @@ class NodeInfo:
         )
 
     def count(self, need: Need, sign: int) -> None:
-        """Take in that a task comes (1) or goes (-1)."""
+        """Account for a task being added (`sign` 1) or removed (-1)."""
         self.tasks += sign
         self.nano_cpus -= sign * need.reservations.nano_cpus
         self.memory_bytes -= sign * need.reservations.memory_bytes
@@ -112,26 +115,27 @@ class NodeInfo:
 
 
 class Seat(NamedTuple):
-    """Where a task is, and what it takes there."""
+    """A task's node and the resources that it holds there."""
 
     info: NodeInfo
     need: Need
 
 
 class Fleet:
-    """All nodes, and which task holds what where. `changes` counts all that may change where a task goes next, but for
-    tasks that are placed.
+    """All nodes and the resources that each task holds on them.
+
+    `changes` counts every change that may affect scheduling, except task placements.
     """
 
     def __init__(self) -> None:
         self.nodes: dict[str, NodeInfo] = {}
         self.changes = 0
         self._placed: dict[str, str] = {}
-        # By node, its tasks: also those of nodes that are not known (yet).
+        # Tasks by node, including nodes that are not known (yet).
         self._held: dict[str, dict[str, Need]] = {}
 
     def set_node(self, node: Node) -> None:
-        """Add a node, or take in what changed of it."""
+        """Add or update a node."""
         self.changes += 1
         have = node.description.resources
         known = self.nodes.get(node.id)
@@ -153,7 +157,7 @@ class Fleet:
         self.nodes.pop(node_id, None)
 
     def place(self, task_id: str, node_id: str, need: Need) -> None:
-        """Count a task on its node; once, however often it is said."""
+        """Count a task on its node. Idempotent."""
         held = self._placed.get(task_id)
         if held is not None:
             if held == node_id:
@@ -166,12 +170,12 @@ class Fleet:
             info.count(need, 1)
 
     def seat(self, task_id: str) -> Seat | None:
-        """Return where a task is and what it takes there; None if that is not known."""
+        """Return a task's node and resources; None if unknown."""
         info = self.nodes.get(self._placed.get(task_id, ""))
         return None if info is None else Seat(info, self._held[info.node.id][task_id])
 
     def release(self, task_id: str) -> bool:
-        """Give back what a task held; tell whether it held anything."""
+        """Free a task's resources; return whether it held any."""
         node_id = self._placed.pop(task_id, None)
         if node_id is None:
             return False
@@ -186,7 +190,7 @@ class Fleet:
         return True
 
     def note_failure(self, task: Task, at_s: float) -> None:
-        """Remember that a task failed or was rejected on its node, at `at_s` in wall seconds of this machine."""
+        """Record that a task failed or was rejected on its node, at `at_s` on this machine's wall clock."""
         self.changes += 1
         info = self.nodes.get(task.node_id)
         if info is not None:
@@ -201,7 +205,7 @@ class Fleet:
 
 @lru_cache(maxsize=64)
 def _as_set(capabilities: tuple[str, ...]) -> frozenset[str]:
-    """One for all nodes that are alike: a look at thousands of them then finds it in the processor's cache."""
+    """Return one shared set per capability list, so that a scan of thousands of nodes hits the CPU cache."""
     return frozenset(capabilities)
 
 

@@ -1,4 +1,4 @@
-"""Placing a group of equal tasks: O((nodes + tasks) log nodes). Pure."""
+"""Placement of a group of identical tasks, in O((nodes + tasks) log nodes). Pure."""
 
 from __future__ import annotations
 
@@ -18,34 +18,34 @@ from swarmpy.model.states import PlacementStrategy
 
 @dataclass(frozen=True)
 class Placement:
-    """Where tasks go, by task id; those that wait, by the reason."""
+    """A scheduling result: the node of each placed task, and the ids of unplaced tasks grouped by reason."""
 
     nodes: Mapping[str, str]
     waiting: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
 
 def place(demand: Demand, task_ids: Sequence[str], nodes: Mapping[str, NodeInfo], now_s: float) -> Placement:
-    """Give tasks of one service version their nodes, as `Dealer` does; `nodes` is not changed."""
+    """Choose nodes for tasks of one service version with a new `Dealer`; `nodes` is not changed."""
     return Dealer(demand, nodes, now_s).deal(task_ids)
 
 
 class Dealer:
-    """Spreads tasks of one service version over the nodes that may take them.
+    """Distributes tasks of one service version over the eligible nodes.
 
-    A task goes to the node with the fewest tasks of its template, as an update is about to take the others away; then
-    to that with the fewest tasks of the service, the fewest tasks at all, the lowest id. Nodes where this version
-    cannot be prepared, or keeps failing, come last. With preferences this holds between groups of nodes first, which
-    share a label's value. Where nodes are to be filled up, it goes to that with the least processors and memory left,
-    and most tasks.
+    A task goes to the node with the fewest tasks of its template, since an update is about to remove the others. Ties
+    go to the fewest tasks of the service, then the fewest tasks overall, then the lowest id. Nodes where this version
+    is rejected or keeps failing come last. With placement preferences, the same order first selects a group of nodes
+    that share a label value. With binpack, a task goes to the node with the least free CPU and memory, then the most
+    tasks.
 
-    To look at all nodes takes longer than to place a thousand tasks, so one look is for many: it holds as long as
-    nothing changes on the nodes but by the tasks that were dealt.
+    Ranking all nodes takes longer than placing a thousand tasks, so an instance is reused. It stays valid as long as
+    the nodes change only through the tasks that it placed.
     """
 
     def __init__(self, demand: Demand, nodes: Mapping[str, NodeInfo], now_s: float) -> None:
         """
         Args:
-            now_s: wall seconds, for the failures' age.
+            now_s: wall-clock seconds, used to age out failures.
         """
         self._demand = demand
         self._refused: Counter[str] = Counter()
@@ -62,7 +62,7 @@ class Dealer:
         self._group = grouped(places)
 
     def deal(self, task_ids: Sequence[str]) -> Placement:
-        """Return where tasks go, and why those wait that find no node."""
+        """Return a node for each task, or the reason why there is none."""
         group = self._group
         chosen = {task_id: group.take() for task_id in task_ids if not group.is_full}
         if len(chosen) == len(task_ids):
@@ -74,7 +74,7 @@ class Dealer:
 
 
 def standing(demand: Demand, info: NodeInfo, left: int, now_s: float) -> Place:
-    """Return where a node that has room for `left` tasks stands in the order in which they are given nodes."""
+    """Return the ranking entry of a node that has capacity for `left` more tasks."""
     need, node_id = demand.need, info.node.id
     load = (info.of_template[need.template], info.of_service[need.service_id], info.tasks)
     setbacks = info.setbacks(demand.version.id, now_s)
@@ -86,17 +86,17 @@ def standing(demand: Demand, info: NodeInfo, left: int, now_s: float) -> Place:
 
 
 def shares_of(demand: Demand, info: NodeInfo) -> tuple[str, ...]:
-    """Return a node's values of the labels that share the tasks among them."""
+    """Return a node's values for the labels that tasks are spread over."""
     if not demand.spread_over:
         return ()
     return tuple([value_of(key, info.node) or "" for key in demand.spread_over])
 
 
 def place_pinned(demand: Demand, pinned: Mapping[str, str], nodes: Mapping[str, NodeInfo]) -> Placement:
-    """Let tasks go to the one node that each is for, where that takes it.
+    """Assign each task to the node that it is pinned to, if that node accepts it.
 
     Args:
-        pinned: the nodes' ids by those of the tasks, at most one task a node.
+        pinned: node ids by task id, with at most one task per node.
     """
     chosen: dict[str, str] = {}
     waiting: dict[str, list[str]] = {}
@@ -112,10 +112,10 @@ def place_pinned(demand: Demand, pinned: Mapping[str, str], nodes: Mapping[str, 
 
 
 def succeed(demand: Demand, placement: Placement, older: Mapping[str, Seat]) -> Placement:
-    """Let tasks that found no room go where there will be some when the tasks before them in their places have gone.
+    """Place tasks that found no capacity on their predecessors' nodes, if they will fit once the predecessors stop.
 
     Args:
-        older: where the one before each is; these are told one after the other, so that no room is given twice.
+        older: the node and resources of each task's predecessor. Processed in turn, so that no capacity is used twice.
     """
     nodes = {seat.info.node.id: seat.info.copy() for seat in older.values()}
     for node_id in placement.nodes.values():  # chosen a moment ago, and counted nowhere yet
@@ -142,7 +142,7 @@ def explain(refused: Mapping[str, int]) -> str:
 
 
 def _full(demand: Demand) -> str:
-    """Return why a node that has just taken its last task takes no more."""
+    """Return the pending reason for a node that this placement has just filled."""
     if demand.need.host_ports:
         return pending_reasons.HOST_PORT
     if any(one.sign == "!=" and one.holds(demand.version.name) for one in demand.neighbours):

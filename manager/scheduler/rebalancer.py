@@ -1,4 +1,4 @@
-"""The control loop that gives nodes which have joined, or come back, their share of the tasks, if the cluster is to."""
+"""The control loop that rebalances tasks onto nodes that joined or recovered, if the cluster enables this."""
 
 from __future__ import annotations
 
@@ -24,28 +24,28 @@ _log: Final = structlog.get_logger()
 
 
 class Planner(Protocol):
-    """Says what to move (`Scheduler.plan_moves`)."""
+    """Plans the moves for a service; implemented by `Scheduler.plan_moves`."""
 
     def __call__(self, service: Service, is_steady: Callable[[str], bool]) -> Plan: ...
 
 
 class Rebalancer:
-    """Looks at all services once a node has been there for as long as the cluster's settings say, at one after another.
+    """Rebalances services one at a time, once a new node has been available for the cluster's `rebalance_after_s`.
 
-    A node that comes and goes is never there for long enough, and keeps none of the others waiting. How long nodes have
-    been there is not stored: for a new leader all have just come.
+    A flapping node never qualifies and does not delay the others. Availability times are not stored, so a new leader
+    treats all nodes as new.
     """
 
     def __init__(self, store: Store, clock: Clock, plan: Planner) -> None:
         self._store = store
         self._clock = clock
         self._plan = plan
-        self._there_since_s: dict[str, float] = {}  # monotonic; of nodes that take tasks
-        self._new: set[str] = set()  # those of them that were not looked at yet
-        self._left: dict[str, None] = {}  # services to look at
+        self._there_since_s: dict[str, float] = {}  # monotonic; for nodes that accept tasks
+        self._new: set[str] = set()  # those that have not triggered a rebalance yet
+        self._left: dict[str, None] = {}  # services still to check
 
     async def run(self) -> None:
-        """Work until cancelled. Raises what the store raises when this manager loses its leadership."""
+        """Run until cancelled. Propagates the store's error when this manager loses leadership."""
         while True:
             try:
                 with self._store.watch(CLUSTERS, NODES, SERVICES) as watch:
@@ -68,7 +68,7 @@ class Rebalancer:
                 self._absorb([commit, *watch.drain()])
 
     def _steady_s(self) -> float:
-        """Return how long nodes have to be there before they are given others' tasks; 0: they are given none."""
+        """Return how long a node must be available before tasks are moved to it; 0 disables rebalancing."""
         return max((cluster.spec.rebalance_after_s for cluster in self._store.view().all(CLUSTERS)), default=0.0)
 
     def _deadline_s(self, steady_s: float) -> float | None:
@@ -90,7 +90,7 @@ class Rebalancer:
             self._new.add(node_id)
 
     def _look_at_new(self, steady_s: float) -> None:
-        """Have all services looked at if a node has become steady."""
+        """Queue all replicated services if a new node has been available for long enough."""
         steady = {node_id for node_id in self._new if self._is_steady(node_id, steady_s)}
         if steady:
             self._new -= steady
@@ -102,9 +102,9 @@ class Rebalancer:
         return since_s is not None and self._clock.monotonic() >= since_s + steady_s
 
     async def _work(self, steady_s: float) -> bool:
-        """Look at the next service that can be looked at; return whether there was one.
+        """Rebalance the next eligible service; return whether there was one.
 
-        While tasks of one are moving the others wait: what they need is told from where all are then.
+        While one service's tasks are moving the others wait, because their plans depend on the resulting placement.
         """
         view = self._store.view()
         if any(map(is_moving, view.all(SERVICES))):
@@ -112,7 +112,7 @@ class Rebalancer:
         rows = {service_id: view.get(SERVICES, service_id) for service_id in self._left}
         for service_id, service in rows.items():
             if service is not None and hindrance(service):
-                continue  # its next change has it looked at again
+                continue  # retried when the service next changes
             del self._left[service_id]
             if service is not None:
                 await self._store.update(partial(self._move, service_id, steady_s))

@@ -1,4 +1,4 @@
-"""Which node of many is next: the one with the fewest tasks, of the group with the fewest, of the wider group. Pure."""
+"""Hierarchical spread: picks the least loaded group at each label level, then its least loaded node. Pure."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
 Rank: TypeAlias = tuple[int, int, int, int, str]
-"""What the lowest of goes first: setbacks, tasks of the template, of the service, of all; a name that nobody shares.
+"""Sort key; the lowest gets the next task.
 
-Of a node that is to be filled up: setbacks, what is left of processors and memory, tasks that are missing, its id.
+For spread: failure penalty, tasks of the template, tasks of the service, all tasks, and a unique name. For binpack:
+failure penalty, free CPU, free memory, negated task count, and the node id.
 """
 
 Load: TypeAlias = tuple[int, int, int]
-"""Tasks of the template, of the service, of all."""
+"""Task counts: of the template, of the service, and in total."""
 
 
 class Choice(Protocol):
-    """Something that takes tasks while there is room."""
+    """A node or group of nodes that accepts tasks until it is full."""
 
     @property
     def rank(self) -> Rank: ...
@@ -27,13 +28,13 @@ class Choice(Protocol):
     @property
     def is_full(self) -> bool: ...
     def take(self) -> str:
-        """Take a task and return the node that it goes to."""
+        """Accept a task and return the id of the node that gets it."""
         ...
 
 
 @dataclass(slots=True)
 class Place:
-    """One node, which has room for `left` more tasks. Each changes its rank by `step`."""
+    """One node, with capacity for `left` more tasks. Each task changes its rank by `step`."""
 
     rank: Rank
     left: int
@@ -52,7 +53,9 @@ class Place:
 
 
 class Group:
-    """Nodes, or groups of them, that take tasks in turns. Full ones take none, and the tasks there count."""
+    """Nodes or subgroups that receive tasks in rank order. Full members get none, but their tasks count toward the
+    load.
+    """
 
     def __init__(self, name: str, choices: Iterable[Choice]) -> None:
         self._name = name
@@ -88,10 +91,10 @@ class Group:
 
 
 def grouped(places: Sequence[tuple[Place, Sequence[str]]], name: str = "") -> Group:
-    """Return nodes in groups that share a label's value, and within these by the next label, and so on.
+    """Group nodes by the value of the first label, then within each group by the next label, and so on.
 
     Args:
-        places: nodes with their values of the labels, as many for each.
+        places: each node with its label values; all have the same number of values.
     """
     if not places or not places[0][1]:
         return Group(name, (place for place, _ in places))
