@@ -1,6 +1,6 @@
-"""Between the store and the workers: one session a worker, and what all sessions need together.
+"""The dispatcher: connects the store to the workers, with one session per worker.
 
-Owns the sessions, the nodes' heartbeats, the derived endpoints and the draining watermark; none of this is
-stored, and a new leader rebuilds it from each session's hello. Reads tasks, services, service versions and nodes.
-Writes task statuses from ACCEPTED on, node state, description and addresses, and ORPHANED.
+It owns the sessions, node heartbeats, the derived endpoints and the drain watermark. None of these is stored; a new
+leader rebuilds them from each session's hello. It reads tasks, services, service versions and nodes. It writes task
+statuses from ACCEPTED onwards, including ORPHANED, and each node's state, description and addresses.
 """

@@ -1,7 +1,7 @@
-"""What one worker is still to be told of its tasks: marks of what is out of date, turned into messages as it reads.
+"""Task assignments for one worker: tracks what is out of date and builds messages as the worker reads them.
 
-A session begins with a complete set, which lets the worker drop what it does not name. Where the templates take more
-than one message they go ahead, with their tasks, and the complete set names the tasks only.
+A session starts with a complete set, and the worker drops any task not listed in it. If the templates need more than
+one message, they are sent first along with their tasks, and the complete set then lists only the tasks.
 """
 
 from __future__ import annotations
@@ -23,58 +23,58 @@ from swarmpy.wire.convert import to_proto
 
 MAX_TASKS_A_MESSAGE: Final = 500
 MESSAGE_BYTES: Final = 1024 * 1024
-"""How much a message holds in templates, and about how much is made at a time; one larger template goes alone."""
+"""Limit on template bytes per message, and roughly on the bytes built at a time. A larger template is sent alone."""
 
 
 class Assigning:
-    """The tasks of one worker as they are told to it."""
+    """Tracks which tasks, service versions and networks one worker has been sent, and which are out of date."""
 
     def __init__(self, node_id: str, templates: Templates, message_bytes: int = MESSAGE_BYTES) -> None:
         self._node_id, self._templates, self._message_bytes = node_id, templates, message_bytes
         self._dirty: dict[str, None] = {}
         self._complete_due = True
-        self._goes_ahead = False  # what the complete set would be too large with
-        self._versions: dict[str, bool] = {}  # told; whether with the template
+        self._goes_ahead = False  # templates are being sent ahead of the complete set
+        self._versions: dict[str, bool] = {}  # versions sent, and whether with their template
         self._gone_versions: list[str] = []
         self._networks: set[str] = set()
         self._gone_networks: list[str] = []
         self.stopping: set[str] = set()
-        """Tasks that are to stop and are not known to have: their worker waits for the watermark."""
+        """Tasks that were asked to stop and have not reported stopping. Their worker waits for the drain watermark."""
 
     @property
     def is_due(self) -> bool:
-        """Whether there is something to tell."""
+        """Whether there is anything to send."""
         return bool(self._complete_due or self._dirty or self._gone_versions or self._gone_networks)
 
     def mark(self, task_id: str) -> None:
-        """Note that what the worker knows of this task is out of date."""
+        """Mark a task as needing to be sent."""
         self._dirty[task_id] = None
 
     def renew_version(self, version_id: str) -> None:
-        """Note that a service version has other credentials or labels: it goes along with its next task."""
+        """Mark a service version whose credentials or labels changed, so that it is resent with its next task."""
         if version_id in self._versions:
             self._versions[version_id] = False
 
     def drop_version(self, version_id: str) -> None:
-        """Note that a service version is gone: nothing refers to it any more, and the worker may forget it."""
+        """Queue the removal of a deleted service version, so that the worker can forget it."""
         if self._versions.pop(version_id, None) is not None:
             self._gone_versions.append(version_id)
 
     def drop_network(self, network_id: str) -> None:
-        """Note that a network is gone: no task that is to run joins it any more."""
+        """Queue the removal of a deleted network, which no wanted task uses any more."""
         if network_id in self._networks:
             self._networks.remove(network_id)
             self._gone_networks.append(network_id)
 
     def joins_encrypted(self, view: View) -> bool:
-        """Tell whether the worker has tasks on an encrypted network."""
+        """Return whether the worker has tasks on an encrypted network."""
         told = (view.get(NETWORKS, network_id) for network_id in self._networks)
         return any(network is not None and network.spec.is_encrypted for network in told)
 
     def take(self, view: View, endpoints_revision: int) -> Iterator[pb.Assignments]:
-        """Give messages of about `MESSAGE_BYTES` together; what is left is still due then.
+        """Yield messages totalling about `MESSAGE_BYTES`; the rest stays pending.
 
-        Any state of the store may follow in the next call.
+        The next call may use any later view of the store.
         """
         if self._complete_due and not self._goes_ahead:
             self._dirty.clear()
@@ -101,9 +101,9 @@ class Assigning:
     def _complete(
         self, view: View, tasks: list[Task], templates: list[types_pb2.ServiceVersion], endpoints_revision: int
     ) -> pb.Assignments:
-        """Name all tasks, and forget what was told before: so does the worker.
+        """Build the complete set of tasks and reset the record of what was sent, as the worker does on receiving it.
 
-        Where it needs no template, as it holds the task or never will, the version stands without one.
+        A version is sent without its template if the worker already has the task or will never run it.
         """
         self._complete_due = self._goes_ahead = False
         self._gone_versions.clear()
@@ -119,7 +119,7 @@ class Assigning:
         return batch
 
     def _changes(self, view: View, endpoints_revision: int) -> pb.Assignments:
-        """Tell some of the tasks that are marked."""
+        """Build an incremental message from some of the marked tasks."""
         batch = pb.Assignments(removed_versions=self._gone_versions, removed_networks=self._gone_networks)
         self._gone_versions.clear()
         self._gone_networks.clear()
@@ -138,7 +138,7 @@ class Assigning:
         return batch
 
     def _add_version(self, view: View, batch: pb.Assignments, task: Task) -> int:
-        """Add what the task is run by, if the worker does not have it; return the bytes that it takes."""
+        """Add the task's service version to the batch if the worker lacks it; return the bytes added."""
         key = task.service_version_id
         if self._versions.get(key) or (task.state.is_stopped and key in self._versions):
             return 0
@@ -172,7 +172,7 @@ class Assigning:
             assigned.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
 
     def _all_templates(self, view: View, tasks: Iterable[Task]) -> list[types_pb2.ServiceVersion] | None:
-        """Return the versions that tasks which have not stopped are run by; None if one message cannot hold them."""
+        """Return the templates of all tasks that have not stopped; None if they do not fit in one message."""
         found: list[types_pb2.ServiceVersion] = []
         size_bytes = 0
         for version_id in dict.fromkeys(task.service_version_id for task in tasks if not task.state.is_stopped):
@@ -198,12 +198,12 @@ def port_history(task: Task, slot_tasks: Iterable[Task]) -> PortHistory:
 
 
 def _bare(task: Task) -> types_pb2.ServiceVersion:
-    """Return the version that a task is of, without its template."""
+    """Return a task's service version without its template."""
     return types_pb2.ServiceVersion(id=task.service_version_id, service_id=task.service_id, number=task.spec_version)
 
 
 def _assign(told: pb.AssignedTask, task: Task, withdrawn_at: int, known_networks: Container[str]) -> None:
-    """Fill in a task as its worker is told it. Its row may outlive a network: then that is not mentioned."""
+    """Fill in a task's assignment message. Deleted networks, which the task's row may still list, are omitted."""
     told.id, told.service_id, told.spec_version = task.id, task.service_id, task.spec_version
     told.slot, told.pinned_to = task.slot, task.pinned_to
     told.state = cast("types_pb2.TaskState.ValueType", task.state)

@@ -1,7 +1,7 @@
-"""How single containers on networks are told to all nodes: each as a service of its own, with one task. Pure.
+"""Endpoints for standalone containers on cluster networks, each presented as a service with one task. Pure.
 
-So names, addresses and forwarding entries are theirs in the same way as a service's, and no node needs to tell them
-apart. The service's own name is the container's id, which nobody else can have; what people call it are its aliases.
+Nodes thus handle their DNS names, addresses and forwarding entries exactly like a service's. The service name is the
+container id, which is unique; the container's other names are aliases.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from swarmpy.model.states import NodeState
 
 
 def is_up(row: ContainerAttachment, node: Node) -> bool:
-    """Whether others find a container: it runs, and its node has not been lost. Else nobody has its names."""
+    """Return whether a container is discoverable: it is running and its node is not down. Otherwise its names do not
+    resolve.
+    """
     return row.running and node.state is not NodeState.DOWN
 
 
 def service_of(row: ContainerAttachment, node: Node) -> ServiceEndpoint | None:
-    """Return the service that a container is to others; None while it is not up."""
+    """Return the service endpoint that represents a container; None unless it is up."""
     if not is_up(row, node):
         return None
     return ServiceEndpoint(
@@ -38,14 +40,14 @@ def service_of(row: ContainerAttachment, node: Node) -> ServiceEndpoint | None:
 
 
 def backend_of(row: ContainerAttachment, node: Node) -> Backend | None:
-    """Return what its names lead to; None while it is not up."""
+    """Return the backend that a container's names resolve to; None unless it is up."""
     if not is_up(row, node):
         return None
     return Backend(task_id=row.id, service_id=row.id, slot=0, node_id=node.id, address=node.data_addr)
 
 
 def neighbour_of(row: ContainerAttachment, node: Node) -> Neighbour | None:
-    """Return where it is on its networks: others must know that before it runs."""
+    """Return a container's addresses on its networks, which other nodes must know before it starts."""
     if not row.addresses:
         return None
     return Neighbour(

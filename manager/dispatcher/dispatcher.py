@@ -1,4 +1,4 @@
-"""The dispatcher's loop: commits in, sessions told; silent nodes marked DOWN."""
+"""The dispatcher's control loop: forwards store commits to worker sessions and marks unresponsive nodes DOWN."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ log = structlog.get_logger()
 ENDPOINT_PACE_S: Final = 0.0003  # a round of endpoint updates costs about this much per session
 ROUSED_AT_ONCE: Final = 100
 LOOK_FOR_SILENCE_S: Final = 0.25
-LATE_S: Final = 1.0  # a look that comes later than this was held up, and so were the beats
+LATE_S: Final = 1.0  # a check this late means that the process stalled, which also delayed the heartbeats
 
 
 class Dispatcher:
-    """Sessions of all workers of the cluster, on the leader. Serves sessions only while `run` runs."""
+    """Holds the sessions of all workers, on the leader. Accepts sessions only while `run` is running."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class Dispatcher:
     ) -> None:
         """
         Args:
-            leader_addr: returns where the manager that leads is, empty if that is not known.
+            leader_addr: returns the leader's address, or an empty string if it is unknown.
             managers: returns `host:port` of all managers.
         """
         self._store = store
@@ -75,8 +75,8 @@ class Dispatcher:
         self._watch: Watch | None = None
 
     async def run(self) -> None:
-        """Follow the store until cancelled; ends every session when it goes."""
-        # What an earlier term left queued belongs to sessions that are over.
+        """Watch the store until cancelled, then end all sessions."""
+        # Discard anything queued in an earlier term; those sessions have ended.
         self.statuses, self._pacing = StatusWriter(self._store), Pacing(self._clock)
         try:
             async with asyncio.TaskGroup() as group:
@@ -93,12 +93,12 @@ class Dispatcher:
 
     @property
     def spec(self) -> ClusterSpec:
-        """The cluster's settings as they are now."""
+        """The cluster's current settings."""
         return next((cluster.spec for cluster in self._store.view().all(CLUSTERS)), ClusterSpec())
 
     @property
     def heartbeat_period_s(self) -> float:
-        """What a session that begins now is asked for."""
+        """The heartbeat period for a session that starts now."""
         return period_for(len(self._heartbeats), self.spec.heartbeat_period_s)
 
     @property
@@ -116,11 +116,11 @@ class Dispatcher:
         return self._sessions.keys()
 
     def register(self, session: WorkerSession) -> WorkerSession | None:
-        """Add a session; an older one of the same node is ended and returned.
+        """Add a session. If the node already has one, end and return it.
 
         Raises:
-            SwarmError: NOT_LEADER, this manager does not lead (yet); NODE_REMOVED, there is no such node; UNAVAILABLE,
-                another machine is that node.
+            SwarmError: NOT_LEADER, this manager is not (yet) the leader; NODE_REMOVED, there is no such node;
+                UNAVAILABLE, another machine is connected as that node.
         """
         if self._watch is None:
             raise self._refusal("this manager does not lead: try another one")
@@ -141,30 +141,34 @@ class Dispatcher:
         if self._sessions.get(session.node_id) is session:
             del self._sessions[session.node_id]
             if self._store.view().get(NODES, session.node_id) is None:
-                # It was removed while its session opened: it must not hold the watermark up for good.
+                # The node was removed while its session was opening; it must not block the watermark forever.
                 self._forget(session.node_id)
 
     def beat(self, session: WorkerSession) -> None:
-        """Note that a session's node lives. If the cluster has grown since it began, it has as long as newer ones."""
+        """Record a heartbeat. If the cluster has grown since the session began, it gets the longer timeout of newer
+        sessions.
+        """
         session.heard_at_s = self._clock.monotonic()
         period_s = period_for(len(self._heartbeats), session.heartbeat_period_s)
         self._heartbeats.beat(session.node_id, session.heard_at_s, period_s)
 
     def report_endpoints(self, node_id: str, revision: int, busy: Iterable[str]) -> None:
-        """Take in how far a node's data plane has come, and tell the workers that wait for it."""
+        """Record the endpoints revision that a node's data plane has applied, and wake the sessions waiting for it."""
         before = self.watermark.settled(self.endpoints.revision)
         self._rouse_waiting(self.watermark.report(node_id, revision, busy), before)
 
     def leave_endpoints(self, node_id: str) -> None:
-        """Note that a node sends no connections (any more): it is gone, or has no data plane."""
+        """Remove a node from the drain watermark because it forwards no connections: it is gone or
+        has no data plane.
+        """
         before = self.watermark.settled(self.endpoints.revision)
         self._rouse_waiting(self.watermark.leave(node_id), before)
 
     def messages_for(self, session: WorkerSession) -> list[pb.ManagerMessage]:
-        """Return what `session` has to send now, made from one state.
+        """Return the messages that `session` must send now, built from one consistent state.
 
-        Commits that are applied and not yet taken in are taken in first: a task that is withdrawn in the view must
-        be withdrawn in the endpoints, too, or it would be told an endpoints revision from before its withdrawal.
+        Pending commits are processed first. A task that is withdrawn in the view must also be withdrawn from the
+        endpoints, or it would be sent with an endpoints revision that predates its withdrawal.
         """
         if self._watch is not None:
             try:
@@ -195,7 +199,7 @@ class Dispatcher:
                     log.warning("dispatcher_fell_behind", reason=error.message)
 
     def _start_over(self, watch: Watch) -> None:
-        """Derive everything from the state as it is; sessions begin anew with a complete set."""
+        """Rebuild all state from the store. Workers must reconnect and receive a complete set."""
         self._end_all(SwarmError(Code.UNAVAILABLE, "the manager starts over: connect again"))
         view = self._store.view()
         self.endpoints = EndpointSet(view)
@@ -249,9 +253,10 @@ class Dispatcher:
             self._take_heartbeat(cluster_change)
 
     def _take_heartbeat(self, change: Change[Cluster]) -> None:
-        """Where the heartbeat is another one, end the sessions that began before: workers are told when they connect.
+        """If the heartbeat period changed, end the existing sessions, since workers learn the period only when they
+        connect.
 
-        Those that are connecting again have as long as the others.
+        Nodes that are already reconnecting get the same grace period as the others.
         """
         before, after = change.before, change.after
         if after is None or (before is not None and before.spec.heartbeat_period_s == after.spec.heartbeat_period_s):
@@ -264,7 +269,7 @@ class Dispatcher:
                 self._heartbeats.beat(node_id, now_s, period_s, grace=MISSED_BEATS_AFTER_TAKEOVER)
 
     def _take_keys(self, commit: Commit) -> None:
-        """Have sessions look again to which keys, or another root certificate, may have to be told."""
+        """Wake the sessions that may need to send new keys or a new root certificate."""
         if any(c.before and c.after and keys_of(c.before) != keys_of(c.after) for c in commit.of(CLUSTERS)):
             for session in self._sessions.values():
                 session.rouse()
@@ -300,12 +305,12 @@ class Dispatcher:
             self._end(change.id, node_removed())
             self._forget(change.id)
         elif change.after.state is NodeState.DOWN and change.id not in self._sessions:
-            # With a session it has come back since, and its data plane with it.
+            # If it has a session, the node and its data plane have already come back.
             self.leave_endpoints(change.id)
             self.roll_call.give_up(change.id)
 
     def _take_role(self, change: Change[Node]) -> None:
-        """Have sessions look again where a node's place among the managers, or where a manager is, has changed."""
+        """Wake the affected sessions when a node's role or Raft member id, or a manager's address, changes."""
         before, after = change.before, change.after
         if after is not None and (before is None or place_of(before) != place_of(after)):
             session = self._sessions.get(change.id)
@@ -327,7 +332,9 @@ class Dispatcher:
             session.end(error)
 
     async def _publish_endpoints(self) -> None:
-        """Send endpoint changes at once when idle; while many sessions take in a round, gather the next."""
+        """Publish endpoint changes: immediately when idle, otherwise batched while the sessions send the previous
+        round.
+        """
         while True:
             await self._publish_due.wait()
             self._publish_due.clear()
@@ -347,21 +354,24 @@ class Dispatcher:
                 wait_s = LOOK_FOR_SILENCE_S if deadline_s is None else min(LOOK_FOR_SILENCE_S, deadline_s - now_s)
                 await self._clock.sleep(wait_s)
                 if self._clock.monotonic() - now_s - wait_s > LATE_S:
-                    # This process itself stood still: beats wait to be read, and nobody is silent for that.
+                    # This process stalled, so heartbeats may be waiting unread. Do not blame the nodes for that.
                     await self._clock.sleep(self.heartbeat_period_s)
                 continue
             before, silent = self._heartbeats.cut_off, self._heartbeats.expired(now_s)
             if self._heartbeats.cut_off and not before:
                 log.warning("nodes_silent_together", nodes=self._heartbeats.cut_off, consequence="they are waited for")
             if silent:
-                # Ended before the write, in one stretch with it: a session that opens from now on is a newer one.
+                # End the sessions right before the write, with no await between, so that any session seen later is a
+                # new one.
                 for node_id in silent:
                     self._end(node_id, SwarmError(Code.UNAVAILABLE, "no heartbeat came in time: connect again"))
                 await self._mark_down(silent, f"{MISSED_BEATS} heartbeats in a row were missed")
                 log.warning("nodes_down", nodes=silent)
 
     async def note(self, node_id: str, level: int, **said: object) -> None:
-        """Store what a node says of itself, in fields of its row that there are from a feature level on."""
+        """Store fields that a node reports about itself, provided that the cluster's feature level
+        is at least `level`.
+        """
         node = self._store.view().get(NODES, node_id)
         if node is not None and any(getattr(node, name) != value for name, value in said.items()):
             await self._store.update(_note(node_id, level, said))
@@ -371,7 +381,7 @@ class Dispatcher:
         await self._store.update(partial(_mark_down, session.node_id, "it has left the cluster", self._clock.now()))
 
     async def _mark_down(self, node_ids: Sequence[str], message: str) -> None:
-        """Mark nodes DOWN, but for those that come back meanwhile."""
+        """Mark nodes DOWN, except those that have reconnected in the meantime."""
         now_s = self._clock.now()
 
         def write(tx: Transaction, node_id: str) -> None:

@@ -1,4 +1,6 @@
-"""The draining watermark: how far every data plane has come, and which withdrawn tasks are still in use. Pure."""
+"""The drain watermark: the endpoints revision applied by all data planes, and the withdrawn tasks
+still in use. Pure.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +9,10 @@ from collections.abc import Iterable
 
 
 class Watermark:
-    """What the data planes of all live nodes have applied.
+    """Tracks the endpoints revision that each live node's data plane has applied.
 
-    `settled` is the least revision over the nodes that take part; with no node it is `target`, the revision
-    that a data plane would be given now: there is nobody who could still send a connection.
+    `settled` is the minimum over those nodes. With no nodes it is `target`, the current revision, since nothing could
+    still be sending connections.
     """
 
     def __init__(self) -> None:
@@ -20,21 +22,21 @@ class Watermark:
         self._busy: Counter[str] = Counter()
 
     def report(self, node_id: str, revision: int, busy: Iterable[str]) -> set[str]:
-        """Take in a node's report and return the tasks whose being busy may have changed by it."""
+        """Record a node's report; return the tasks whose busy state may have changed."""
         self._move(node_id, revision)
         return self._replace_busy(node_id, frozenset(busy))
 
     def leave(self, node_id: str) -> set[str]:
-        """Take a node out that is DOWN or gone; it holds nobody up any more."""
+        """Remove a node that is DOWN or gone, so that it no longer delays draining."""
         self._move(node_id, None)
         return self._replace_busy(node_id, frozenset())
 
     def settled(self, target: int) -> int:
-        """Return the revision up to which every withdrawal is in force everywhere."""
+        """Return the revision up to which all nodes have applied every withdrawal."""
         return min(self._nodes_at, default=target)
 
     def is_busy(self, task_id: str) -> bool:
-        """Tell whether any data plane still has connections to this withdrawn task."""
+        """Return whether any data plane still has connections to this withdrawn task."""
         return self._busy[task_id] > 0
 
     def _move(self, node_id: str, revision: int | None) -> None:

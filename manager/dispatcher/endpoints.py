@@ -1,4 +1,4 @@
-"""The set of endpoints, derived from commits, and its changes as the data planes are told them. Pure."""
+"""The cluster's endpoints, derived from store commits and encoded as updates for the data planes. Pure."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ KEPT_BYTES: Final = 16 * 1024 * 1024
 
 
 def service_endpoint(service: Service) -> ServiceEndpoint:
-    """Return how names and listeners see this service."""
+    """Return the service's endpoint, as used by DNS and port listeners."""
     vips = {vip.network_id: vip.address for vip in service.endpoint.vips}
     return ServiceEndpoint(
         service_id=service.id,
@@ -53,7 +53,7 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
 
 
 def backend(task: Task, node: Node) -> Backend:
-    """Return where this task may be reached."""
+    """Return the load balancer backend for a task."""
     return Backend(
         task_id=task.id,
         service_id=task.service_id,
@@ -67,7 +67,7 @@ def backend(task: Task, node: Node) -> Backend:
 
 
 def neighbour(task: Task, node: Node, hostname: str = "") -> Neighbour:
-    """Return where this task is on its networks."""
+    """Return a task's addresses on its networks, and the node that hosts it."""
     return Neighbour(
         task_id=task.id,
         service_id=task.service_id,
@@ -80,13 +80,13 @@ def neighbour(task: Task, node: Node, hostname: str = "") -> Neighbour:
 
 
 def node_address(node: Node | None) -> NodeAddress | None:
-    """Return where a node is, None while it has not said so, or when it is gone."""
+    """Return a node's data address; None if the node is gone or has not reported one."""
     return NodeAddress(node_id=node.id, address=node.data_addr) if node is not None and node.data_addr else None
 
 
 @dataclass(frozen=True)
 class Encoded:
-    """One update as it goes to the data planes; it brings them from any revision >= `since` to `revision`."""
+    """An encoded update that brings a data plane from any revision >= `since` to `revision`."""
 
     since: int
     revision: int
@@ -131,11 +131,11 @@ class EndpointSet:
 
     @property
     def published_revision(self) -> int:
-        """The revision that every session can be brought to by now."""
+        """The latest revision that has been published to sessions."""
         return self._published_revision
 
     def apply(self, commit: Commit, tasks_of_node: Iterable[Task] = ()) -> None:
-        """Take in one commit. `tasks_of_node` are the tasks of nodes whose data address changed in it."""
+        """Apply one commit. `tasks_of_node` are the tasks on nodes whose data address changed in it."""
         changed = False
         for node_change in commit.of(NODES):
             if node_change.after is not None:
@@ -198,10 +198,10 @@ class EndpointSet:
         self._complete = None
 
     def since(self, revision: int) -> list[Encoded]:
-        """Return the updates that bring a data plane at `revision` to `published_revision`, in order.
+        """Return the updates that bring a data plane from `revision` to `published_revision`, in order.
 
-        One that is at no revision that was published here gets a complete update: nothing is known of it (0), it is too
-        far behind, or it has heard of what a restored snapshot knows nothing of.
+        An unknown revision gets a complete update. That happens if the data plane is new (0), too far behind, or ahead
+        of a store that was restored from a snapshot.
         """
         if revision == self._published_revision:
             return []
@@ -213,7 +213,7 @@ class EndpointSet:
         return [self._complete]
 
     def _encode_complete(self) -> Encoded:
-        """Encode the whole set. Pending changes are in it as well: telling them again does no harm."""
+        """Encode the complete set. It includes pending changes, which are harmless to send again later."""
         update = EndpointsUpdate(
             revision=self._published_revision,
             complete=True,
@@ -227,14 +227,14 @@ class EndpointSet:
         return Encoded(0, self._published_revision, ENCODER.encode(update))
 
     def _containers_in(self, commit: Commit) -> dict[str, ContainerAttachment | None]:
-        """Return the single containers that a commit may have changed to others: by their own row or their node's."""
+        """Return the standalone containers that a commit may affect, through their own row or their node's."""
         nodes = {change.id for change in commit.of(NODES)}
         rows = self._containers.values() if nodes else ()
         found: dict[str, ContainerAttachment | None] = {row.id: row for row in rows if row.node_id in nodes}
         return found | {change.id: change.after for change in commit.of(ATTACHMENTS)}
 
     def _take_container(self, container_id: str, row: ContainerAttachment | None) -> bool:
-        """Take in a single container, or that it is gone; tell whether that changes anything."""
+        """Add, update or (with None) remove a standalone container; return whether any endpoint changed."""
         self._containers.pop(container_id, None)
         if row is not None:
             self._containers[container_id] = row
@@ -249,7 +249,7 @@ class EndpointSet:
     def _of_container(
         self, row: ContainerAttachment | None
     ) -> tuple[ServiceEndpoint | None, Backend | None, Neighbour | None]:
-        """Return a single container as others see it; nothing of one that is gone, or whose node is."""
+        """Return a standalone container's service, backend and neighbour rows; all None if it or its node is gone."""
         node = self._nodes.get(row.node_id) if row is not None else None
         if row is None or node is None:
             return None, None, None
@@ -262,7 +262,9 @@ class EndpointSet:
         return backend(task, node) if node is not None else None
 
     def _neighbour_of(self, task: Task | None) -> Neighbour | None:
-        """Return a task as its neighbours see it, from its assignment on: they must know it before it runs."""
+        """Return a task's neighbour row. It exists from assignment onwards, because other nodes need it before the task
+        starts.
+        """
         if task is None or not task.networks or not task.occupies_node:
             return None
         node = self._nodes.get(task.node_id)

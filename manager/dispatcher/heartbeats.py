@@ -1,4 +1,4 @@
-"""Which nodes have fallen silent. Pure: the time is an argument."""
+"""Heartbeat deadlines and node failure detection. Pure: the time is an argument."""
 
 from __future__ import annotations
 
@@ -9,40 +9,42 @@ MISSED_BEATS: Final = 3
 MISSED_BEATS_AFTER_TAKEOVER: Final = 6
 MOST_PATIENCE: Final = 8
 FORGIVEN_AFTER_S: Final = 600.0
-"""A node that was not silent for so long is as good as new."""
+"""A node's timeout extension is reset after this long without a timeout."""
 
 MISSED_BEATS_TOGETHER: Final = 15
-"""What most nodes may miss that fall silent at once: a switch that starts anew takes so long."""
+"""Missed heartbeats tolerated when most nodes go silent at once; long enough for a network switch to reboot."""
 FEWEST_TOGETHER: Final = 3
 
 MOST_BEATS_A_SECOND: Final = 250
-"""Of all nodes together: so many take a twentieth of a core."""
+"""Cluster-wide limit; this rate costs about 5% of a CPU core."""
 
 
 def period_for(nodes: int, wanted_s: float) -> float:
-    """Return the seconds between a node's heartbeats: as the cluster wants, or more where too many nodes live."""
+    """Return the heartbeat period in seconds: the configured one, or longer in a very large cluster."""
     return max(wanted_s, float(nodes // MOST_BEATS_A_SECOND))
 
 
 class Heartbeats:
-    """A deadline for each node, in monotonic seconds. Beats are cheap: the heap is put right when it is read.
+    """A heartbeat deadline for each node, in monotonic seconds. Heartbeats are cheap because the heap is updated
+    lazily.
 
-    A node that comes back from its silence was busy, not gone. Each time it is given twice as long, up to eight times:
-    what it has to start anew keeps it busy.
+    A node that returns after a timeout was overloaded rather than dead, and restarting its tasks adds load. Its timeout
+    therefore doubles each time, up to eight times the normal one.
 
-    More than half of all nodes at once are cut off from this manager and go on by themselves, most likely. Were they
-    taken for dead, the few that are left would be given all tasks, and the healthy ones stopped when all are back.
+    If more than half of all nodes go silent at once, they are probably partitioned from this manager and still running,
+    so they get extra time. Marking them down would move all tasks to the few remaining nodes, and stop the healthy
+    originals once the partition heals.
 
     Attributes:
-        cut_off: how many nodes are waited for because of that, as `expired` has last seen it; 0: none.
+        cut_off: the number of nodes presumed partitioned as of the last `expired` call; 0 if none.
     """
 
     def __init__(self) -> None:
         self._deadlines: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
-        self._queued: dict[str, float] = {}  # by node, its one entry of the heap that counts
-        self._silences: dict[str, tuple[int, float]] = {}  # by node, how often in a row, and when last
-        self._heard: dict[str, tuple[float, float]] = {}  # by node, when last, and how often it beats
+        self._queued: dict[str, float] = {}  # by node: the time of its one valid heap entry
+        self._silences: dict[str, tuple[int, float]] = {}  # by node: consecutive timeouts, and the time of the last
+        self._heard: dict[str, tuple[float, float]] = {}  # by node: time of the last heartbeat, and its period
         self.cut_off = 0
 
     def __len__(self) -> int:
@@ -50,7 +52,7 @@ class Heartbeats:
         return len(self._deadlines)
 
     def beat(self, node_id: str, now_s: float, period_s: float, *, grace: int = MISSED_BEATS) -> None:
-        """Note that `node_id` lives at `now_s` and promised to beat every `period_s` seconds."""
+        """Record a heartbeat at `now_s` from a node that sends one every `period_s` seconds."""
         self._heard[node_id] = now_s, period_s
         self._wait_until(now_s + period_s * grace * self._patience(node_id, now_s), node_id)
 
@@ -61,7 +63,7 @@ class Heartbeats:
             self._push(deadline_s, node_id)
 
     def _patience(self, node_id: str, now_s: float) -> int:
-        """Return how many times as long as others a node is waited for."""
+        """Return the factor by which a node's timeout is extended."""
         if node_id not in self._silences:
             return 1
         count, last_s = self._silences[node_id]
@@ -80,7 +82,7 @@ class Heartbeats:
         self._heard.pop(node_id, None)
 
     def next_deadline_s(self) -> float | None:
-        """Return when `expired` may next have something to say; None while no node is watched."""
+        """Return the earliest time at which a node may expire; None if no node is tracked."""
         return self._heap[0][0] if self._heap else None
 
     def expired(self, now_s: float) -> list[str]:
@@ -101,12 +103,16 @@ class Heartbeats:
         return [node_id for node_id in due if not self._is_spared(node_id, now_s)]
 
     def _cut_off(self, now_s: float) -> int:
-        """Return how many nodes have fallen silent at once, if that is most of them."""
+        """Return how many nodes went silent at once, or 0 unless they are a majority of at least `FEWEST_TOGETHER`
+        nodes.
+        """
         late = sum(now_s - heard_s >= (MISSED_BEATS - 1) * period_s for heard_s, period_s in self._heard.values())
         return late if late >= FEWEST_TOGETHER and late > len(self._heard) / 2 else 0
 
     def _is_spared(self, node_id: str, now_s: float) -> bool:
-        """Tell whether a node whose deadline has passed is waited for as one of many; else it is silent."""
+        """Extend an overdue node's deadline and return True if it is presumed partitioned; otherwise record its
+        timeout.
+        """
         heard_s, period_s = self._heard[node_id]
         last_s = heard_s + MISSED_BEATS_TOGETHER * period_s
         if self.cut_off and now_s < last_s:

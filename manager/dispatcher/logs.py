@@ -1,4 +1,4 @@
-"""Log subscriptions: a request fans out to the workers that hold the tasks, and their lines come back here."""
+"""Log subscriptions: fans a request out to the workers that run the tasks and collects their output."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from swarmpy.model.states import NodeState
 QUEUED_CHUNKS: Final = 64
 STALLED_READER_S: Final = 2.0
 PAGING_READER_S: Final = 0.1
-"""For who has stopped before: he pages through a log, and the node has other things to say meanwhile."""
+"""Timeout for a reader that has stalled before. It is probably a pager, and the node has other messages to deliver."""
 
 
 class Subscription:
-    """One reader of the output of tasks on any number of nodes.
+    """One client's subscription to the logs of tasks on any number of nodes.
 
-    A node is asked again, for what comes after the lines that were had of it: when a reader who had stopped reading has
-    caught up, and for one who follows also when it is back after a while.
+    A node is asked to resume after the last line received when a stalled reader catches up and, in follow mode, when
+    the node reconnects.
     """
 
     def __init__(
@@ -36,41 +36,41 @@ class Subscription:
     ) -> None:
         """
         Args:
-            name: returns a new id, by which chunks find the way here.
+            name: returns a new subscription id, by which chunks are routed here.
         """
         self._wanted = request
         self._dispatcher = dispatcher
         self._name = name
         self._chunks: asyncio.Queue[tuple[str, pb.LogChunk]] = asyncio.Queue(QUEUED_CHUNKS)
-        self._unsaid: deque[str] = deque()  # sentences that found the queue full
-        self._places: dict[str, dict[str, LogPlace]] = {}  # of all that were asked for, by node and task
+        self._unsaid: deque[str] = deque()  # problem messages that did not fit in the queue
+        self._places: dict[str, dict[str, LogPlace]] = {}  # the log position of each requested task, by node and task
         self._pending: dict[
             str, tuple[WorkerSession, str]
-        ] = {}  # by node: who was asked and is not done; under which id
+        ] = {}  # by node: the session and subscription id of the open request
         self._patience_s = STALLED_READER_S
-        self._stalled: set[str] = set()  # nodes that are asked for the rest once the queue is empty
-        self._away: set[str] = set()  # nodes that are asked once they are back
+        self._stalled: set[str] = set()  # nodes to resume once the queue is empty
+        self._away: set[str] = set()  # nodes to resume once they reconnect
 
     def add(self, tasks_of_node: Mapping[str, Collection[str]], *, whole: bool = False) -> list[str]:
-        """Ask each node for the output of its tasks; return a sentence for each node that cannot be asked.
+        """Request the logs of each node's tasks; return a message for each node that cannot be asked.
 
         Args:
-            whole: all that they have said is wanted, as they are newer than the request.
+            whole: request the logs from the beginning, because the tasks are newer than the request.
         """
         problems = []
         for node_id, task_ids in tasks_of_node.items():
             places = self._places.setdefault(node_id, {})
             had = self._wanted.task_since
             places.update((one, LogPlace(BEGINNING if whole else had.get(one, 0.0))) for one in task_ids)
-            if node_id not in self._stalled | self._away:  # else they are asked for with the others
+            if node_id not in self._stalled | self._away:  # otherwise they are requested when the node is resumed
                 problems += self._ask(node_id, task_ids)
         return problems
 
     def ask_who_is_back(self, has_log: Callable[[str], bool]) -> None:
-        """Ask the nodes that were away for what is missing.
+        """Resume the logs of nodes that have reconnected.
 
         Args:
-            has_log: tells whether there is still a task, given its id.
+            has_log: returns whether the task with a given id still exists.
         """
         for node_id in [node_id for node_id in self._away if self._dispatcher.session_of(node_id) is not None]:
             self._away.discard(node_id)
@@ -88,16 +88,16 @@ class Subscription:
                 if not self._pending:
                     return None
             node_id, chunk = await self._chunks.get()
-            if chunk.done and not self._wanted.follow:  # else other tasks may have been asked for since
+            if chunk.done and not self._wanted.follow:  # in follow mode, more tasks may have been requested since
                 self._pending.pop(node_id, None)
             if chunk.lines or chunk.problem:
                 return node_id, chunk
 
     async def take(self, node_id: str, chunk: pb.LogChunk) -> None:
-        """Take in a worker's chunk; a reader who takes nothing for 2 s has to ask this node again later.
+        """Queue a worker's chunk. If the reader stalls for 2 s, unsubscribe from the node and resume later.
 
-        While this waits, nothing else that the worker says is read, so it must not last as long as the silence
-        that makes a node DOWN, and it must not happen again with each chunk that is on its way already.
+        Waiting here blocks all other messages from the worker. The wait must therefore be shorter than the heartbeat
+        timeout, and must not repeat for every chunk already in flight.
         """
         asked = self._pending.get(node_id)
         if asked is None or asked[1] != chunk.subscription_id:
@@ -122,7 +122,7 @@ class Subscription:
                 place.move(times)
 
     def session_left(self, session: WorkerSession) -> None:
-        """End what was awaited of a session that is over."""
+        """Close the open request of a session that has ended, and report the gap to the reader."""
         node_id = session.node_id
         if node_id not in self._pending or self._pending[node_id][0] is not session:
             return
@@ -137,7 +137,7 @@ class Subscription:
             self._chunks.put_nowait((node_id, pb.LogChunk(problem=problem)))
 
     def cancel(self) -> None:
-        """Tell all that are awaited that nothing more is wanted."""
+        """Unsubscribe from all nodes."""
         for session, name in self._pending.values():
             session.unsubscribe(name)
         self._pending.clear()
@@ -149,13 +149,14 @@ class Subscription:
         self._unsaid.extend(self._ask(node_id, places))
 
     def _ask(self, node_id: str, task_ids: Collection[str]) -> list[str]:
-        """Ask a node for the output of tasks; return a sentence if that cannot be done."""
+        """Request the logs of tasks from a node; return a problem message if that fails."""
         session = self._dispatcher.session_of(node_id)
         if session is None:
             if self._wanted.follow:
                 self._away.add(node_id)
                 row = self._dispatcher.view.get(NODES, node_id)
-                if row is not None and row.state is NodeState.READY:  # it is about to come, as all do to a new leader
+                # it is about to reconnect, as all nodes do after a leader election
+                if row is not None and row.state is NodeState.READY:
                     return []
             lasts = " until it is back" if self._wanted.follow else ""
             return [f"node {node_id} is not connected: the logs of its {len(task_ids)} task(s) are missing{lasts}"]
@@ -181,7 +182,7 @@ class Subscription:
 
 
 class LogBroker:
-    """Knows which reader each subscription id belongs to."""
+    """Routes log chunks to their `Subscription` by subscription id."""
 
     def __init__(self, dispatcher: Dispatcher, random_bytes: RandomBytes) -> None:
         self._dispatcher = dispatcher
@@ -204,12 +205,12 @@ class LogBroker:
         return name
 
     async def take(self, node_id: str, chunk: pb.LogChunk) -> None:
-        """Hand a worker's chunk to its reader, if it still reads."""
+        """Pass a worker's chunk to its subscription, if that is still open."""
         subscription = self._readers.get(chunk.subscription_id)
         if subscription is not None:
             await subscription.take(node_id, chunk)
 
     def session_left(self, session: WorkerSession) -> None:
-        """Tell every reader that a session is over."""
+        """Notify every subscription that a session has ended."""
         for subscription in set(self._readers.values()):
             subscription.session_left(session)

@@ -1,4 +1,4 @@
-"""What a task's name server says, asked by way of its worker."""
+"""DNS queries to a task's name server, relayed through the task's worker."""
 
 from __future__ import annotations
 
@@ -26,10 +26,11 @@ class NameDesk:
         self._random_bytes = random_bytes
 
     async def ask(self, task: Task, query: bytes) -> tuple[bytes, str]:
-        """Return what the name server of a task answers, and who that is (`host:port`).
+        """Return the response of a task's DNS server, and that server's `host:port`.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the task does not run; UNAVAILABLE, nobody answers on its node.
+            SwarmError: FAILED_PRECONDITION, the task is not running; UNAVAILABLE, its node or DNS server does not
+                respond.
         """
         if not task.occupies_node:
             raise precondition(f"task {task.id} is {word(task.state)}: only one that runs asks for names")

@@ -1,4 +1,4 @@
-"""Marks tasks ORPHANED of which nobody will ever report an end: their node was removed, or is gone for a day."""
+"""Marks tasks ORPHANED that will never report stopping, because their node was removed or has been down for a day."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ORPHAN_SCAN_S: Final = 60.0
 
 
 class Orphans:
-    """Looks for them once a minute. `removed` are nodes without a row, on which tasks may have been left."""
+    """Scans for orphaned tasks once a minute. `removed` holds deleted nodes that may still have tasks."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store = store
@@ -31,19 +31,22 @@ class Orphans:
         self.removed = {t.node_id for t in view.all(TASKS) if t.node_id} - {n.id for n in view.all(NODES)}
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Scan until cancelled."""
         while True:
             await self._clock.sleep(ORPHAN_SCAN_S)
             now_s = self._clock.now()
             view = self._store.view()
             gone = [n for n in view.all(NODES) if n.state is NodeState.DOWN and n.updated_at < now_s - ORPHAN_AFTER_S]
-            lost = [t.id for n in gone for t in _unstopped(view, n.id) if not t.is_wanted]  # others run on, maybe
+            # wanted tasks may still be running
+            lost = [t.id for n in gone for t in _unstopped(view, n.id) if not t.is_wanted]
             left = self._left_behind(view)
             for task_ids, message in ((lost, "its node is gone for a day"), (left, "its node was removed")):
                 await self._store.update_each(task_ids, partial(_orphan, now_s, message))
 
     def _left_behind(self, view: View) -> list[str]:
-        """Return the tasks on removed nodes that nobody wants: the orchestrator would take any other for failed."""
+        """Return the unwanted tasks on removed nodes. The orchestrator would treat an orphaned
+        wanted task as failed.
+        """
         tasks = {node_id: _unstopped(view, node_id) for node_id in self.removed}
         self.removed = {node_id for node_id, some in tasks.items() if some}
         return [task.id for some in tasks.values() for task in some if not task.is_wanted]

@@ -1,8 +1,8 @@
-"""Paces messages with tasks: a message and its answers cost the manager several times what a task does.
+"""Rate limiting of assignment messages, each of which costs the manager several times as much as a task does.
 
-Tasks that are spread over thousands of nodes would go one in each message, and the control loops would hardly get a
-turn. So beyond a rate sessions wait in line, and what is assigned to their nodes meanwhile goes along. The more tasks
-come, the lower is that rate: the fuller the messages get.
+Tasks spread over thousands of nodes would otherwise be sent one per message and starve the control loops. Above a
+certain rate sessions are queued, and tasks assigned to them meanwhile join the same message. The rate drops as more
+tasks arrive, so that messages get fuller.
 """
 
 from __future__ import annotations
@@ -19,34 +19,36 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
 AT_ONCE: Final = 1000
-"""Turns that are saved up in quiet times."""
+"""Burst size of the token bucket, in messages."""
 ROUND_S: Final = 0.1
 MOST_A_ROUND: Final = 100
 FEWEST_A_ROUND: Final = 10
 LONGEST_WAIT_S: Final = 40.0
-"""Less than the minute after which the orchestrator takes a task that was asked to stop for stopped."""
-_SMOOTHING: Final = 0.2  # tasks come by the thousand, with rounds without any in between
+"""Must be below the minute after which the orchestrator stops waiting for a task that it asked to stop."""
+_SMOOTHING: Final = 0.2  # tasks arrive in bursts of thousands, with empty rounds in between
 
 
 def is_urgent(task: Task, view: View) -> bool:
-    """Tell whether a task is part of an update, a restart or a move: only services that grow or shrink may wait."""
+    """Return whether a task is part of an update, restart or move. Only tasks of services that are scaling may be
+    delayed.
+    """
     if task.desired_state is TaskState.REMOVE:
         return False
     return task.desired_state is TaskState.SHUTDOWN or view.count(TASKS, "place", task.place_key) > 1
 
 
 class Pacing:
-    """Holds sessions back while too many have tasks to tell, and lets them go on in the order in which they came."""
+    """Token bucket that holds sessions back while too many have tasks to send, and releases them in FIFO order."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._turns = AT_ONCE
         self._marked = 0
-        self._line: OrderedDict[WorkerSession, float] = OrderedDict()  # with the monotonic end of each one's wait
+        self._line: OrderedDict[WorkerSession, float] = OrderedDict()  # value: the monotonic deadline of its wait
         self._is_used = asyncio.Event()
 
     def mark(self, session: WorkerSession, task_id: str, *, is_urgent: bool = False) -> None:
-        """Have a session tell its worker of a task: at once, or in its turn."""
+        """Mark a task to be sent to its worker, immediately or when the session's turn comes."""
         self._marked += 1
         if is_urgent:
             session.release_tasks()
@@ -60,7 +62,7 @@ class Pacing:
         session.mark(task_id)
 
     async def run(self) -> None:
-        """Give sessions their turns, until cancelled."""
+        """Refill the token bucket and release queued sessions, until cancelled."""
         while True:
             await self._is_used.wait()
             tasks_a_round = 0.0

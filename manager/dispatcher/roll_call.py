@@ -1,7 +1,7 @@
-"""Lets the nodes of a large swarm come back to a new leader before its control loops work.
+"""Pauses the control loops of a new leader while the nodes of a large cluster reconnect.
 
-gRPC takes one new call in a turn of the event loop. While loops make the turns long, thousands of nodes wait longer
-than they are willing to, and begin anew with a handshake: most of them would never get a session.
+gRPC accepts one new call per event loop iteration. If the control loops make iterations slow, thousands of nodes time
+out and repeat their TLS handshakes, and most never get a session.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from typing import Final
 from swarmpy.clock import Clock
 
 FEW: Final = 100
-"""So many nodes get their sessions beside any other work."""
+"""This many nodes can reconnect without pausing other work."""
 QUIET_S: Final = 1.0
-"""If none has come for so long, none is waiting."""
+"""If no node has connected for this long, none is assumed to be waiting."""
 _LOOK_S: Final = 0.1
 
 
 class RollCall:
-    """The nodes that lived when this manager began to lead, and have had no session since."""
+    """Tracks the nodes that were up when this manager became leader and have not reconnected yet."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -31,16 +31,18 @@ class RollCall:
         self._missing = set(node_ids)
 
     def came(self, node_id: str) -> None:
-        """Note that a node has a session. Only its first one counts, so each node holds the loops up once at most."""
+        """Record that a node has connected. Only its first session counts, so each node delays the
+        loops at most once.
+        """
         if node_id in self._missing:
             self._missing.remove(node_id)
             self._last_came_s = self._clock.monotonic()
 
     def give_up(self, node_id: str) -> None:
-        """Wait for a node no longer: it is DOWN, or removed."""
+        """Stop waiting for a node that is DOWN or removed."""
         self._missing.discard(node_id)
 
     async def give_way(self) -> None:
-        """Wait as long as many nodes are missing, and they keep coming."""
+        """Wait while many nodes are missing and nodes are still reconnecting."""
         while len(self._missing) > FEW and self._clock.monotonic() - self._last_came_s < QUIET_S:
             await self._clock.sleep(_LOOK_S)

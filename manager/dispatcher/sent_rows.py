@@ -1,4 +1,4 @@
-"""Rows by id as they are sent to the data planes, and which of them were not sent yet. Pure."""
+"""Rows to be sent to the data planes, by id, with tracking of unsent changes. Pure."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class SentRows(Generic[M]):
         return bool(self._pending)
 
     def note(self, row_id: str, row: M | None) -> bool:
-        """Put a row, or with None withdraw it; tell whether that changes anything."""
+        """Set a row, or remove it with None; return whether anything changed."""
         if row == self._rows.get(row_id):
             return False
         if row is None:
@@ -37,7 +37,7 @@ class SentRows(Generic[M]):
         return True
 
     def take(self) -> tuple[tuple[M, ...], tuple[str, ...]]:
-        """Return what is to be told: the rows that were put, and the ids of those withdrawn, in order of id."""
+        """Return and clear the pending changes: the rows that were set and the ids that were removed, sorted by id."""
         pending = sorted(self._pending)
         self._pending.clear()
         put = tuple(self._rows[i] for i in pending if i in self._rows)

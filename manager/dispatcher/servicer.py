@@ -1,4 +1,4 @@
-"""The Dispatcher RPC: one coroutine a stream, which reads in a task of its own and writes what the session holds."""
+"""The Dispatcher gRPC service. Each stream's handler writes the session's messages and reads in a separate task."""
 
 from __future__ import annotations
 
@@ -36,13 +36,15 @@ PROTOCOL: Final = 1
 HELLO_DEADLINE_S: Final = 10.0
 LARGE_BYTES: Final = 1024 * 1024
 LARGE_AT_ONCE: Final = 16
-"""Sessions that may be writing large endpoints: each has a copy, and a new leader tells all nodes everything."""
+"""Maximum sessions sending large endpoint updates at once. Each holds a copy, and a new leader sends full sets to all
+nodes.
+"""
 
 Context: TypeAlias = "grpc.aio.ServicerContext[pb.WorkerMessage, pb.ManagerMessage]"
 
 
 class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
-    """Serves `Session` and `Beat`. `peer` names the caller by its certificate."""
+    """Serves `Session` and `Beat`. `peer` identifies the caller by its certificate."""
 
     def __init__(
         self,
@@ -63,7 +65,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         self._large = asyncio.Semaphore(LARGE_AT_ONCE)
 
     async def Session(self, request_iterator: AsyncIterator[pb.WorkerMessage], context: Any) -> None:  # type: ignore[override]  # noqa: N802  # gRPC's name; a coroutine handler, which the stub does not know
-        """Serve one worker until it goes, is replaced, or this manager ends the session."""
+        """Serve one worker until it disconnects, a newer session replaces this one, or this manager ends it."""
         name = self._peer(context)
         hello = await _read_hello(request_iterator)
         session = await self._open(name, hello)
@@ -79,7 +81,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             raise session.ended
 
     async def Beat(self, request: pb.BeatRequest, context: Any) -> pb.BeatResponse:  # noqa: N802  # gRPC's name
-        """Note that a worker lives whose session is held up, on its side or on ours."""
+        """Record an out-of-band heartbeat from a worker whose session stream is blocked at either end."""
         session = self._dispatcher.session_of(self._peer(context).node_id)
         if session is None:
             raise precondition("the node has no session with this manager")
@@ -96,7 +98,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         description = from_proto(hello.description, NodeDescription)
         has_plane = Capability.DATA_PLANE in description.capabilities
         row = self._store.view().get(NODES, name.node_id)
-        is_known = row is not None and row.boot_id == hello.boot_id  # else its endpoints may be of another history
+        # otherwise its endpoints revision may be from another history
+        is_known = row is not None and row.boot_id == hello.boot_id
         session = WorkerSession(
             new_id(self._random_bytes),
             name.node_id,
@@ -109,7 +112,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         )
         older = self._dispatcher.register(session)
         if older is not None:
-            # Its own stream may be stuck in a write to a peer that is gone, and end much later.
+            # The old stream may be blocked writing to a dead peer and end much later.
             self._broker.session_left(older)
         try:
             if has_plane:
@@ -141,7 +144,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         return pb.ManagerMessage(welcome=welcome)
 
     async def _write(self, session: WorkerSession, context: Any) -> None:
-        """Send what there is to send, until the session ends."""
+        """Send pending messages until the session ends."""
         while session.ended is None:
             is_large = session.endpoints_bytes(self._dispatcher.endpoints) > LARGE_BYTES
             async with self._large if is_large else contextlib.nullcontext():
@@ -149,11 +152,11 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             await session.wait()
 
     async def _read(self, session: WorkerSession, requests: AsyncIterator[pb.WorkerMessage]) -> None:
-        """Take in what the worker says; however that ends, the session ends with it."""
+        """Handle the worker's messages. The session ends when this does, for any reason."""
         try:
             async for message in requests:
                 if session.ended is not None:
-                    return  # what it says is older than what its successor has said
+                    return  # its messages are stale; a newer session may have replaced it
                 self._dispatcher.beat(session)
                 await self._take(session, message)
             session.end(SwarmError(Code.UNAVAILABLE, "the worker closed its session"))
@@ -193,7 +196,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
 
 
 async def _write_all(messages: Iterable[pb.ManagerMessage], context: Any) -> None:
-    """Write messages. Of a function of its own, the last one is not kept while the session waits for more."""
+    """Write messages. A separate function, so that the last message is freed while the session waits for more."""
     for message in messages:
         await context.write(message)
 
@@ -211,7 +214,7 @@ async def _read_hello(requests: AsyncIterator[pb.WorkerMessage]) -> pb.Hello:
 
 
 def _said(manager: ManagerStatus | None, hello: pb.Hello) -> ManagerStatus | None:
-    """Return a manager's place in the group with what its node says of it now."""
+    """Return a manager's status updated with the address and feature level from its node's hello."""
     if manager is None or not hello.manager_addr:
         return manager
     level = hello.feature_level or manager.feature_level

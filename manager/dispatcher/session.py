@@ -1,7 +1,7 @@
-"""One worker's session, manager side: what is still to be told to the worker, never a queue of it.
+"""The manager's side of one worker session.
 
-Everything outgoing is state with a mark of what was sent (dirty tasks, a revision, a sequence number), so a slow
-worker costs a bounded amount and gets the newest when it reads again.
+Outgoing data is kept as state plus a marker of what was sent (dirty tasks, a revision, a sequence number) instead of a
+message queue. A slow worker thus costs bounded memory and gets the latest state when it reads again.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from swarmpy.wire.convert import to_proto
 
 MAX_SUBSCRIPTIONS: Final = 256
 RENEWAL_PACE_S: Final = 0.01
-"""So long after each other nodes ask for another certificate when all of them need one: it is a handshake, too."""
+"""Interval between nodes when all must renew their certificates, since each renewal costs a TLS handshake."""
 MAX_QUESTIONS: Final = 16
 LIVELY_BEATS: Final = 2
-"""A machine that was heard of within so many periods has not just started anew."""
+"""A machine heard from within this many heartbeat periods cannot have rebooted since."""
 
 
 class WorkerSession:
@@ -54,10 +54,10 @@ class WorkerSession:
     ) -> None:
         """
         Args:
-            heartbeat_period_s: what the welcome asks for; the worker keeps to it until the session ends.
-            managers: the list of managers that the welcome holds.
-            boot_id: of the worker's machine.
-            templates: what it shares with other sessions.
+            heartbeat_period_s: the period sent in the welcome message, which the worker uses for the whole session.
+            managers: the manager addresses sent in the welcome message.
+            boot_id: the boot id of the worker's machine.
+            templates: the template cache shared with other sessions.
         """
         self.session_id = session_id
         self.node_id = node_id
@@ -82,7 +82,7 @@ class WorkerSession:
         self._wake = asyncio.Event()
 
     def mark(self, task_id: str) -> None:
-        """Note that what the worker knows of this task is out of date."""
+        """Mark a task as needing to be sent."""
         self._assigning.mark(task_id)
         self._look_again()
 
@@ -91,7 +91,7 @@ class WorkerSession:
         return self._assigning.is_due
 
     def hold_tasks(self) -> None:
-        """Tell nothing of tasks until `release_tasks`; all else is told as before."""
+        """Hold back assignments until `release_tasks`. Other messages are still sent."""
         self._holds_tasks = True
 
     def release_tasks(self) -> None:
@@ -104,20 +104,20 @@ class WorkerSession:
         self._wake.set()
 
     def subscribe(self, subscription: pb.LogSubscription) -> None:
-        """Ask the worker for logs. RESOURCE_EXHAUSTED: too many requests are on their way."""
+        """Request logs from the worker. Raises RESOURCE_EXHAUSTED if too many requests are queued."""
         if len(self._subscriptions) >= MAX_SUBSCRIPTIONS:
             raise SwarmError(Code.RESOURCE_EXHAUSTED, f"node {self.node_id} does not take log requests fast enough")
         self._subscriptions.append(subscription)
-        self.release_tasks()  # they go first: a worker has no log of a task that it does not know
+        self.release_tasks()  # assignments go first: a worker has no logs for a task it does not know
         self._wake.set()
 
     def unsubscribe(self, subscription_id: str) -> None:
-        """Ask the worker to send no more logs of a subscription; never refused, there is one for each that was."""
+        """Cancel a log subscription. Never refused, since there is at most one cancellation per subscription."""
         self._subscriptions.append(pb.LogSubscription(id=subscription_id, cancel=True))
         self._wake.set()
 
     async def ask(self, question: pb.NameQuestion) -> pb.NameAnswer:
-        """Have the worker ask a name server of its node. RESOURCE_EXHAUSTED: too many questions are on their way."""
+        """Have the worker query a DNS server on its node. Raises RESOURCE_EXHAUSTED if too many queries are pending."""
         if len(self._questions) >= MAX_QUESTIONS:
             raise SwarmError(Code.RESOURCE_EXHAUSTED, f"node {self.node_id} is asked for too many names at a time")
         answer: asyncio.Future[pb.NameAnswer] = asyncio.get_running_loop().create_future()
@@ -130,17 +130,17 @@ class WorkerSession:
             del self._questions[question.id]
 
     def answered(self, answer: pb.NameAnswer) -> None:
-        """Take in what a name server has said; nobody may be waiting for it any more."""
+        """Deliver a DNS response to its caller, if that is still waiting."""
         _, waiting = self._questions.get(answer.id, (None, None))
         if waiting is not None and not waiting.done():
             waiting.set_result(answer)
 
     def make_way(self, newer: WorkerSession, node: Node, now_s: float) -> None:
-        """End, as the node has opened a newer session.
+        """End this session because the node has opened a newer one.
 
         Raises:
-            SwarmError: UNAVAILABLE, the newer one is of a copy of the machine, which still lives: each would take the
-                node from the other, over and over.
+            SwarmError: UNAVAILABLE, the newer session is from a clone of a machine that is still connected. The two
+                would otherwise keep replacing each other's sessions.
         """
         if newer.boot_id != self.boot_id and now_s - self.heard_at_s < LIVELY_BEATS * self.heartbeat_period_s:
             sentence = f"another machine is this node, {node.name} at {node.addr}: if this one is a copy of it"
@@ -148,13 +148,13 @@ class WorkerSession:
         self.end(SwarmError(Code.UNAVAILABLE, "the node has opened a newer session"))
 
     def end(self, error: SwarmError) -> None:
-        """Make the stream end with `error` as soon as its writer looks."""
+        """End the stream with `error` as soon as its writer wakes up."""
         if self.ended is None:
             self.ended = error
         self._wake.set()
 
     def rouse(self) -> None:
-        """Look again whether endpoints or the watermark have something to tell."""
+        """Wake the writer to check for anything new to send, such as endpoints or the watermark."""
         self._wake.set()
 
     def is_stopping(self, task_id: str) -> bool:
@@ -171,15 +171,15 @@ class WorkerSession:
         self._wake.clear()
 
     def endpoints_bytes(self, endpoints: EndpointSet) -> int:
-        """Return how large the endpoints are that `take` would give now."""
+        """Return the size of the endpoint updates that `take` would yield now."""
         return sum(len(update.data) for update in endpoints.since(self._endpoints_sent)) if self.wants_endpoints else 0
 
     def take(
         self, view: View, endpoints: EndpointSet, watermark: Watermark, managers: tuple[str, ...]
     ) -> Iterator[pb.ManagerMessage]:
-        """Give the messages that bring the worker up to date; the state counts as sent when a message is given.
+        """Yield the messages that bring the worker up to date. State counts as sent once its message is yielded.
 
-        Everything is read between two awaits: no message may be sent before the next is taken from another view.
+        Consume the iterator without awaiting, so that all messages come from the same view.
         """
         if self._acknowledged > self._ack_sent:
             self._ack_sent = self._acknowledged
@@ -187,7 +187,7 @@ class WorkerSession:
         if not self._holds_tasks:
             for assignments in self._assigning.take(view, endpoints.revision):
                 yield pb.ManagerMessage(assignments=assignments)
-            self._look_again()  # the rest is made when this was sent
+            self._look_again()  # the rest is built after this has been sent
         yield from self._take_cluster(view, managers)
         yield from self._take_keys(view)
         yield from self._take_security(view)
@@ -208,7 +208,7 @@ class WorkerSession:
                 yield pb.ManagerMessage(name_question=asked[0])
 
     def _take_cluster(self, view: View, managers: tuple[str, ...]) -> Iterator[pb.ManagerMessage]:
-        """Tell what the node is, and where the managers are."""
+        """Yield changes to the node's role and to the list of managers."""
         node = view.get(NODES, self.node_id)
         if node is not None and place_of(node) != self._place_sent:
             self._place_sent = place_of(node)
@@ -221,7 +221,7 @@ class WorkerSession:
             yield pb.ManagerMessage(managers=pb.ManagerList(managers=managers))
 
     def _take_keys(self, view: View) -> Iterator[pb.ManagerMessage]:
-        """Tell the keys of encrypted networks to a node that is on one."""
+        """Yield changed network encryption keys, if the node is on an encrypted network."""
         ring = next((cluster.network_keys for cluster in view.all(CLUSTERS)), ())
         if ring == self._keys_sent:
             return
@@ -231,7 +231,7 @@ class WorkerSession:
             yield pb.ManagerMessage(network_keys=pb.NetworkKeys(keys=keys))
 
     def _take_security(self, view: View) -> Iterator[pb.ManagerMessage]:
-        """Tell which root the node is to have a certificate of, and to trust; and a manager what locks its keys."""
+        """Yield changes to the issuing and trusted root certificates and, for a manager, to the unlock key."""
         cluster, node = next(iter(view.all(CLUSTERS)), None), view.get(NODES, self.node_id)
         if cluster is None or node is None or cluster.feature_level < features.ROOT_ROTATION:
             return
@@ -245,20 +245,20 @@ class WorkerSession:
         yield pb.ManagerMessage(security=update)
 
     def forget_stopped(self, task_id: str) -> None:
-        """Note that the worker has stopped this task: it waits for the watermark no more."""
+        """Record that the worker has stopped this task, which no longer waits for the watermark."""
         self._assigning.stopping.discard(task_id)
 
     def renew_version(self, version_id: str) -> None:
-        """Note that a service version has other credentials: it goes along with its next task."""
+        """Mark a service version whose credentials changed, so that it is resent with its next task."""
         self._assigning.renew_version(version_id)
 
     def drop_version(self, version_id: str) -> None:
-        """Note that a service version is gone."""
+        """Queue the removal of a deleted service version."""
         self._assigning.drop_version(version_id)
         self._look_again()
 
     def drop_network(self, network_id: str) -> None:
-        """Note that a network is gone."""
+        """Queue the removal of a deleted network."""
         self._assigning.drop_network(network_id)
         self._look_again()
 
@@ -268,10 +268,10 @@ class WorkerSession:
 
 
 def keys_of(cluster: Cluster) -> tuple[object, ...]:
-    """Return that of a cluster's row which nodes may have to be told."""
+    """Return the fields of the cluster row whose change may need to be sent to nodes."""
     return cluster.network_keys, cluster.root_ca, cluster.unlock_key, cluster.feature_level
 
 
 def place_of(node: Node) -> tuple[NodeRole, int]:
-    """Return what a node is told to be, and which member of the managers' group it is (0: none)."""
+    """Return a node's role and its Raft member id (0 if it has none)."""
     return node.role, node.manager.raft_id if node.manager is not None else 0

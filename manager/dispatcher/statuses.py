@@ -1,4 +1,4 @@
-"""Task statuses on their way from the workers into the store: merged, in order, acknowledged once committed."""
+"""Writes workers' task status reports to the store: batched, in order, and acknowledged once committed."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ log = structlog.get_logger()
 
 MAX_CHANGES: Final = 200
 MOST_WAITING_BYTES: Final = 32 << 20
-"""Of reports in line; what comes beyond is one batch of each worker."""
+"""Limit on queued reports. Beyond it, each worker can have one more batch waiting."""
 
 IN_FLIGHT: Final = 4
 
 
 class Report(NamedTuple):
-    """What one worker says of one of its tasks."""
+    """A worker's status report for one task."""
 
     task_id: str
     status: TaskStatus
@@ -36,7 +36,7 @@ class Report(NamedTuple):
 
 @dataclass(frozen=True)
 class Batch:
-    """Reports of one node, and what to call once they are committed."""
+    """Reports from one node, with a callback to run once they are committed."""
 
     node_id: str
     reports: Sequence[Report]
@@ -48,7 +48,7 @@ class Batch:
 
 
 def accepts(task: Task | None, node_id: str, status: TaskStatus) -> bool:
-    """Tell whether a report changes its task: a state never moves back, and a stopped task does not change."""
+    """Return whether a report changes its task. States never move backwards, and a stopped task is final."""
     if task is None or task.node_id != node_id or task.state.is_stopped:
         return False
     return TaskState.ACCEPTED <= status.state >= task.state and (status.state > task.state or task.status != status)
@@ -65,7 +65,7 @@ class StatusWriter:
         self._slots = asyncio.Semaphore(IN_FLIGHT)
 
     async def put(self, batch: Batch) -> None:
-        """Hand a batch over; waits while too much is queued, which slows the worker's stream down."""
+        """Queue a batch. Waits while the queue is full, which applies backpressure to the worker's stream."""
         while self._waiting_bytes >= MOST_WAITING_BYTES:
             self._has_room.clear()
             await self._has_room.wait()
@@ -73,7 +73,7 @@ class StatusWriter:
         self._queue.put_nowait(batch)
 
     async def run(self) -> None:
-        """Write what is handed over, until cancelled. A transaction that fails ends leadership."""
+        """Write queued batches until cancelled. A failed transaction ends leadership."""
         async with asyncio.TaskGroup() as group:
             while True:
                 batches = [await self._queue.get()]
@@ -88,8 +88,8 @@ class StatusWriter:
 
     async def _write(self, batches: Sequence[Batch]) -> None:
         try:
-            # Also where nothing seems to change: what it is held against may be in flight still, and then the store
-            # waits for it, so that an acknowledgement never runs ahead.
+            # Go through the store even if nothing seems to change: the matching state may still be uncommitted, and the
+            # store then waits for it, so that the acknowledgement is never early.
             await self._store.update_each([(b.node_id, report) for b in batches for report in b.reports], _write)
             for batch in batches:
                 batch.committed()

@@ -1,4 +1,4 @@
-"""Service versions as messages: each goes to every node with one of its tasks, and is made once for them all."""
+"""Cache of service versions as protobuf messages, built once and shared by all sessions."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from swarmpy.model.service import ServiceVersion
 from swarmpy.wire.convert import to_proto
 
 KEPT_BYTES: Final = 8 * 1024 * 1024
-_LEAST_BYTES: Final = 4096  # what a message takes in memory, however little is in it
+_LEAST_BYTES: Final = 4096  # minimum memory footprint of a message
 
 
 class Template(NamedTuple):
-    """A row and its message, which nobody may change."""
+    """A service version row and its shared protobuf message, which must not be modified."""
 
     row: ServiceVersion
     message: types_pb2.ServiceVersion
@@ -21,14 +21,14 @@ class Template(NamedTuple):
 
 
 class Templates:
-    """The messages that were made last."""
+    """Size-limited cache of recently built `Template` messages."""
 
     def __init__(self) -> None:
         self._kept: dict[str, Template] = {}
         self._kept_bytes = 0
 
     def forget(self, version_id: str) -> None:
-        """Let go of a version that has changed or is gone: it may hold a registry's credentials."""
+        """Evict a changed or deleted version promptly, since it may hold registry credentials."""
         if (kept := self._kept.pop(version_id, None)) is not None:
             self._kept_bytes -= max(kept.size_bytes, _LEAST_BYTES)
 

@@ -58,7 +58,7 @@ class ClaimRecorder:
         self._has_work.set()
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Record claims until cancelled."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._follow())
@@ -146,7 +146,7 @@ class ClaimRecorder:
             )
 
     async def _check_node(self, node_id: str) -> None:
-        """Bring a node's claims in line with its volumes, and delete those that can be of no more use."""
+        """Update a node's claims to match its volumes, and delete obsolete claims."""
         view = self._store.view()
         claims = view.find(VOLUME_CLAIMS, "node_id", node_id)
         await self._store.update_each([claim for claim in claims if self._checked(claim) != claim], self._refresh)
