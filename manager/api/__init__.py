@@ -1,5 +1,5 @@
-"""The user's API: use cases, and servicers that only translate.
+"""The control API: its business logic, and thin gRPC servicers that translate requests for it.
 
-Owns what users may change: specs, node availability, role and labels, the cluster's settings and tokens. Reads
-everything; writes through store transactions, each under the caller's request id.
+It writes what users may change: specs, node availability, role and labels, and the cluster's settings and tokens. It
+reads everything. Writes are store transactions, made idempotent by the caller's request id.
 """

@@ -1,4 +1,4 @@
-"""Which networks services join: names become ids when a spec is stored."""
+"""Network attachments of services: network names are resolved to ids when a spec is stored."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ def with_network_ids(view: View, spec: ServiceSpec) -> ServiceSpec:
 
 
 def with_ids(view: View, networks: tuple[NetworkAttachment, ...]) -> tuple[NetworkAttachment, ...]:
-    """Return what joins networks with their ids in place of names.
+    """Return the attachments with network names resolved to ids.
 
     Raises:
-        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a name, or for one network by two names.
+        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a bad name, or for one network attached under two names.
     """
     joined = tuple(_resolved(view, one) for one in networks)
     targets = [one.target for one in joined]
@@ -41,7 +41,7 @@ def with_ids(view: View, networks: tuple[NetworkAttachment, ...]) -> tuple[Netwo
 
 
 def check_level(view: View, what: str, needed: int = features.NETWORKS) -> None:
-    """Raise FAILED_PRECONDITION if a manager could not read what is about to be stored."""
+    """Raise FAILED_PRECONDITION if the cluster's feature level is below `needed`, that is, a manager is too old."""
     require_level(the_cluster(view), what, needed)
 
 

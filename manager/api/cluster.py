@@ -1,4 +1,4 @@
-"""Use cases of the cluster: settings and join tokens."""
+"""API operations on the cluster: settings and join tokens."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ MOST_FORMER_KEYS: Final = 32
 
 
 def the_cluster(view: View) -> Cluster:
-    """Return the one cluster row. UNAVAILABLE: this manager has not caught up with its creation yet."""
+    """Return the single cluster row. Raises UNAVAILABLE if this manager has not applied its creation yet."""
     for cluster in view.all(CLUSTERS):
         return cluster
     raise SwarmError(Code.UNAVAILABLE, "the cluster is being created: try again in a moment")
 
 
 def require_level(cluster: Cluster, what: str, needed: int) -> None:
-    """Raise FAILED_PRECONDITION if a manager could not read what is about to be stored."""
+    """Raise FAILED_PRECONDITION if the cluster's feature level is below `needed`, that is, a manager is too old."""
     if cluster.feature_level < needed:
         raise precondition(
             f"a manager of this cluster cannot store {what} yet (feature level {cluster.feature_level}, "
@@ -46,13 +46,13 @@ def require_levels(cluster: Cluster, spec: Spec) -> None:
 
 
 def locked_by_another(cluster: Cluster, unlock_key: str) -> Cluster:
-    """Return the cluster with another unlock key, or with none; the one before stays for managers that are away."""
+    """Return the cluster with its unlock key replaced or cleared. The old key is kept for managers that are offline."""
     former = (*cluster.former_unlock_keys, *([cluster.unlock_key] if cluster.unlock_key else []))
     return msgspec.structs.replace(cluster, unlock_key=unlock_key, former_unlock_keys=former[-MOST_FORMER_KEYS:])
 
 
 class ClusterSettings:
-    """What a user may do with the cluster as a whole."""
+    """Reads and updates the cluster's settings and join tokens."""
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
@@ -80,9 +80,9 @@ class ClusterSettings:
         return the_cluster(self._store.view()).join_tokens
 
     async def update(self, version: int, spec: ClusterSpec, request_id: str) -> Cluster:
-        """Replace the settings. OUT_OF_SEQUENCE: they changed since `version`.
+        """Replace the settings. Raises OUT_OF_SEQUENCE if they changed since `version`.
 
-        The port of overlays stays, also for clients of an older release, which do not know of it.
+        The overlay data path port is preserved, even if an older client does not send it.
         """
         problems = validate_cluster_spec(spec)
         if problems:
@@ -108,7 +108,7 @@ class ClusterSettings:
         return self.get()
 
     async def rotate_token(self, role: NodeRole, request_id: str) -> JoinTokens:
-        """Make a new token for a role; the old one admits nobody any more."""
+        """Generate a new join token for a role, invalidating the old one."""
         field = "manager" if role is NodeRole.MANAGER else "worker"
 
         def change(tx: Transaction) -> str:

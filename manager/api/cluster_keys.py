@@ -1,4 +1,4 @@
-"""Use cases of the cluster's own keys: its root certificate, and what unlocks its managers."""
+"""API operations on the cluster's keys: the root CA certificate and the managers' unlock key."""
 
 from __future__ import annotations
 
@@ -28,31 +28,31 @@ MOST_NAMED = 5
 
 
 class ClusterKeys:
-    """What a user may do with the cluster's keys."""
+    """Reads and rotates the root certificate and the unlock key."""
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
 
     def roots(self) -> list[pb.RootCertificate]:
-        """Return the root that nodes trust, and behind it the next one, if it is being replaced."""
+        """Return the trusted root certificate, followed by the next one if a rotation is in progress."""
         root_ca = the_cluster(self._store.view()).root_ca
         return [_described(one.digest, one.cert_pem) for one in (root_ca, root_ca.next) if one is not None]
 
     async def rotate_root(
         self, cert_pem: str, key_pem: str, node_cert_expiry_s: float, request_id: str, *, number: int = 0
     ) -> str:
-        """Begin to replace the root certificate; return the digest of the root that certificates are of from now on.
+        """Start a root certificate rotation; return the digest of the root that issues certificates from now on.
 
-        Nodes follow by themselves. The present root, given again, ends a rotation that is under way.
+        Nodes renew their certificates automatically. Passing the current root cancels a rotation in progress.
 
         Args:
-            cert_pem, key_pem: a root of the user's own; empty makes a new one.
-            node_cert_expiry_s: how long certificates are valid from now on; 0 leaves that as it is.
-            number: how many rotations there are to have been then; 0 counts those to a root that the cluster made.
+            cert_pem, key_pem: a user-supplied root; if empty, a new one is generated.
+            node_cert_expiry_s: the lifetime of future node certificates; 0 keeps the current setting.
+            number: the new value of the rotation counter; with 0, it is incremented only for a generated root.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, the root cannot be used; FAILED_PRECONDITION, a node that did not hear of the
-                last rotation, or a manager's release, stands in the way.
+            SwarmError: INVALID_ARGUMENT, the root is unusable; FAILED_PRECONDITION, a node missed the last rotation or
+                a manager's release is too old.
         """
         before, now_s = the_cluster(self._store.view()), self._clock.now()
         life_s = node_cert_expiry_s or before.spec.node_cert_expiry_s
@@ -81,7 +81,7 @@ class ClusterKeys:
         return await self._store.update(change, request_id=request_id)
 
     def unlock_key(self) -> pb.GetUnlockKeyResponse:
-        """Return what unlocks managers, and former keys with the managers that only those unlock."""
+        """Return the unlock key, and any former keys together with the managers that still need them."""
         view = self._store.view()
         cluster, nodes = the_cluster(view), view.all(NODES)
         answer = pb.GetUnlockKeyResponse(unlock_key=cluster.unlock_key)
@@ -91,7 +91,7 @@ class ClusterKeys:
         return answer
 
     async def rotate_unlock_key(self, request_id: str) -> pb.GetUnlockKeyResponse:
-        """Replace the unlock key. FAILED_PRECONDITION: managers are not locked."""
+        """Replace the unlock key. Raises FAILED_PRECONDITION if autolock is off."""
         fresh = new_unlock_key(self._random_bytes)
 
         def change(tx: Transaction) -> str:
@@ -105,7 +105,7 @@ class ClusterKeys:
 
 
 def _following(present: RootCA, root: Root, now_s: float) -> NextRoot | None:
-    """Return a root as the next one; None if it is the present one."""
+    """Return `root` as the next root, cross-signed by the current one; None if it is the current root."""
     digest, (subject, _) = root_digest(root.cert_pem), names_of(root.cert_pem)
     if digest == present.digest:
         return None
@@ -121,7 +121,7 @@ def _following(present: RootCA, root: Root, now_s: float) -> NextRoot | None:
 
 
 def _check_all_trust(view: View, cluster: Cluster, now_s: float) -> None:
-    """Raise FAILED_PRECONDITION if a node trusts the root before the present one: it would not trust the next."""
+    """Raise FAILED_PRECONDITION if a node still trusts only the previous root, since it would reject the next one."""
     behind = [one.name for one in without_trust(cluster.root_ca, view.all(NODES), now_s)]
     if behind:
         named = ", ".join(behind[:MOST_NAMED]) + (f" and {len(behind) - MOST_NAMED} more" * (len(behind) > MOST_NAMED))

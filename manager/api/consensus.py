@@ -1,4 +1,6 @@
-"""The use case of looking at how the managers agree: works without a quorum, so it reads nothing but this process."""
+"""The Raft status report. It must work without a quorum, so it uses local state and treats the leader's input as
+optional.
+"""
 
 from __future__ import annotations
 
@@ -20,20 +22,20 @@ ASK_WITHIN_S: Final = 2.0
 
 
 class AskLeader(Protocol):
-    """Asks another manager the same question."""
+    """Requests the Raft status of another manager."""
 
     def __call__(self, address: str, timeout_s: float) -> Awaitable[pb.GetConsensusResponse]:
-        """Return the answer of the manager at `address`; SwarmError if there is none in time."""
+        """Return the response of the manager at `address`. Raises SwarmError if none arrives in time."""
 
 
 class ConsensusReport:
-    """What this manager knows of the group, and what the leader adds.
+    """Reports this manager's Raft status, with member details from the leader.
 
     Args:
-        status: returns the state of this member.
-        ask: None on a manager that has nobody to ask.
-        snapshot_problem: returns why there was no snapshot the last time, if there was none.
-        unheard: returns why this manager knows nothing, if no other one has reached it yet.
+        status: returns this member's Raft status.
+        ask: queries the leader; None if there is no other manager to query.
+        snapshot_problem: returns the error of the last snapshot attempt, if it failed.
+        unheard: returns an error message if no other manager has contacted this one yet.
     """
 
     def __init__(
@@ -50,11 +52,11 @@ class ConsensusReport:
 
     @property
     def term(self) -> int:
-        """The term that this manager is in."""
+        """This manager's current Raft term."""
         return self._status().term
 
     async def get(self) -> pb.GetConsensusResponse:
-        """Return this manager's own state, with the members as the leader sees them where it can be asked."""
+        """Return this manager's Raft status, with the leader's view of the members if the leader is reachable."""
         status = self._status()
         nodes = {n.manager.raft_id: n for n in self._store.view().all(NODES) if n.manager is not None}
         leader = nodes.get(status.leader_id)

@@ -1,4 +1,4 @@
-"""Use cases of single containers on networks: their nodes ask; addresses are the allocator's business."""
+"""API operations by which nodes attach standalone containers to networks. The allocator assigns the addresses."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from swarmpy.model.states import NetworkDriver, NodeState
 from swarmpy.model.subnets import check_address
 
 MAX_CHANGES: Final = 200
-"""Most rows that one transaction may change."""
+"""Maximum rows changed per transaction."""
 ALLOCATED_WITHIN_S: Final = 5.0
 _NO_ADDRESS: Final = "the managers gave the container no address in time: try again"
 
 
 @dataclass(frozen=True)
 class Kept:
-    """What came of a node's list of its containers: see `KeepAttachedResponse`."""
+    """The result of syncing a node's list of attached containers; see `KeepAttachedResponse`."""
 
     revision: int
     again: bool
@@ -41,7 +41,7 @@ class Kept:
 
 
 class Containers:
-    """What nodes say of their containers. A node can say nothing of another's."""
+    """Stores the network attachments of standalone containers. A node can change only its own containers."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store = store
@@ -50,13 +50,13 @@ class Containers:
     async def attach(
         self, node_id: str, wanted: ContainerAttachment
     ) -> tuple[ContainerAttachment, tuple[NetworkRow, ...]]:
-        """Put a container on exactly the networks that are wanted; return it with its addresses, and the networks.
+        """Attach a container to exactly the requested networks; return it with its addresses, and those networks.
 
-        What is wanted stays stored also if an address lacks, until the node says what it has (`keep`).
+        The request stays stored even if no address is available, until the node's next `keep` call.
 
         Raises:
-            SwarmError: NOT_FOUND or INVALID_ARGUMENT for a network's name; FAILED_PRECONDITION, single containers may
-                not join it, or a manager's release is too old; RESOURCE_EXHAUSTED, no address is free.
+            SwarmError: NOT_FOUND or INVALID_ARGUMENT for a network's name; FAILED_PRECONDITION, the network is not
+                attachable or a manager's release is too old; RESOURCE_EXHAUSTED, no address is free.
         """
         now_s = self._clock.now()
 
@@ -66,7 +66,7 @@ class Containers:
             node = tx.get(NODES, node_id)
             if node is None:
                 raise precondition("this node was removed from the cluster")
-            # Nodes are told of all of them by id: a container that had another's would take its place.
+            # Endpoints are keyed by id, so a container with a service's or task's id would overwrite it.
             if not wanted.id or tx.get(SERVICES, wanted.id) is not None or tx.get(TASKS, wanted.id) is not None:
                 raise invalid(f"{wanted.id!r} is not the id of a single container")
             old = tx.get(ATTACHMENTS, wanted.id)
@@ -81,7 +81,7 @@ class Containers:
                 if one.address:
                     _check_chosen(one.address, network)
             row = old or ContainerAttachment(id=wanted.id, node_id=node_id, created_at=now_s)
-            # A node that left the cluster and came back is another one to it; its containers are the same.
+            # A node that left and rejoined has a new node id but the same containers.
             row = msgspec.structs.replace(row, node_id=node_id, name=wanted.name, networks=networks, problem="")
             if old is None:
                 tx.create(ATTACHMENTS, row)
@@ -101,11 +101,11 @@ class Containers:
         return row, tuple(network_row(network) for network in networks if network is not None)
 
     async def keep(self, node_id: str, said: Iterable[ContainerAttachment], revision: int) -> Kept:
-        """Forget what the node does not say that it has, and take over what it says of the rest.
+        """Sync a node's attachments with its report: delete those that it omits and update the rest.
 
         Args:
-            said: all its containers on networks, with the addresses that they use.
-            revision: the newest that the node has heard of. What was written later it may not know yet.
+            said: all of the node's attached containers, with the addresses that they use.
+            revision: the latest revision that the node has seen. Rows written later are left alone.
         """
         containers = {one.id: one for one in said}
 
@@ -132,13 +132,13 @@ class Containers:
 
 
 def on_network(view: View, network_id: str) -> list[ContainerAttachment]:
-    """Return the single containers that are on a network, by name."""
+    """Return the standalone containers on a network, sorted by name."""
     rows = (row for row in view.all(ATTACHMENTS) if any(one.target == network_id for one in row.networks))
     return sorted(rows, key=lambda row: (row.name, row.id))
 
 
 def forget_node(tx: Transaction, node_id: str, most: int = MAX_CHANGES) -> bool:
-    """Forget containers of a node that is removed, at most so many; return whether there are more."""
+    """Delete up to `most` container attachments of a removed node; return whether more remain."""
     rows = list(tx.find(ATTACHMENTS, "node_id", node_id))
     for row in rows[:most]:
         tx.delete(ATTACHMENTS, row.id)
@@ -170,7 +170,7 @@ def _check_attachable(network: Network, name: str, node: Node) -> None:
 
 
 def _as_said(row: ContainerAttachment, said: ContainerAttachment | None) -> ContainerAttachment | None:
-    """Return a row as its node's word has it; None if the container is on no network any more."""
+    """Return a row updated from its node's report; None if the container is no longer on any network."""
     if said is None:
         return None
     on = {one.target: one for one in said.networks}
@@ -180,13 +180,15 @@ def _as_said(row: ContainerAttachment, said: ContainerAttachment | None) -> Cont
 
 
 def _had(asked: NetworkAttachment, said: NetworkAttachment, row: ContainerAttachment) -> NetworkAttachment:
-    """Return how a container is on a network, without an address that it was refused: it would come later, unasked."""
+    """Return an attachment as reported. A requested address that was refused is dropped, so that it is not granted
+    later.
+    """
     has = (one.address for one in row.addresses if one.network_id == asked.target)
     return msgspec.structs.replace(asked, aliases=said.aliases, address=asked.address if asked.address in has else "")
 
 
 def _has_all(row: ContainerAttachment | None, said: ContainerAttachment) -> bool:
-    """Whether all addresses that a container uses are its own. Others may be somebody else's soon."""
+    """Return whether every address that a container uses is allocated to it. Any other address may be reassigned."""
     if row is None:
         return False
     joined = {one.target for one in row.networks}

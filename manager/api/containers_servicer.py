@@ -1,4 +1,4 @@
-"""The Attachments RPCs: each call is translated, handed to its use case, and translated back."""
+"""The Attachments gRPC service: a thin adapter over `Containers`."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from swarmpy.wire.convert import from_proto, to_proto
 
 
 class AttachmentsServicer(attachments_pb2_grpc.AttachmentsServicer):
-    """Serves workers.
+    """Serves workers' requests to attach standalone containers to networks.
 
     Args:
-        caller: returns the id of the node that makes a call, given its context.
+        caller: returns the id of the calling node, given the RPC context.
     """
 
     def __init__(self, containers: Containers, caller: Callable[[Any], str]) -> None:

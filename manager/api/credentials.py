@@ -1,4 +1,4 @@
-"""Whom the tasks of a service pull their image as: given with a change of the service, kept with each version."""
+"""Registry credentials for pulling a service's image: passed on create or update, and stored with each version."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from swarmpy.registry.reference import parse_reference
 
 
 def check_credentials(view: View, spec: ServiceSpec, auth: RegistryAuth | None) -> None:
-    """Refuse what is no image's name, and credentials that are another registry's or that a manager cannot store.
+    """Reject an invalid image reference, and credentials that are for another registry or that a manager cannot store.
 
     Raises:
         SwarmError: FAILED_PRECONDITION or INVALID_ARGUMENT.
@@ -34,7 +34,7 @@ def check_credentials(view: View, spec: ServiceSpec, auth: RegistryAuth | None) 
 
 
 def inherited(view: View, service_id: str, spec: ServiceSpec) -> RegistryAuth | None:
-    """Return what the service was last given for the registry of its image: a change without credentials keeps them."""
+    """Return the service's latest credentials for its image's registry, for an update that supplies none."""
     wanted = _registry_of(spec.task)
     versions = view.find(SERVICE_VERSIONS, "service_id", service_id)
     for version in sorted(versions, key=lambda v: v.number, reverse=True):

@@ -1,7 +1,7 @@
-"""Use case of new versions: other data for a config or secret, and the services that take it.
+"""Updates to the data of a config or secret, and their rollout to the services that use it.
 
-The version before is kept apart first, in a transaction of its own: one holds no two payloads. Services follow one by
-one, each as if its user had updated it. Whatever is cut short is made up for by the caller's next try.
+The previous version is archived first in a separate transaction, because two payloads do not fit in one. Services are
+then updated one by one, as if by their user. If this is interrupted, the caller's retry completes it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,9 @@ T = TypeVar("T", bound=Config | Secret)
 
 @dataclass(frozen=True)
 class Updated(Generic[T]):
-    """A config or secret without its data, services that take its present version, and what its user should know."""
+    """An update's result: the config or secret without its data, the ids of the services updated to
+    it, and warnings.
+    """
 
     row: T
     service_ids: tuple[str, ...] = ()
@@ -45,7 +47,7 @@ class Updated(Generic[T]):
 
 
 class DataVersions(Generic[T]):
-    """Changes the objects of one kind."""
+    """Updates either configs or secrets, depending on `kind`."""
 
     def __init__(
         self, kind: Kind[T], services: Services, store: Store, clock: Clock, random_bytes: RandomBytes
@@ -59,14 +61,15 @@ class DataVersions(Generic[T]):
     async def update(
         self, ref: str, version: int, spec: ConfigSpec | SecretSpec, options: pb.DataUpdate, request_id: str
     ) -> Updated[T]:
-        """Change labels and data. Other data is a new version, which services take; equal data is none.
+        """Update labels and data. Changed data creates a new version and rolls it out to services; identical data does
+        not.
 
         Args:
-            version: that of the row that the change was built on; 0 for whatever it is.
+            version: the row version that the change is based on; 0 skips the check.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, NOT_FOUND, OUT_OF_SEQUENCE; FAILED_PRECONDITION while a manager's release is
-                too old.
+            SwarmError: INVALID_ARGUMENT, NOT_FOUND, OUT_OF_SEQUENCE; FAILED_PRECONDITION if a manager's release is too
+                old.
         """
         view, noun = self._store.view(), self._table.noun
         row = find_named(view, self._table, ref)
@@ -106,7 +109,7 @@ class DataVersions(Generic[T]):
         return await self._followed(row, frozenset(options.excluded), request_id)
 
     async def _keep(self, row: T) -> None:
-        """Keep the present version for services that have it; the reaper looks after it from then on."""
+        """Archive the current version for services that still use it. `PayloadReaper` deletes it later."""
 
         def change(tx: Transaction) -> None:
             if tx.get(PAYLOADS, row.payload) is None:
@@ -115,7 +118,7 @@ class DataVersions(Generic[T]):
         await self._store.update(change)
 
     async def _followed(self, row: T, excepted: frozenset[str], request_id: str) -> Updated[T]:
-        """Have services take the present version."""
+        """Update the services that use a config or secret to its current version."""
         users = [s for s in self._store.view().all(SERVICES) if needs_any_of(s.spec.task, row.id)]
         follow, warnings = [], []
         for service in sorted(users, key=lambda one: one.name):
@@ -136,7 +139,7 @@ class DataVersions(Generic[T]):
 
 
 def _holds(view: View, row: Config | Secret, spec: ConfigSpec | SecretSpec) -> bool:
-    """Tell whether tasks would see the same; what is a template now and was none before is another version."""
+    """Return whether the row already has the spec's data and template driver, so that no new version is needed."""
     return row.spec.template_driver == spec.template_driver and compare_digest(data_of(view, row), spec.data)
 
 

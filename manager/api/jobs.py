@@ -1,4 +1,4 @@
-"""What a change of a job means: another run, or another time at which it runs by itself."""
+"""Effects of creating or updating a job: starting a new run, or changing its next scheduled time."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from swarmpy.model.states import ConcurrencyPolicy
 
 
 def with_run(view: View, service: Service, before: ServiceSpec | None = None) -> Service:
-    """Return a job as its new spec has it go on; `before` is the spec that was replaced, None in a new one.
+    """Return a job with its runs and timetable updated for its new spec. `before` is the old spec, or None for a new
+    job.
 
-    Each change runs it again, and so does an unchanged spec after a failed run. Where there is, or was, a schedule
-    only a forced update does.
+    Any change starts a new run, as does an unchanged spec after a failed run. If the job has or had a schedule, only a
+    forced update does.
     """
     spec, now_s = service.spec, service.updated_at
     if not spec.mode.kind.is_job or (spec == before and not has_failed(service.runs)):

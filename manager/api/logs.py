@@ -1,4 +1,4 @@
-"""The Logs use case: which tasks are meant, and their output as the workers send it."""
+"""The Logs API: resolves a reference to tasks and streams their output from the workers."""
 
 from __future__ import annotations
 
@@ -25,25 +25,25 @@ class Reader(Protocol):
     """An open subscription."""
 
     def add(self, tasks_of_node: Mapping[str, Collection[str]], *, whole: bool = False) -> list[str]:
-        """Ask nodes for the output of tasks, `whole` for all of it; return a sentence for each that cannot be asked."""
+        """Request task logs from nodes, from the beginning if `whole`; return a message for each unreachable node."""
 
     def ask_who_is_back(self, has_log: Callable[[str], bool]) -> None:
-        """Ask nodes that were away for what is missing of the tasks that have a log, by their ids."""
+        """Resume the logs of nodes that have reconnected, for the task ids that `has_log` accepts."""
 
     async def next(self) -> tuple[str, dispatcher_pb2.LogChunk] | None:
         """Return a node's id and its next chunk, or None once every node is done."""
 
 
 class Broker(Protocol):
-    """What the dispatcher offers for logs."""
+    """The dispatcher's interface for log subscriptions."""
 
     def subscribe(self, request: pb.LogsRequest) -> AbstractAsyncContextManager[Reader]: ...
 
 
 async def read_logs(store: Store, broker: Broker, request: pb.LogsRequest) -> AsyncIterator[pb.LogsResponse]:
-    """Give the lines of a service's or a task's output; with `follow`, of the service's new tasks too."""
+    """Yield the log lines of a service or task. With `follow`, include the service's new tasks."""
     service_id, tasks = _meant(store, request.ref)
-    # The watch begins in the same stretch in which the tasks are read: none can slip in between.
+    # Start the watch with no await after reading the tasks, so that none is missed.
     with _Follower(store, service_id if request.follow else "") as follower:
         async with broker.subscribe(request) as reader:
             warnings = reader.add(_by_node(follower.new(tasks)))
@@ -60,7 +60,7 @@ async def read_logs(store: Store, broker: Broker, request: pb.LogsRequest) -> As
 
 
 class _Follower:
-    """Finds the tasks of a service that nobody was asked about yet, as they come to nodes."""
+    """Finds a service's newly assigned tasks, whose logs have not been requested yet."""
 
     def __init__(self, store: Store, service_id: str) -> None:
         self._store = store
@@ -90,7 +90,7 @@ class _Follower:
         try:
             changes = [change for commit in self._watch.drain() for change in commit.of(TASKS)]
         except CompactedError:
-            # A reader that pauses for long falls behind; all that it needs is in the state.
+            # A reader that pauses for long falls behind the watch; reread the tasks from the store.
             self._stack.close()
             self._watch = self._stack.enter_context(self._store.watch(TASKS))
             return self.new(_of_service(self._store.view(), self._service_id))
@@ -133,7 +133,7 @@ def _has_log(store: Store, task_id: str) -> bool:
 
 
 def _of_service(view: View, service_id: str) -> list[Task]:
-    """Return a service's tasks, but for those that were rejected: they never ran, so they have written nothing."""
+    """Return a service's tasks, except rejected ones, which never ran and have no logs."""
     return [task for task in view.find(TASKS, "service_id", service_id) if task.state is not TaskState.REJECTED]
 
 
@@ -158,6 +158,6 @@ def _response(store: Store, node_id: str, chunk: dispatcher_pb2.LogChunk) -> pb.
 
 
 def _named(store: Store, sentences: Iterable[str]) -> list[str]:
-    """Put the nodes' names where sentences have their ids."""
+    """Replace node ids in messages with node names."""
     names = {node.id: node.name for node in store.view().all(NODES)}
     return [" ".join(names.get(word, word) for word in sentence.split(" ")) for sentence in sentences]

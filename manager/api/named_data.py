@@ -1,4 +1,4 @@
-"""Use cases of configs and secrets: create, look at, remove. Their data is sent only where it is asked for."""
+"""API operations on configs and secrets: create, get, list and remove. Data is returned only on request."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ T = TypeVar("T", bound=Config | Secret)
 
 @dataclass(frozen=True)
 class Kind(Generic[T]):
-    """Configs, or secrets."""
+    """The table, row type and validator of either configs or secrets."""
 
     table: Table[T]
     row: Callable[..., T]
@@ -40,7 +40,7 @@ SECRET: Final = Kind(SECRETS, Secret, validate_secret_spec)
 
 
 class NamedData(Generic[T]):
-    """What a user may do with the objects of one kind."""
+    """Creates, reads and removes either configs or secrets, depending on `kind`."""
 
     def __init__(self, kind: Kind[T], store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
         self._kind, self._table = kind, kind.table
@@ -77,7 +77,7 @@ class NamedData(Generic[T]):
         return read_page(self._store.view(), self._table, page, named_by(wanted))
 
     async def remove(self, ref: str, request_id: str) -> str:
-        """Remove an object; return its id. FAILED_PRECONDITION: services use it."""
+        """Remove an object and return its id. Raises FAILED_PRECONDITION if services use it."""
 
         def change(tx: Transaction) -> str:
             row, noun = find_named(tx, self._table, ref), self._table.noun
@@ -94,5 +94,5 @@ class NamedData(Generic[T]):
 
 
 def without_data(row: T) -> T:
-    """Return a config or secret as lists and watches show it."""
+    """Return a config or secret with its data removed, as lists and watches show it."""
     return msgspec.structs.replace(row, spec=msgspec.structs.replace(row.spec, data=b""))

@@ -1,4 +1,4 @@
-"""Use cases of networks: create, look at, remove. Subnets and addresses are the allocator's business."""
+"""API operations on networks: create, get, list and remove. The allocator assigns subnets and addresses."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from swarmpy.model.validate import validate_network_spec
 
 
 class Networks:
-    """What a user may do with networks."""
+    """Creates, reads and removes networks."""
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
@@ -59,7 +59,7 @@ class Networks:
         return await self._store.update(change, request_id=request_id)
 
     def get(self, ref: str) -> tuple[Network, list[ContainerAttachment]]:
-        """Return a network, and the single containers that are on it."""
+        """Return a network and the standalone containers attached to it."""
         view = self._store.view()
         network = find_network(view, ref)
         return network, on_network(view, network.id)
@@ -74,7 +74,7 @@ class Networks:
         return read_page(self._store.view(), NETWORKS, page, is_wanted)
 
     async def remove(self, ref: str, request_id: str) -> str:
-        """Remove a network; return its id. FAILED_PRECONDITION: services join it."""
+        """Remove a network and return its id. Raises FAILED_PRECONDITION if services or containers use it."""
 
         def change(tx: Transaction) -> str:
             network = find_network(tx, ref)
@@ -99,13 +99,13 @@ class Networks:
 
 
 def _named(view: View, containers: Sequence[ContainerAttachment]) -> str:
-    """Return containers with their nodes, for a sentence."""
+    """Format containers and their nodes for an error message."""
     nodes = ((one.name, view.get(NODES, one.node_id)) for one in containers)
     return named("container", [f"{name} on {node.name}" if node is not None else name for name, node in nodes])
 
 
 def _without_nodes(view: View, network: Network) -> Network:
-    """Return a network that the nodes are on themselves, with their addresses kept from tasks."""
+    """Return a LAN network with the nodes' own addresses reserved, so that tasks are not given them."""
     spec, subnet = network.spec, span(network.spec.subnet)
     named = ((node.name, address) for node in view.all(NODES) for address in dict.fromkeys((node.addr, node.data_addr)))
     there = {f"{name} {address}": address for name, address in named if subnet and holds(subnet, span(address))}
@@ -114,9 +114,9 @@ def _without_nodes(view: View, network: Network) -> Network:
 
 
 def _check_overlap(view: View, spec: NetworkSpec) -> None:
-    """Refuse a subnet that another network has, or that would keep tasks from what their nodes reach.
+    """Reject a subnet that overlaps another network's, or that would hide a node's address or route from tasks.
 
-    A part of what a node reaches may be given to a network: only the user knows whether there is anybody.
+    A subnet that is only part of a node's route is allowed: only the user knows whether those addresses are in use.
     """
     subnet, wanted = spec.subnet, span(spec.subnet)
     assert wanted is not None, "it has been validated"
@@ -125,7 +125,7 @@ def _check_overlap(view: View, spec: NetworkSpec) -> None:
         if taken and overlap(wanted, span(taken)):
             raise invalid(f"subnet {subnet} overlaps {taken} of network {other.name}: choose another one")
     if spec.is_lan:
-        return  # the nodes are there themselves, and their tasks with them
+        return  # a LAN network is meant to share the nodes' subnet
     for node in view.all(NODES):
         for address in (node.addr, node.data_addr):
             if holds(wanted, span(address)):

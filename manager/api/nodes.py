@@ -1,4 +1,4 @@
-"""Use cases of nodes: list, change what the user decides, remove."""
+"""API operations on nodes: get, list, update and remove."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.model.validate import validate_node_spec
 
 WhyNeeded = Callable[[Node, View], str | None]
-"""Returns why the cluster cannot do without a node's manager, given all rows as they are; None if it can."""
+"""Returns why the cluster cannot lose a node's manager, given the current state; None if it can."""
 
 
 class Nodes:
-    """What a user may do with nodes."""
+    """Reads, updates and removes nodes."""
 
     def __init__(self, store: Store, clock: Clock, why_needed: WhyNeeded) -> None:
         self._store = store
@@ -48,11 +48,11 @@ class Nodes:
         return read_page(self._store.view(), NODES, page, is_wanted)
 
     async def update(self, node_id: str, version: int, spec: NodeSpec, request_id: str) -> Node:
-        """Replace what the user decides about a node.
+        """Replace a node's spec.
 
         Raises:
-            SwarmError: OUT_OF_SEQUENCE where the spec changed since `version`; FAILED_PRECONDITION where it is to be
-                a manager no more, and too few would be left.
+            SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`; FAILED_PRECONDITION if demoting it would
+                leave too few managers.
         """
         problems = validate_node_spec(spec)
         if problems:

@@ -1,4 +1,4 @@
-"""Pages of a table in order of id, filtered as they are read."""
+"""Pagination of list responses: rows in id order, filtered as they are read."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ R = TypeVar("R")
 
 DEFAULT_LIMIT: Final = 1000
 MAX_LIMIT: Final = 10_000
-SLICE_ROWS: Final = 100  # take about a millisecond to count and to convert
-PAGE_BYTES: Final = 4 * 1024 * 1024  # an answer may have 64 MiB, and one row 1.5 MB
-MAX_LOOKED_AT: Final = 20_000  # rows a page: a filter that passes few of a million must not hold the event loop up
+SLICE_ROWS: Final = 100  # about a millisecond of measuring and converting
+PAGE_BYTES: Final = 4 * 1024 * 1024  # a response may be 64 MiB, and one row 1.5 MB
+MAX_LOOKED_AT: Final = 20_000  # rows scanned per page, so that a selective filter cannot block the event loop
 
 NamesFilter = pb.ConfigFilter | pb.SecretFilter | pb.NetworkFilter | pb.NodeFilter | pb.ServiceFilter
 
 
 @dataclass(frozen=True)
 class Rows(Generic[T]):
-    """One page, of any length down to none. `next_page` is empty on the last one."""
+    """One page of rows, possibly empty. `next_page` is empty on the last page."""
 
     rows: list[T]
     next_page: str
@@ -59,13 +59,13 @@ def read_page(view: View, table: Table[T], page: pb.Page, wanted: Callable[[T], 
 
 
 async def fill_page(response: R, entries: Any, found: Rows[T], write: Callable[[Any, Any], None] = fill) -> R:
-    """Put rows into an answer until it holds `PAGE_BYTES`; the next page begins behind the last one that is in it.
+    """Add rows to a response until it reaches `PAGE_BYTES`; the next page starts after the last row added.
 
-    The event loop has its turn every now and then.
+    Yields to the event loop periodically.
 
     Args:
-        entries: the list of `response` that they belong in.
-        write: puts one row into an entry of it.
+        entries: the repeated field of `response` to fill.
+        write: copies one row into an entry.
     """
     answer: Any = response
     answer.next_page, answer.revision = found.next_page, found.revision
@@ -83,23 +83,23 @@ async def fill_page(response: R, entries: Any, found: Rows[T], write: Callable[[
 
 
 def limit_of(page: pb.Page) -> int:
-    """Return how many rows a page may hold. INVALID_ARGUMENT: less than none."""
+    """Return the page size to use. Raises INVALID_ARGUMENT for a negative limit."""
     if page.limit < 0:
         raise invalid(f"a page of {page.limit} objects makes no sense: 0 takes the usual {DEFAULT_LIMIT}")
     return min(page.limit or DEFAULT_LIMIT, MAX_LIMIT)
 
 
 def named_by(wanted: NamesFilter) -> Callable[[Config | Secret | Network | Node | Service], bool]:
-    """Return what tells whether a row is one of the ids, names and labels of a filter."""
+    """Return a predicate that matches rows against a filter's ids, names and labels."""
     ids, names, labels = tuple(wanted.ids), tuple(wanted.names), dict(wanted.labels)
     return lambda row: has_prefix(row.id, ids) and has_prefix(row.name, names) and has_labels(row.spec.labels, labels)
 
 
 def has_labels(labels: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
-    """Tell whether all wanted labels are there; a wanted value that is empty matches any."""
+    """Return whether all wanted labels are present. An empty wanted value matches any value."""
     return all(key in labels and value in ("", labels[key]) for key, value in wanted.items())
 
 
 def has_prefix(text: str, prefixes: tuple[str, ...]) -> bool:
-    """Tell whether `text` starts with one of the prefixes; no prefixes match everything."""
+    """Return whether `text` starts with one of the prefixes, or True if there are none."""
     return not prefixes or text.startswith(prefixes)

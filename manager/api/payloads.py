@@ -1,4 +1,4 @@
-"""What configs and secrets hold for the tasks of services: which version of it they get, and who is told it."""
+"""Payloads (the data of configs and secrets): which version a service's tasks get, and which nodes may fetch it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ T = TypeVar("T", bound=Config | Secret)
 
 
 def with_payloads(view: View, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec with the version of each secret and config that tasks get: the newest, where it names none.
+    """Return the spec with each secret and config pinned to a version; the newest, unless the spec names one.
 
     Raises:
         SwarmError: NOT_FOUND or INVALID_ARGUMENT for a name; FAILED_PRECONDITION for a version that was removed.
@@ -41,7 +41,7 @@ def with_payloads(view: View, spec: ServiceSpec) -> ServiceSpec:
 
 
 def with_newest(spec: ServiceSpec, object_id: str | None = None) -> ServiceSpec:
-    """Return the spec with the version of one secret or config (None: all) left open, so that tasks get the newest."""
+    """Return the spec with one secret or config (None: all) unpinned, so that it resolves to the newest version."""
     prefix = "" if object_id is None else f"{object_id}."
 
     def opened(references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
@@ -55,12 +55,14 @@ def with_newest(spec: ServiceSpec, object_id: str | None = None) -> ServiceSpec:
 
 
 def needs_any_of(task: TaskSpec, object_id: str) -> bool:
-    """Whether tasks of a template see a version of a secret or config."""
+    """Return whether a task template uses any version of a secret or config."""
     return any(reference.payload.startswith(f"{object_id}.") for _, reference in files_of(task.container))
 
 
 def sealed(tx: Transaction, row: T, random_bytes: RandomBytes) -> T:
-    """Return a config as it is, and a secret with its data sealed; the first one makes the key for that."""
+    """Return a secret with its data encrypted, or a config unchanged. The first secret creates the
+    cluster's data key.
+    """
     if not isinstance(row, Secret):
         return row
     cluster = the_cluster(tx)
@@ -71,18 +73,18 @@ def sealed(tx: Transaction, row: T, random_bytes: RandomBytes) -> T:
 
 
 def data_of(view: View, row: Config | Secret) -> bytes:
-    """Return what a config or secret holds."""
+    """Return the plaintext data of a config or secret."""
     return unseal(the_cluster(view).data_key, row.payload, row.spec.data) if isinstance(row, Secret) else row.spec.data
 
 
 class Payloads:
-    """What workers may ask for."""
+    """Provides config and secret data to the workers that need it."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
 
     def get(self, node_id: str, wanted: str) -> bytes:
-        """Return the data of a version, for a node that has a task which needs it. NOT_FOUND: it has none."""
+        """Return a payload's data. Raises NOT_FOUND if it was removed or no task on the node needs it."""
         view = self._store.view()
         object_id = wanted.rpartition(".")[0]
         row = view.get(SECRETS, object_id) or view.get(CONFIGS, object_id)

@@ -1,4 +1,4 @@
-"""The Payloads RPCs: each call is translated, handed to its use case, and translated back."""
+"""The Payloads gRPC service: a thin adapter over `Payloads`."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from swarmpy.manager.api.payloads import Payloads
 
 
 class PayloadsServicer(payloads_pb2_grpc.PayloadsServicer):
-    """Serves workers.
+    """Serves workers' requests for config and secret data.
 
     Args:
-        caller: returns the id of the node that makes a call, given its context.
+        caller: returns the id of the calling node, given the RPC context.
     """
 
     def __init__(self, payloads: Payloads, caller: Callable[[Any], str]) -> None:

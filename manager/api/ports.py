@@ -1,4 +1,4 @@
-"""Which ports a service may have beside the others, and which of them its tasks are made with."""
+"""Conflict checks for the published ports of services."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from swarmpy.model.states import word
 
 
 def check_ports(view: View, spec: ServiceSpec, service_id: str) -> None:
-    """Refuse a port that another service publishes, or was given.
+    """Reject a port that another service has requested or been allocated.
 
-    Two services may publish a port in mode host: their tasks are on different nodes then.
+    Two services may publish the same port in host mode, since their tasks are then placed on different nodes.
 
     Raises:
         SwarmError: ALREADY_EXISTS.
@@ -42,9 +42,9 @@ def check_ports(view: View, spec: ServiceSpec, service_id: str) -> None:
 
 
 def _published(service: Service) -> Iterator[ServicePort]:
-    """Yield what a service asks for, and the numbers that it was given where any would do.
+    """Yield the ports that a service requests, and those allocated to it dynamically.
 
-    What it has had for a port that it asks for no more is free, though the allocator may not have taken it back yet.
+    A port that it no longer requests counts as free, even if the allocator has not released it yet.
     """
     wanted = service.spec.endpoint.ports
     yield from wanted

@@ -1,9 +1,9 @@
-"""Lets every manager answer every call: reads are made current first, writes go to the manager that leads.
+"""Request forwarding, so that any manager can serve any call: reads wait for a read barrier, and writes go to the
+leader.
 
-Stands between the RPC boundary and the servicers, which know nothing of it. A call is relayed once: the leader that it
-reaches answers it, or says that it does not lead (any more), and the manager that took the call looks again. That is
-repeated within the caller's deadline, so that an election is a delay to him and not an error; the request id sees to
-it that what is repeated takes effect once.
+This is an interceptor, invisible to the servicers. A call is forwarded only one hop. If the receiver is not the leader,
+it says so and the original manager retries until the caller's deadline, so an election causes a delay rather than an
+error. The request id makes those retries idempotent.
 """
 
 from __future__ import annotations
@@ -29,37 +29,39 @@ CALLER_KEY: Final = "swarmpy-caller"  # metadata of a relayed call: the node tha
 CONTROL: Final = "/swarmpy.api.v1.Control/"
 OF_NODES: Final = ("/swarmpy.api.v1.Membership/", "/swarmpy.api.v1.Attachments/", "/swarmpy.api.v1.Payloads/")
 RELAYED: Final = (CONTROL, *OF_NODES)
-# What it alone has, though nothing is written.
+# Calls that write nothing but need state that only the leader has.
 OF_THE_LEADER: Final = frozenset({f"{CONTROL}Logs", f"{CONTROL}ExplainService", f"{CONTROL}AskNameServer"})
 LOCAL: Final = frozenset({f"{CONTROL}GetConsensus"})  # must be answered without a quorum, too
-LONGEST_S: Final = 30.0  # for a caller that named no deadline
+LONGEST_S: Final = 30.0  # timeout for a caller that set no deadline
 FIRST_PAUSE_S: Final = 0.01
-MARGIN_S: Final = 0.05  # before the caller's deadline, so that he hears why
+MARGIN_S: Final = 0.05  # give up this long before the caller's deadline, so that it gets the real error
 
 
 class Consensus(Protocol):
-    """What is asked of the replicated log here."""
+    """The leadership state and read barrier that forwarding needs."""
 
     @property
     def is_leader(self) -> bool:
-        """Whether this manager leads, and has applied all that was committed before it did."""
+        """Whether this manager is the leader and has applied everything committed before its term."""
 
     @property
     def leader_addr(self) -> str:
-        """`host:port` of the manager that leads, as far as this one knows; empty if it knows of none."""
+        """`host:port` of the leader; empty if this manager knows of no leader."""
 
     async def read_barrier(self) -> None:
-        """Return once everything that was acknowledged before the call is applied here. UNAVAILABLE: no quorum."""
+        """Wait until all writes acknowledged before the call are applied locally. Raises
+        UNAVAILABLE without a quorum.
+        """
 
     def when_leader_changes(self, callback: Callable[[], None]) -> AbstractContextManager[None]:
         """Call `callback` at every change of the leader while the block runs."""
 
 
 class LeaderCalls:
-    """Has something done by whoever leads: here, or by a call to the manager that does.
+    """Runs an operation on the leader: locally if this manager leads, otherwise by RPC.
 
     Args:
-        channel: returns the channel to the manager at an address; kept and closed by whoever gives it.
+        channel: returns the channel to the manager at an address. The provider owns and closes the channels.
     """
 
     def __init__(self, consensus: Consensus, channel: Callable[[str], grpc.aio.Channel], clock: Clock) -> None:
@@ -73,15 +75,17 @@ class LeaderCalls:
         limit_s: float | None = None,
         is_relayed: bool = False,
     ) -> T:
-        """Return what `here` returns on the leader, `there` elsewhere; looks again while nobody leads.
+        """Call `here` if this manager is the leader and `there` otherwise, retrying with backoff while there is no
+        leader.
 
         Args:
-            there: makes the call on a channel to the leader, with a deadline in seconds.
-            limit_s: seconds left; None takes half a minute.
-            is_relayed: another manager took us for the leader: it is told if we are not, and nothing is repeated.
+            there: makes the call on a channel to the leader, with a timeout in seconds.
+            limit_s: seconds left until the deadline; None means 30.
+            is_relayed: another manager forwarded this call. If we are not the leader, fail without forwarding or
+                retrying.
 
         Raises:
-            SwarmError: what came of it; NOT_LEADER, UNAVAILABLE if nobody led in time.
+            SwarmError: the call's own error; NOT_LEADER or UNAVAILABLE if no leader was found in time.
         """
         limit_s = LONGEST_S if limit_s is None else limit_s - MARGIN_S
         until_s = self._clock.monotonic() + limit_s
@@ -94,7 +98,7 @@ class LeaderCalls:
             return await self._elsewhere(there, max(until_s - self._clock.monotonic(), MARGIN_S))
 
         try:
-            return await attempt()  # most calls end here, and need not pay for what repeats them
+            return await attempt()  # most calls end here, which avoids the retry machinery's overhead
         except SwarmError as error:
             if is_relayed or not _may_end_well(error):
                 raise
@@ -108,7 +112,7 @@ class LeaderCalls:
         )(attempt)
 
     async def _elsewhere(self, there: Callable[[grpc.aio.Channel, float], Awaitable[T]], left_s: float) -> T:
-        """Make a call to the leader; given up when another one leads, since the old one may never answer."""
+        """Call the leader. Aborts if the leader changes, since the old one may never respond."""
         channel = self.leader()
         try:
             async with asyncio.timeout(None) as waiting:
@@ -120,26 +124,26 @@ class LeaderCalls:
             raise _leader_error(error) from error
 
     def leader(self) -> grpc.aio.Channel:
-        """Return a channel to the leader. UNAVAILABLE: there is none."""
+        """Return a channel to the leader. Raises UNAVAILABLE if there is none."""
         address = self.consensus.leader_addr
         if not address:
             raise nobody_leads()
         return self.channel(address)
 
     def not_leader(self) -> NotLeaderError:
-        """Return the error for who takes this manager for the leader."""
+        """Return the error for a caller that mistook this manager for the leader."""
         address = self.consensus.leader_addr
         where = f"{address} does" if address else "nobody does at the moment"
         return NotLeaderError(f"this manager does not lead, {where}: try again there", address)
 
 
 class Relay(grpc.aio.ServerInterceptor):
-    """Makes reads current, and relays what the leader has to do.
+    """Interceptor that runs a read barrier before reads, and forwards writes and leader-only calls to the leader.
 
     Args:
-        node_id: this manager's node, told to the leader.
-        caller: returns the node that makes a call, given its context.
-        check: raises SwarmError for a request that must not be relayed, judging by this manager's copy of the store.
+        node_id: this manager's node id, sent to the leader.
+        caller: returns the calling node, given the RPC context.
+        check: raises SwarmError for a request that must not be forwarded, based on the local store.
     """
 
     def __init__(
@@ -148,7 +152,7 @@ class Relay(grpc.aio.ServerInterceptor):
         self._calls, self._node_id, self._caller, self._check = calls, node_id, caller, check
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
-        """Return the handler of `details.method`, wrapped if it is one that the leader may have to do."""
+        """Return the handler of `details.method`, wrapped if it may need a read barrier or forwarding."""
         handler = await continuation(details)
         method = details.method
         if handler is None or not method.startswith(RELAYED) or method in LOCAL:
@@ -196,7 +200,9 @@ class Relay(grpc.aio.ServerInterceptor):
         return call
 
     async def _check_current(self, request: Any) -> None:
-        """Check a request; a refusal counts only on current state, since the feature level may just have risen."""
+        """Check a request. Recheck a rejection after a read barrier, since the feature level may
+        just have been raised.
+        """
         try:
             self._check(request)
         except SwarmError:
@@ -235,7 +241,7 @@ class Relay(grpc.aio.ServerInterceptor):
 
 
 def _serializer(serialize: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    """Return a serializer that lets a relayed answer through as it came: it is bytes already."""
+    """Return a serializer that passes a forwarded response through unchanged, since it is already bytes."""
     return lambda answer: answer if isinstance(answer, bytes) else serialize(answer)
 
 
@@ -263,7 +269,7 @@ def nobody_leads() -> SwarmError:
 
 
 def _end(waiting: asyncio.Timeout) -> None:
-    if not waiting.expired():  # what ends already takes no other time
+    if not waiting.expired():  # an expired timeout cannot be rescheduled
         waiting.reschedule(0.0)
 
 

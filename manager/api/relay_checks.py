@@ -33,9 +33,9 @@ _SPECS: Final[Mapping[str, tuple[type[Spec], Callable[[Any], list[Problem]] | No
 
 
 def check_storable(view: View, request: Message) -> None:
-    """Refuse a request that a leader of this release would refuse for the cluster's feature level.
+    """Reject a request that a leader of this release would reject at the cluster's feature level.
 
-    Specs are validated too: an older leader lacks the present limits.
+    Specs are validated too, because an older leader lacks the current limits.
 
     Raises:
         SwarmError: FAILED_PRECONDITION or INVALID_ARGUMENT; UNAVAILABLE while this manager has no state yet.

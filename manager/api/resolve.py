@@ -1,4 +1,4 @@
-"""Finding what a person named: a full id, a name, or a unique prefix of an id, in this order."""
+"""Resolution of user-supplied references: by full id, then by name, then by unique id prefix."""
 
 from __future__ import annotations
 
@@ -15,30 +15,30 @@ from swarmpy.model.task import Task
 
 MAX_SHOWN = 5
 IN_SPECS: Final = 8
-"""Characters that a spec has to give of an id: it may name what is not there, and a short name begins many an id."""
+"""Minimum id prefix length in a spec. Otherwise a short name of a missing object could match some id by accident."""
 
 
 def find_service(view: View, ref: str) -> Service:
-    """Return the service that `ref` names. NOT_FOUND, or INVALID_ARGUMENT where it is ambiguous."""
+    """Return the service that `ref` names. Raises NOT_FOUND, or INVALID_ARGUMENT if it is ambiguous."""
     return find_named(view, SERVICES, ref)
 
 
 def find_node(view: View, ref: str) -> Node:
-    """Return the node that `ref` names. NOT_FOUND, or INVALID_ARGUMENT where it is ambiguous."""
+    """Return the node that `ref` names. Raises NOT_FOUND, or INVALID_ARGUMENT if it is ambiguous."""
     return find_named(view, NODES, ref)
 
 
 def find_named(view: View, table: Table[T], ref: str, *, least: int = 1) -> T:
-    """Return the row of a table with an index of names that `ref` names. NOT_FOUND, or INVALID_ARGUMENT as above.
+    """Return the row that `ref` names in a table with a name index. Raises NOT_FOUND, or INVALID_ARGUMENT if ambiguous.
 
     Args:
-        least: characters that the prefix of an id has to have.
+        least: the minimum length of an id prefix.
     """
     return _find(view, table, ref, list(view.find(table, "name", ref)), least)
 
 
 def find_network(view: View, ref: str, *, least: int = 1) -> Network:
-    """Return the network that `ref` names. NOT_FOUND, or INVALID_ARGUMENT where it is ambiguous."""
+    """Return the network that `ref` names. Raises NOT_FOUND, or INVALID_ARGUMENT if it is ambiguous or predefined."""
     if ref in (*PREDEFINED, INGRESS):
         raise invalid(f"{ref} is predefined on every node: the cluster keeps nothing about it")
     return find_named(view, NETWORKS, ref, least=least)

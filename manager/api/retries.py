@@ -20,10 +20,10 @@ _RESUMED: Final = {
 
 
 def resumed(view: View, service: Service, before: ServiceSpec) -> Service:
-    """Return a service that a user has just updated, with its paused update resumed and its failed slots to retry.
+    """Return a just-updated service with any paused update resumed and its failed slots marked for retry.
 
-    The status changes in the same write, as a client that polls it would otherwise see the old pause as its result.
-    Slots are retried only by what can be a deploy: an update of a stack's service, or one that changes nothing.
+    The status changes in the same write, or a polling client would mistake the old pause for its own result. Slots are
+    retried only for what may be a deploy: an update of a stack's service, or one that changes nothing.
     """
     if service.update_status.state in _RESUMED:
         state, message = _RESUMED[service.update_status.state]

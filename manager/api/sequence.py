@@ -1,4 +1,4 @@
-"""Whether a change of a spec was built on the spec that is stored, though others have written the row since."""
+"""Optimistic concurrency control for specs, ignoring writes to the row's other fields."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ from swarmpy.errors import Code, SwarmError
 
 
 def check_in_sequence(what: str, version: int, spec_revision: int) -> None:
-    """Refuse what was built on an older spec than the present one.
+    """Reject a change that is based on an outdated spec.
 
     Args:
-        what: the row in words, such as `service web`.
-        version: that of the row that the change was built on.
-        spec_revision: of the stored row.
+        what: the object's description for the error message, such as `service web`.
+        version: the row version that the change is based on.
+        spec_revision: the revision at which the stored spec last changed.
+
     Raises:
         SwarmError: OUT_OF_SEQUENCE.
     """

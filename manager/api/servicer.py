@@ -1,4 +1,4 @@
-"""The Control and Health RPCs: each call is translated, handed to its use case, and translated back."""
+"""The Control and Health gRPC services: thin adapters between protobuf messages and the API operations."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ from swarmpy.wire.convert import fill, from_proto, pack, to_proto
 
 
 class Placer(Protocol):
-    """What the scheduler of the manager that leads says. UNAVAILABLE: no scheduler runs here."""
+    """The queries that the API makes to the leader's scheduler. UNAVAILABLE is raised if no scheduler runs here."""
 
     def explain(self, version: ServiceVersion, *, on_each_node: bool) -> tuple[NodeVerdict, ...]: ...
 
@@ -54,7 +54,7 @@ class Placer(Protocol):
 
 
 Asking = Callable[[Task, bytes], Awaitable[tuple[bytes, str]]]
-"""Returns the answer, and who gave it."""
+"""Sends a DNS query to a task's name server; returns the response and the server's address."""
 
 
 async def _no_worker(task: Task, query: bytes) -> tuple[bytes, str]:  # a callback
@@ -66,7 +66,7 @@ def _nobody() -> Placer:
 
 
 class ControlServicer(control_pb2_grpc.ControlServicer):
-    """Serves the user's API from one store."""
+    """Serves the control API from one store."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         placer: Callable[[], Placer] = _nobody,
         ask_names: Asking = _no_worker,
     ) -> None:
-        """`ask_names` puts a DNS query to the name server of a task."""
+        """`ask_names` sends a DNS query to a task's name server."""
         self._placer, self._ask_names = placer, ask_names
         self._store, self._clock = store, clock
         self._broker = broker
@@ -303,13 +303,13 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             yield response
 
     async def Logs(self, request: pb.LogsRequest, context: Any) -> AsyncIterator[pb.LogsResponse]:
-        yield pb.LogsResponse()  # so that who has waited long for lines knows that it was not for a manager
+        yield pb.LogsResponse()  # an empty first response tells the client that it has reached a manager
         async for response in read_logs(self._store, self._broker(), request):
             yield response
 
 
 class HealthServicer(node_pb2_grpc.HealthServicer):
-    """Says whether this manager leads and how far it has come."""
+    """Reports whether this manager is serving and is the leader, with its term and revision."""
 
     def __init__(self, check: Callable[[], node_pb2.HealthResponse]) -> None:
         self._check = check

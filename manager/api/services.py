@@ -1,4 +1,4 @@
-"""Use cases of services: create, update, roll back, remove, list."""
+"""API operations on services: create, update, roll back, remove and list."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from swarmpy.model.validate import validate_service
 
 
 class Services:
-    """What a user may do with services."""
+    """Creates, reads, updates and removes services."""
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
@@ -44,7 +44,7 @@ class Services:
         self._random_bytes = random_bytes
 
     def version(self, service: Service) -> ServiceVersion:
-        """Return the present version of a service: what its next task is made from."""
+        """Return the current version of a service, which is the template for its next task."""
         found = self._store.view().get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
         assert found is not None, "each service has its version"
         return found
@@ -52,13 +52,13 @@ class Services:
     async def create(
         self, spec: ServiceSpec, request_id: str, auth: RegistryAuth | None = None
     ) -> tuple[Service, list[str]]:
-        """Store a new service; return it with what the user should know.
+        """Store a new service; return it with any warnings.
 
         Args:
-            auth: whom its tasks pull the image as.
+            auth: registry credentials for pulling its image.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT with every fault of the spec, ALREADY_EXISTS for its name or a port.
+            SwarmError: INVALID_ARGUMENT listing every problem in the spec; ALREADY_EXISTS for its name or a port.
         """
         _check(spec)
         now_s = self._clock.now()
@@ -85,14 +85,15 @@ class Services:
         request_id: str,
         auth: RegistryAuth | None = None,
     ) -> tuple[Service, list[str]]:
-        """Replace a service's spec; None puts the previous one back.
+        """Replace a service's spec, or roll back to the previous one if `spec` is None.
 
         Args:
-            version: that of the service that the change was built on.
-            auth: whom its tasks pull the image as; None keeps what was given before for the image's registry. Alone it
-                changes nothing for tasks that are there.
+            version: the service version that the change is based on.
+            auth: registry credentials; None keeps the earlier ones for the image's registry. Changing only these does
+                not replace running tasks.
+
         Raises:
-            SwarmError: OUT_OF_SEQUENCE where the spec changed since, INVALID_ARGUMENT, NOT_FOUND.
+            SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`, INVALID_ARGUMENT, NOT_FOUND.
         """
         if spec is not None:
             _check(spec)
@@ -116,13 +117,13 @@ class Services:
         return service, service_warnings(self._store.view(), service.spec)
 
     async def rebalance(self, ref: str, plan: Callable[[Service], Plan], request_id: str) -> Service:
-        """Have tasks go to other nodes where that spreads them better; what is to move is in the service returned.
+        """Start moving tasks to spread them more evenly. The returned service lists the moves.
 
         Args:
-            plan: says what should move now.
+            plan: computes the moves for a service.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION while an update places its tasks anyway, NOT_FOUND.
+            SwarmError: FAILED_PRECONDITION during an update or another rebalance, NOT_FOUND.
         """
         now_s = self._clock.now()
 
@@ -137,7 +138,7 @@ class Services:
         return await self._store.update(change, request_id=request_id)
 
     async def take_newest(self, service_id: str, object_id: str, request_id: str) -> bool:
-        """Have a service's tasks get the newest version of a secret or config; return whether they had another.
+        """Update a service to the newest version of a secret or config; return whether that changed it.
 
         Raises:
             SwarmError: the service cannot be updated.
@@ -156,7 +157,7 @@ class Services:
         return await self._store.update(change, request_id=request_id)
 
     async def remove(self, ref: str, request_id: str) -> str:
-        """Remove a service; its tasks are stopped. Returns its id. NOT_FOUND: there is none."""
+        """Remove a service, which stops its tasks, and return its id. Raises NOT_FOUND if there is none."""
 
         def change(tx: Transaction) -> str:
             service = find_service(tx, ref)
@@ -224,7 +225,7 @@ def _replace_spec(
         number = service.spec_version + 1
         pull_auth = auth or inherited(tx, service.id, spec)
         tx.create(SERVICE_VERSIONS, _version(service.id, number, spec, pull_auth, now_s))
-        # What was said of the update before does not hold for this one, which places all tasks anew.
+        # The previous update's status and moves do not apply to this one, which reschedules all tasks.
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())
     elif spec.labels != service.spec.labels:
         _relabel(tx, changed)
@@ -239,10 +240,10 @@ def _relabel(tx: Transaction, service: Service) -> None:
 
 
 def _to_go_back_to(service: Service, spec: ServiceSpec) -> ServiceSpec:
-    """Return what a rollback puts back once `spec` has replaced the present one.
+    """Return the spec that a rollback should restore after `spec` replaces the current one.
 
-    A template whose update is not over may be what the next one is to mend: then it is the one before. What changes
-    beside templates meanwhile, as the number of replicas, holds for both.
+    If the current template's update has not finished, the new spec may be a fix for it, so the older rollback target is
+    kept. If only the mode changes meanwhile, such as the replica count, that change is applied to the target too.
     """
     before = service.previous_spec
     if before is None or spec == before or service.spec.mode.kind.is_job or is_proven(service):
@@ -251,7 +252,7 @@ def _to_go_back_to(service: Service, spec: ServiceSpec) -> ServiceSpec:
 
 
 def _rolled_back(service: Service) -> Service:
-    """Mark a service as one that goes back: by its rollback policy, and shown as a rollback."""
+    """Mark a service as rolling back, so that it uses its rollback policy and its status shows a rollback."""
     status = UpdateStatus(
         state=UpdateState.ROLLBACK_STARTED, started_at=service.updated_at, message="a rollback was asked for"
     )
@@ -259,7 +260,7 @@ def _rolled_back(service: Service) -> Service:
 
 
 def template(spec: ServiceSpec) -> tuple[object, ...]:
-    """Return what a task is made from: two specs with equal templates have interchangeable tasks."""
+    """Return the parts of a spec that define a task. Specs with equal templates have interchangeable tasks."""
     return (spec.task, target_ports(spec))
 
 

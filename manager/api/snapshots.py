@@ -1,4 +1,4 @@
-"""The use case of saving the whole state as one portable file, while everything goes on."""
+"""Online backup: saves the whole cluster state as one portable snapshot file."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ PIECE_BYTES: Final = 1024 * 1024
 
 
 async def save_snapshot(store: Store, term: int, now_s: float) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes of a snapshot file with the state of this moment, in pieces of at most `PIECE_BYTES`.
+    """Yield a snapshot file of the current state, in chunks of at most `PIECE_BYTES`.
 
-    A step is about a millisecond of encoding, and other work has its turn between steps.
+    Yields to the event loop after about every millisecond of encoding.
 
     Args:
-        term: that the manager is in.
-        now_s: wall seconds.
+        term: the manager's current Raft term.
+        now_s: wall-clock seconds.
 
     Raises:
         SwarmError: UNAVAILABLE, there is no state yet.

@@ -1,4 +1,4 @@
-"""How many tasks a service is to have, and has."""
+"""Desired, running, ready and completed task counts of a service."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from swarmpy.model.wishes import wanted_nodes
 
 
 def _is_heard(view: View, task: Task) -> bool:
-    """Tell whether anybody knows what the task does: those of a node that is silent may be left where they are."""
+    """Return whether a task's status can be trusted. Tasks on a down node may keep a stale RUNNING state."""
     node = view.get(NODES, task.node_id)
     return node is None or node.state is not NodeState.DOWN
 
 
 def service_status(view: View, service: Service) -> pb.ServiceStatus:
-    """Count the service's tasks; of a job those of its last run."""
+    """Count the service's tasks; for a job, only those of its latest run."""
     running = ready = 0
     pinned: set[str] = set()
     completed: set[Place] = set()
     for task in view.find(TASKS, "service_id", service.id):
         if task.iteration != service.iteration:
             continue
-        # Members of an enumeration are one object each: to compare them as numbers takes twice as long.
+        # Enum members are singletons, and comparing by identity is twice as fast as by value.
         if task.desired_state is TaskState.RUNNING and task.state is TaskState.RUNNING and _is_heard(view, task):
             running += 1
             ready += task.ready
@@ -37,7 +37,7 @@ def service_status(view: View, service: Service) -> pb.ServiceStatus:
     mode = service.spec.mode
     desired = mode.replicas
     if mode.kind.is_global:
-        # A paused node keeps the task that it has, and is to have none otherwise.
+        # A paused node counts only if it already has a task.
         nodes = pinned | wanted_nodes(service.spec.task.placement, view.all(NODES))
         desired = len(nodes - {place.node_id for place in completed})
     elif mode.kind is ModeKind.REPLICATED_JOB:

@@ -1,4 +1,4 @@
-"""Use cases of tasks: they are read only; what a user wants of them is said in the service's spec."""
+"""API operations on tasks. Tasks are read-only; users change them through the service's spec."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from swarmpy.model.task import Task
 
 
 class Tasks:
-    """What a user may do with tasks."""
+    """Gets and lists tasks."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
 
     def get(self, ref: str) -> tuple[Task, ServiceVersion | None]:
-        """Return a task and what it is made from, without the credentials of its registry."""
+        """Return a task and its service version, without registry credentials."""
         view = self._store.view()
         task = find_task(view, ref)
         version = view.get(SERVICE_VERSIONS, task.service_version_id)
         return task, msgspec.structs.replace(version, pull_auth=None) if version is not None else None
 
     def list(self, wanted: pb.TaskFilter, page: pb.Page) -> Rows[Task]:
-        """Return one page of the tasks that pass the filter; one of service or node is served from an index."""
+        """Return one page of the tasks that pass the filter. Filters by service or node use an index."""
         ids, services, nodes = tuple(wanted.ids), set(wanted.service_ids), set(wanted.node_ids)
         states, slots = set(wanted.desired_states), set(wanted.slots)
 
@@ -44,7 +44,7 @@ class Tasks:
 
         view = self._store.view()
         for index, keys in (("service_id", services), ("node_id", nodes)):
-            # An index is read whole for every page: of very many tasks, the table itself costs less.
+            # Each page reads the whole index bucket, so with very many tasks a table scan is cheaper.
             if keys and sum(view.count(TASKS, index, key) for key in keys) <= MAX_LOOKED_AT:
                 tasks = (t for key in keys for t in view.find(TASKS, index, key))
                 return _indexed(tasks, page, is_wanted, view.revision)

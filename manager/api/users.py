@@ -1,4 +1,4 @@
-"""Which services need what somebody wants to remove."""
+"""Lookup of the services that still use a network, config or secret that is to be removed."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ _MOST_NAMED: Final = 5
 
 
 def users_of(view: View, needs: Callable[[TaskSpec], bool]) -> list[str]:
-    """Return the names of the services that need something, or may need it until their update is over, saying so.
+    """Return the names of the services that use an object. Those that need it only until their update ends are marked
+    so.
 
     Args:
-        needs: whether tasks of a template need it.
+        needs: returns whether a task template uses the object.
     """
     names = {s.name for s in view.all(SERVICES) if needs(s.spec.task)}
     leaving: set[str] = set()
@@ -33,14 +34,14 @@ def users_of(view: View, needs: Callable[[TaskSpec], bool]) -> list[str]:
 
 
 def named(noun: str, names: Sequence[str]) -> str:
-    """Return who uses something for a sentence, the first of them by name."""
+    """Format a noun and the first few names for an error message."""
     shown = ", ".join(names[:_MOST_NAMED]) + (", ..." if len(names) > _MOST_NAMED else "")
     return f"{noun if len(names) == 1 else f'{noun}s'} {shown}"
 
 
 def _may_be_put_back(service: Service, version: ServiceVersion) -> bool:
-    """Whether the orchestrator goes back to a version by itself if the service's present update fails."""
-    # An update that the orchestrator has not looked at yet has no state.
+    """Return whether the service would automatically roll back to this version if its current update failed."""
+    # An update that the orchestrator has not seen yet has state NONE.
     is_under_way = service.update_status.state in (UpdateState.NONE, UpdateState.UPDATING)
     before = service.previous_spec
     is_before = before is not None and version_of(before, (version,)) is not None
@@ -48,7 +49,7 @@ def _may_be_put_back(service: Service, version: ServiceVersion) -> bool:
 
 
 def _is_to_run(view: View, version: ServiceVersion) -> bool:
-    """Whether tasks of a version are wanted. Others keep what they have until they stop."""
+    """Return whether any task of this version is meant to run. Stopping tasks keep what they already have."""
     return any(
         t.spec_version == version.number and t.desired_state <= TaskState.RUNNING and not t.state.is_stopped
         for t in view.find(TASKS, "service_id", version.service_id)

@@ -1,4 +1,4 @@
-"""The use case of `service release`: letting a task start without the data that it waits for."""
+"""The `service release` operation: lets a task start without the volume data that it is waiting for."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is accepted but will wait: said when a service is created, and again by the scheduler in `service ps`."""
+"""Warnings for services that are valid but cannot be scheduled yet. The scheduler reports the same in `service ps`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarmpy.model.wishes import wanted_nodes
 
 
 def service_warnings(view: View, spec: ServiceSpec) -> list[str]:
-    """Return a sentence for each reason why no present node could ever run the service's tasks."""
+    """Return a warning for each reason why no current node can run the service's tasks."""
     nodes = [n for n in view.all(NODES) if n.description.hostname]
     if not nodes:
         return []

@@ -1,4 +1,4 @@
-"""The Watch use case: commits as the API tells them."""
+"""The Watch API: streams store commits to clients."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ KINDS: Final[Mapping[int, Table[Any]]] = {
     pb.OBJECT_KIND_NETWORK: NETWORKS,
     pb.OBJECT_KIND_SECRET: SECRETS,
 }
-# Clients of earlier releases take secrets for tasks, so only who asks for them is told of them.
+# Older clients mistake secrets for tasks, so secrets are sent only on request.
 UNASKED: Final = tuple(table for table in KINDS.values() if table is not SECRETS)
 
 
 async def watch(store: Store, request: pb.WatchRequest) -> AsyncIterator[pb.WatchResponse]:
-    """Give the changes that `request` asks for, for as long as the caller reads.
+    """Yield the changes that `request` selects, for as long as the caller reads.
 
     Raises:
-        SwarmError: COMPACTED, `since` is too old or the caller too slow.
+        SwarmError: COMPACTED, `since` is too old or the caller is too slow.
     """
     tables = tuple(KINDS[kind] for kind in request.kinds if kind in KINDS) or UNASKED
     concerns = _only_service(request) if request.service_id else _everything
@@ -56,7 +56,7 @@ def _response(commit: Commit, concerns: Callable[[Change[Any]], bool]) -> pb.Wat
 
 
 def _public(row: Any) -> Any:
-    """Return the row as users may see it."""
+    """Return the row with secret data and keys removed."""
     if isinstance(row, Config | Secret):
         return without_data(row)
     if not isinstance(row, Cluster):
