@@ -1,6 +1,6 @@
-"""The replicated state: tables of immutable objects, transactions, and the order in which both are seen.
+"""The replicated store: tables of immutable objects, with transactions and watches.
 
-Owns every stored row, the revision, the table of request ids and the bounded history that watches read.
-Reads what the log commits (`Store.apply`, `Store.restore`); writes only through a `Proposer`. Decides nothing:
-rows, their versions and their order come from the log, so that every manager holds the same state.
+It owns all stored rows, the revision, the request id table and the bounded history that watches read. It applies what
+the Raft log commits (`Store.apply`, `Store.restore`) and writes only through a `Proposer`. Rows, versions and their
+order come from the log alone, so every manager holds the same state.
 """

@@ -1,7 +1,7 @@
-"""Bytes of a log entry: one or more transactions, and the state that they were built on.
+"""Encoding of a log entry: one or more transactions, and the digest of the state that they are based on.
 
-Layout: format byte, 16 bytes of the parent's digest, then MessagePack of `EntryBody`. An entry's digest is that of
-its parent and its bytes, so equal digests mean equal histories.
+Layout: a format byte, the 16-byte parent digest, then `EntryBody` as MessagePack. An entry's digest covers its parent's
+digest and its own bytes, so equal digests mean equal histories.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _ROW_DECODERS: Final[dict[int, msgspec.msgpack.Decoder[Any]]] = {
 }
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _PLAIN: Final = 0
-_CHANGE_BYTES: Final = 40  # beside its row
+_CHANGE_BYTES: Final = 40  # overhead per change, excluding its row
 _NO_ROW: Final = msgspec.Raw(b"\xc0")
 
 
@@ -39,7 +39,7 @@ class EncodedChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class EncodedTransaction(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The net changes of one transaction, in order, and the result that its request id gets."""
+    """The net changes of one transaction, in order, and the result to store under its request id."""
 
     changes: list[EncodedChange]
     request_id: str = ""
@@ -73,7 +73,7 @@ def rows_bytes(rows: Iterable[Any]) -> int:
 
 
 class Run(NamedTuple):
-    """Changes of one table that follow each other: rows to put, or the ids of rows to delete."""
+    """Consecutive changes to one table: either rows to put or ids of rows to delete."""
 
     table: Table[Any]
     rows: Sequence[Any] = ()
@@ -81,10 +81,10 @@ class Run(NamedTuple):
 
 
 def decode_changes(changes: Iterable[EncodedChange]) -> list[Run]:
-    """Return changes in their order, and in runs: many rows are put much faster than single ones.
+    """Decode changes in order, grouped into runs, because putting rows in bulk is much faster.
 
     Raises:
-        SwarmError: NOT_SUPPORTED for an unknown table, CORRUPT for a row that cannot be read.
+        SwarmError: NOT_SUPPORTED for an unknown table, CORRUPT for a row that cannot be decoded.
     """
     runs = []
     for (number, deletes), alike in groupby(changes, lambda change: (change.table, change.row == _NO_ROW)):
@@ -115,10 +115,10 @@ def encode_entry(parent: bytes, revision: int, transactions: Sequence[EncodedTra
 
 
 def parent_of(data: bytes) -> bytes:
-    """Return the digest of the state that an entry was built on.
+    """Return the digest of the state that an entry is based on.
 
     Raises:
-        SwarmError: NOT_SUPPORTED for a newer format, CORRUPT for bytes that are no entry.
+        SwarmError: NOT_SUPPORTED for a newer format, CORRUPT if the bytes are not an entry.
     """
     if len(data) < _HEADER_BYTES:
         raise SwarmError(Code.CORRUPT, f"a log entry of {len(data)} bytes is too short to be one")
@@ -133,7 +133,7 @@ def parent_of(data: bytes) -> bytes:
 
 
 def decode_body(data: bytes) -> EntryBody:
-    """Return what follows the header of an entry. CORRUPT if it cannot be read."""
+    """Decode the body of an entry. Raises CORRUPT if it is invalid."""
     try:
         return _BODY.decode(memoryview(data)[_HEADER_BYTES:])
     except msgspec.MsgspecError as error:
@@ -146,20 +146,20 @@ def digest_of(data: bytes) -> bytes:
 
 
 class RowResult(msgspec.Struct, frozen=True):
-    """A row that a request was answered with, kept by its id: a retry gets what it is by then."""
+    """A request's result stored as a reference to a row. A retry gets the row's current contents."""
 
     table: Table[Any]
     id: str
 
 
 def encode_result(result: object, *, whole: bool = False) -> bytes:
-    """Encode what a transaction returned: a row, or plain data (None, str, numbers, lists, dicts).
+    """Encode a transaction's result: a row, or plain data (None, str, numbers, lists, dicts).
 
     Args:
-        whole: keep a row's content, too, for managers of releases that do not know `RowResult`.
+        whole: store a row's full contents, for older managers that do not support `RowResult`.
 
     Raises:
-        TypeError: it is neither, so that it could not be given to a retry.
+        TypeError: the result is neither, so it could not be returned to a retry.
     """
     for table in TABLES:
         if isinstance(result, table.row):
@@ -172,7 +172,7 @@ def encode_result(result: object, *, whole: bool = False) -> bytes:
 
 
 def decode_result(data: bytes) -> Any:
-    """Return what `encode_result` was given, or a `RowResult` in place of a row."""
+    """Decode the output of `encode_result`. A row stored by id comes back as a `RowResult`."""
     number, raw = msgspec.msgpack.decode(data, type=tuple[int, msgspec.Raw])
     if number < 0:
         return RowResult(_BY_NUMBER[-number], msgspec.msgpack.decode(raw, type=str))

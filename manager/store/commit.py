@@ -1,4 +1,4 @@
-"""What a transaction did, as those who watch see it."""
+"""The changes made by a transaction, as delivered to watches."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ class Change(msgspec.Struct, Generic[T], frozen=True, gc=False):
 
 
 class Commit(msgspec.Struct, frozen=True, gc=False):
-    """One applied transaction: its net changes, each row once. Revisions have no gaps.
+    """One applied transaction: its net changes, with each row at most once. Revisions have no gaps.
 
-    `replaced_bytes` is the size of the rows that it has replaced or removed, which only its readers keep in memory.
-    `tables` follows from the changes.
+    `replaced_bytes` is the size of the replaced or deleted rows, which only this commit keeps in memory. `tables` is
+    derived from the changes.
     """
 
     revision: int

@@ -1,4 +1,4 @@
-"""Indexes over the rows of a table. Buckets are dicts by id, so that a change keeps its place and costs O(1)."""
+"""Secondary indexes of a table. Buckets are dicts by id, so an update keeps its position and costs O(1)."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ T_co = TypeVar("T_co", bound=Row, covariant=True)
 
 
 class RowIndex(Protocol[T_co]):
-    """The reading side of an index."""
+    """The read interface of an index."""
 
     def find(self, key: str) -> Collection[T_co]: ...
     def count(self, key: str) -> int: ...
 
 
 class KeyIndex(Generic[T]):
-    """Rows by one key."""
+    """Index of rows by a single key."""
 
     __slots__ = ("_buckets", "_key", "_normalize")
 
@@ -55,7 +55,7 @@ class KeyIndex(Generic[T]):
             del self._buckets[key]
 
     def replace(self, pairs: Iterable[tuple[T, T]]) -> None:
-        """Put the second of each pair in the place of the first."""
+        """Replace rows, given (old, new) pairs."""
         buckets, key_of = self._buckets, self._key
         for before, row in pairs:
             key = key_of(row)
@@ -67,7 +67,7 @@ class KeyIndex(Generic[T]):
 
 
 class _Group(Generic[T]):
-    """The rows of one key by place: most places hold one row, which then stands there without a container."""
+    """The rows of one key, by slot. Most slots hold one row, which is stored directly instead of in a dict."""
 
     __slots__ = ("count", "places")
 
@@ -77,7 +77,7 @@ class _Group(Generic[T]):
 
 
 class PlaceIndex(Generic[T]):
-    """Rows by key, and by key and place, in one structure. `places` reads it by `<key>/<place>`."""
+    """Two-level index of rows by key and by slot (`place`). `places` looks rows up by `<key>/<place>`."""
 
     __slots__ = ("_groups", "_key", "_place", "places")
 
@@ -138,7 +138,7 @@ class PlaceIndex(Generic[T]):
             (group.places[place],) = held.values()
 
     def replace(self, pairs: Iterable[tuple[T, T]]) -> None:
-        """Put the second of each pair in the place of the first."""
+        """Replace rows, given (old, new) pairs."""
         groups, key_of, place_of = self._groups, self._key, self._place
         for before, row in pairs:
             group, place = groups.get(key_of(row)), place_of(row)
@@ -153,7 +153,7 @@ class PlaceIndex(Generic[T]):
 
 
 class _Places(Generic[T]):
-    """A PlaceIndex read by `<key>/<place>`."""
+    """View of a `PlaceIndex` that is keyed by `<key>/<place>`."""
 
     __slots__ = ("_groups",)
 

@@ -1,4 +1,4 @@
-"""How much one transaction may hold, and how much may be under way."""
+"""Limits on transaction size and on pending writes."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What one entry may hold (one transaction, too), and how much may be under way.
+    """Size limits for a log entry or single transaction, and limits on pending writes.
 
     Args:
-        size_bytes: of a user's transaction. One of the control loops may hold twice as much, so that they can go on
-            with any row that was accepted.
-        transactions_waiting, waiting_bytes: with so much in line users are refused, and control loops are not: they
-            would give up the lead.
+        size_bytes: the limit for a user's transaction. Control loops may write twice as much, so that they can update
+            any row that was accepted.
+        transactions_waiting, waiting_bytes: queue limits beyond which user writes are rejected. Control loops are
+            exempt, since a failed write would make the manager give up leadership.
     """
 
     changes: int = 200

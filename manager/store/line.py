@@ -1,4 +1,4 @@
-"""Group commit: transactions wait in line, are put into entries, and learn what became of those."""
+"""Group commit: queues transactions, batches them into log entries and reports their outcomes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarmpy.manager.store.overlay import Key
 
 @dataclass(eq=False, slots=True)
 class Pending:
-    """A transaction that ran on the overlay and is not applied yet. `outcome` is None once it is applied."""
+    """A transaction that has run on the overlay but is not applied yet. `outcome` resolves to None or to an error."""
 
     revision: int
     transaction: EncodedTransaction
@@ -35,8 +35,8 @@ class Pending:
             self.outcome.set_result(error)
 
     async def wait(self) -> Any:
-        """Return the result once the transaction is applied, or raise what befell it."""
-        # Several callers may wait for one transaction: one that is cancelled must not take it from the others.
+        """Return the result once the transaction is applied, or raise its error."""
+        # Several callers may wait for one transaction; cancelling one must not cancel the others.
         error = await asyncio.shield(self.outcome)
         if error is not None:
             raise SwarmError(error.code, error.message, retryable=error.retryable) from error
@@ -45,7 +45,7 @@ class Pending:
 
 @dataclass(eq=False, slots=True)
 class Entry:
-    """An entry that was given to the log."""
+    """An entry that has been proposed to the log."""
 
     data: bytes
     digest: bytes
@@ -53,10 +53,10 @@ class Entry:
 
 
 class Line:
-    """Transactions in their order: those in entries, then those that wait for one.
+    """The ordered queue of unapplied transactions: those in proposed entries, then those still waiting.
 
-    Leading-edge: an idle line lets the first transaction go at once, alone; whatever comes while an entry is in
-    flight is grouped into the next. A full group need not wait.
+    When idle, a transaction is proposed immediately. Transactions that arrive while an entry is in flight are batched
+    into the next one. A full batch is proposed without waiting.
     """
 
     def __init__(self, limits: Limits) -> None:
@@ -68,19 +68,19 @@ class Line:
 
     @property
     def tail(self) -> Pending | None:
-        """The youngest transaction that is not applied."""
+        """The newest transaction that is not applied yet."""
         if self._waiting:
             return self._waiting[-1]
         return self._in_flight[-1].group[-1] if self._in_flight else None
 
     @property
     def is_full(self) -> bool:
-        """Whether users have to wait."""
+        """Whether the queue is too long to accept user writes."""
         limits = self._limits
         return len(self._waiting) >= limits.transactions_waiting or self._waiting_bytes >= limits.waiting_bytes
 
     def check(self, pending: Pending) -> None:
-        """Refuse a transaction that fits in no entry."""
+        """Raise RESOURCE_EXHAUSTED if a transaction is too large for any entry."""
         limits = self._limits
         most_bytes = limits.size_bytes if pending.transaction.request_id else 2 * limits.size_bytes
         if pending.changes > limits.changes:
@@ -97,7 +97,7 @@ class Line:
         self._waiting_bytes += pending.size_bytes
 
     def next_entry(self, applied_digest: bytes) -> Entry | None:
-        """Make the entry that may go into the log now, if there is one."""
+        """Build the next entry to propose, or return None if none is due."""
         if not self._waiting or len(self._in_flight) >= self._limits.entries_in_flight:
             return None
         limits = self._limits
@@ -112,7 +112,7 @@ class Line:
         return entry
 
     def applied(self, data: bytes) -> Entry | None:
-        """Return the oldest entry in flight, and drop it here, if `data` is its bytes."""
+        """Pop and return the oldest in-flight entry if its bytes equal `data`."""
         if self._in_flight and self._in_flight[0].data == data:
             return self._in_flight.popleft()
         return None

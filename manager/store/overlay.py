@@ -1,4 +1,4 @@
-"""What is written but not applied yet, laid over the applied state."""
+"""Pending writes layered over the applied state, so that later transactions can read them."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ Key = tuple[Table[Any], str]
 
 
 class _Layer:
-    """One table's pending rows. `shadow` holds every id written or deleted, with the revision that did it last.
+    """One table's pending rows. `shadow` maps each written or deleted id to the latest revision that touched it.
 
-    Rows are indexed when somebody looks for them by a key: most are written, applied and gone before that.
+    Rows are indexed lazily on the first lookup by key, since most are applied before that happens.
     """
 
     __slots__ = ("_indexed", "_table", "rows", "shadow", "unindexed")
@@ -88,7 +88,9 @@ class Overlay:
         return [row for row in rows if row is not None]
 
     def write(self, table: Table[T], row_id: str, row: T | None, revision: int) -> int | None:
-        """Lay a row over the state, or with None its deletion; return the revision of a write that it covers."""
+        """Add a pending row, or a deletion if `row` is None; return the revision of any pending
+        write that it shadows.
+        """
         layer = self._layers.get(table)
         if layer is None:
             layer = self._layers[table] = _Layer(table)
@@ -100,7 +102,9 @@ class Overlay:
         return covered
 
     def uncover(self, keys: Iterable[Key], revision: int) -> None:
-        """Drop the pending writes of a revision, as it is applied or undone, but for those that later ones cover."""
+        """Drop the pending writes of an applied or undone revision, except those that later
+        revisions have overwritten.
+        """
         for table, row_id in keys:
             layer = self._layers.get(table)
             if layer is not None and layer.shadow.get(row_id) == revision:
@@ -110,7 +114,7 @@ class Overlay:
                     del self._layers[table]
 
     def reset(self, state: State) -> None:
-        """Drop everything pending and lie over `state`."""
+        """Drop all pending writes and use `state` as the new base."""
         self._state = state
         self._layers.clear()
         self.revision = state.revision

@@ -1,4 +1,4 @@
-"""Ids in order, for pages, without a sort of the whole table at each call."""
+"""Sorted row ids for pagination, without sorting the whole table on each call."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ _FOLD_AT: Final = 1024
 
 
 class SortedIds:
-    """The sorted ids of a table, made when first asked for and kept up from then on.
+    """The sorted ids of a table, built on first use and maintained incrementally.
 
-    New ids wait in a short list of their own that is merged while reading, and is folded into the long one when
-    it is no longer short. Removed ids stay until half of the long list is gone; reading passes them over.
+    New ids go into a short second list that is merged during reads, and folded into the main list when it grows.
+    Removed ids are skipped during reads, and purged once they make up half of the main list.
     """
 
     __slots__ = ("_fresh", "_fresh_sorted", "_live", "_main", "_removed")
 
     def __init__(self, live: Collection[str]) -> None:
-        """`live` is what the ids are of: looked at, never changed."""
+        """`live` is the table's current set of ids; it is only read."""
         self._live = live
         self._main: list[str] | None = None
         self._fresh: list[str] = []
@@ -37,7 +37,7 @@ class SortedIds:
             self._removed += 1
 
     def after(self, row_id: str) -> Iterator[str]:
-        """Give the live ids greater than `row_id` in order; valid until the next change."""
+        """Yield the live ids greater than `row_id`, in order. The iterator is valid until the next change."""
         main = self._ordered()
         old = _from(main, bisect_right(main, row_id))
         if not self._fresh:
@@ -49,7 +49,7 @@ class SortedIds:
             candidates = merge(old, _from(self._fresh, bisect_right(self._fresh, row_id)))
         last = None
         for each in candidates:
-            # An id that was removed and created again stands in both lists.
+            # An id that was removed and recreated is in both lists.
             if each != last and each in self._live:
                 last = each
                 yield each

@@ -1,4 +1,4 @@
-"""How the store reaches consensus: it knows the log by this Protocol only."""
+"""The store's only interface to the Raft log."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from typing import Protocol
 
 
 class Proposer(Protocol):
-    """Puts bytes into the replicated log. The leader's log hands them back through `Store.apply`."""
+    """Appends bytes to the replicated log, which passes committed entries back through `Store.apply`."""
 
     async def propose(self, data: bytes) -> object:
-        """Return once the entry is committed and `Store.apply` has been given it, on the store's event loop.
+        """Return once the entry is committed and has been passed to `Store.apply` on the store's event loop.
 
-        Calls overlap; entries enter the log in the order of the calls. What is returned is not looked at.
+        Calls may overlap; entries enter the log in call order. The return value is ignored.
 
         Raises:
-            SwarmError: NOT_LEADER or UNAVAILABLE. The entry may be committed nevertheless, later; the store
-                copes with that, since an entry says which state it was built on.
+            SwarmError: NOT_LEADER or UNAVAILABLE. The entry may still be committed later. The store tolerates that,
+                because each entry names the state that it is based on.
         """

@@ -1,4 +1,4 @@
-"""The results of requests that carried an id, so that a retry after an unknown outcome is harmless."""
+"""Stored results by request id, which make retries after an unknown outcome idempotent."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from collections.abc import Iterable
 from typing import Final
 
 KEPT: Final = 10_000
-"""How many results are kept. All managers must agree, so a change needs a new format of entries.
+"""Number of results kept. All managers must agree on it, so changing it requires a new entry format.
 
-Counted in requests, not in revisions: control loops write thousands of revisions a second, and must not push out
-what a client may still ask for again.
+It counts requests rather than revisions: control loops write thousands of revisions a second and must not evict results
+that a client may still retry.
 """
 
 KEPT_BYTES: Final = 64 * 1024 * 1024
-"""How many bytes of them. Results are small now; those of the first releases held whole rows."""
+"""Maximum total size of the results. Results are small, but those of early releases held whole rows."""
 
 
 class Requests:
@@ -31,7 +31,7 @@ class Requests:
         return self._results.get(request_id)
 
     def add(self, request_id: str, result: bytes) -> None:
-        """Keep a result, and forget the oldest beyond the limits."""
+        """Store a result, evicting the oldest ones beyond the limits."""
         self._size_bytes += len(result) - len(self._results.pop(request_id, b""))
         self._results[request_id] = result
         while len(self._results) > KEPT or self._size_bytes > self._most_bytes:
@@ -42,6 +42,6 @@ class Requests:
         return list(self._results.items())
 
     def load(self, entries: Iterable[tuple[str, bytes]]) -> None:
-        """Add what `dump` gave."""
+        """Add entries returned by `dump`."""
         for request_id, result in entries:
             self.add(request_id, result)

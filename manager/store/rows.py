@@ -44,9 +44,10 @@ class Rows(Generic[T]):
         return self._rows.values()
 
     def copy(self) -> dict[str, T]:
-        """Return the rows of this moment by id.
+        """Return a shallow copy of the rows by id.
 
-        Of a dict, unlike a list, Python knows that nothing in it can be in a cycle: no collection looks at it.
+        It is a dict rather than a list because Python does not track a dict of untracked objects for garbage
+        collection.
         """
         return self._rows.copy()
 
@@ -58,7 +59,7 @@ class Rows(Generic[T]):
         return self._by_name[index].count(key)
 
     def ids_after(self, row_id: str) -> Iterator[str]:
-        """Give the ids greater than `row_id`, in order."""
+        """Yield the ids greater than `row_id`, in order."""
         return self._order.after(row_id)
 
     def after(self, row_id: str, limit: int) -> list[T]:
@@ -77,7 +78,7 @@ class Rows(Generic[T]):
         return self.put_all((row,))[0]
 
     def put_all(self, rows: Sequence[T]) -> list[T | None]:
-        """Add or replace rows, no two of one id, and return those that were there."""
+        """Add or replace rows with distinct ids; return the previous row, or None, for each."""
         by_id = self._rows
         were: list[T | None] = []
         new: list[T] = []

@@ -1,4 +1,4 @@
-"""One object for equal values: a million decoded tasks have most of their strings, stamps and ports in common."""
+"""Interning of row fields to save memory: a million decoded tasks share most of their strings, timestamps and ports."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ _POOL_SIZE: Final = 65_536
 
 
 class Sharing:
-    """Replaces the fields that one table declares as `shared` in rows that were just decoded.
+    """Interns a table's `shared_texts` and `shared_values` fields in newly decoded rows.
 
-    Strings are interned by the interpreter, which forgets them with their last user; everything else has a pool
-    for each field (values of different types may be equal, as 1 and 1.0, and must not be mixed up).
+    Strings use `sys.intern`, which frees them with their last reference. Other values use one pool per field, because
+    values of different types can be equal (1 and 1.0) and must not be mixed up.
     """
 
     __slots__ = ("_texts", "_values")
@@ -30,8 +30,10 @@ class Sharing:
         ]
 
     def share(self, rows: Sequence[Any]) -> None:
-        """Share the values of rows that nobody else holds yet. Each stays equal to itself."""
-        # Field by field over many rows takes a third of the time of row by row.
+        """Intern the fields of rows in place. The rows must not be referenced elsewhere yet; their
+        values stay equal.
+        """
+        # Iterating field by field is three times as fast as row by row.
         for field, get in self._texts:
             for row in filter(get, rows):
                 force_setattr(row, field, sys.intern(get(row)))

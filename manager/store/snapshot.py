@@ -1,7 +1,7 @@
-"""Snapshots: the whole state as bytes, made and read slice by slice.
+"""Store snapshots: the whole state as bytes, encoded and decoded incrementally.
 
-Layout: the magic with the format's number, then frames of `length, crc32, kind` and MessagePack. The first frame
-is the header, the last one the end; between them a frame holds some rows of one table, or some request ids.
+Layout: magic bytes and the format number, then frames of `length, crc32, kind` and MessagePack. The first frame is the
+header and the last is an end marker. Each frame between them holds rows of one table, or request ids.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ D = TypeVar("D")
 
 FORMAT: Final = 1
 FRAME_BYTES: Final = 128 * 1024
-"""How much a frame holds; one that has a single larger row has that one alone."""
+"""Maximum frame payload. A larger row gets a frame of its own."""
 
-_GROUP_ROWS: Final = 15  # the most whose list has a head of one byte in MessagePack
+_GROUP_ROWS: Final = 15  # the longest list that has a one-byte header in MessagePack
 _MAGIC: Final = b"SWARMPY-STATE"
 _PREFIX: Final = _MAGIC + bytes((FORMAT,))
 _FRAME: Final = struct.Struct(">IIB")
@@ -41,7 +41,7 @@ _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 class Header(msgspec.Struct, frozen=True):
-    """What the snapshot is of, and what must be found in it: rows by table number, and request ids."""
+    """The snapshot's position in the log and its expected counts: rows by table number, and request ids."""
 
     revision: int
     index: int
@@ -54,11 +54,10 @@ _HEADERS: Final = msgspec.msgpack.Decoder(Header)
 
 
 class Snapshot:
-    """The state of one moment. Iterating it encodes about 1 ms of rows a step; any thread may do that.
+    """A point-in-time copy of the state. Iterating encodes it in steps of about 1 ms, and is safe on any thread.
 
-    A chunk is a frame: at most `FRAME_BYTES`, or one row, whatever the sizes of the others.
-
-    `index` is the log entry that it includes last: the log may drop everything up to it.
+    Each chunk is one frame: at most `FRAME_BYTES`, or a single larger row. `index` is the last log entry included, so
+    the log may be compacted up to it.
     """
 
     def __init__(self, state: State) -> None:
@@ -98,7 +97,7 @@ class SnapshotReader:
         self._missing: dict[int, int] = {}
 
     def feed(self, chunk: bytes) -> Iterator[None]:
-        """Read what `chunk` completes; gives way after each frame, so that the caller may do other work."""
+        """Decode the frames that `chunk` completes, yielding after each so that the caller can do other work."""
         self._buffer.extend(chunk)
         if not self._begun and not self._begin():
             return
@@ -185,7 +184,7 @@ def _framed(kind: int, payload: bytes) -> bytes:
 
 
 def _frames(kind: int, rows: Iterable[Any]) -> Iterator[bytes]:
-    """Encode rows in frames that are full by their bytes, not by their number."""
+    """Encode rows into frames limited by size rather than by row count."""
     parts: list[bytes] = []
     count = size_bytes = 0
     for number, encoded in _encoded(rows):
@@ -200,7 +199,7 @@ def _frames(kind: int, rows: Iterable[Any]) -> Iterator[bytes]:
 
 
 def _encoded(rows: Iterable[Any]) -> Iterator[tuple[int, bytes]]:
-    """Give numbers of rows with their bytes: small rows some at a time, which takes half the time."""
+    """Yield (row count, encoded bytes). Small rows are encoded in groups, which is twice as fast."""
     waiting = iter(rows)
     while group := list(islice(waiting, _GROUP_ROWS)):
         together = _ENCODER.encode(group)
@@ -211,7 +210,7 @@ def _encoded(rows: Iterable[Any]) -> Iterator[tuple[int, bytes]]:
 
 
 def _list(count: int, encoded: Iterable[bytes]) -> bytes:
-    """Return the MessagePack of a list of so many values that are encoded already."""
+    """Return a MessagePack list of `count` values that are already encoded."""
     return b"".join((b"\xdd", count.to_bytes(4, "big"), *encoded))
 
 

@@ -1,4 +1,4 @@
-"""The applied state: what every manager holds alike after the same entries."""
+"""The applied state, which is identical on every manager after the same log entries."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ GENESIS: Final = bytes(codec.DIGEST_BYTES)
 
 
 class State:
-    """Tables, revision, request ids, and the digest of the chain of entries that led here.
+    """The tables, revision, request ids, and the digest of the chain of applied entries.
 
     Attributes:
-        revision: that of the last transaction.
-        index: that of the last entry in the log.
-        digest: what the next entry must name as its parent.
+        revision: the revision of the last transaction.
+        index: the index of the last applied log entry.
+        digest: the parent digest that the next entry must carry.
     """
 
     __slots__ = ("_sharing", "_tables", "digest", "index", "requests", "revision")
@@ -43,13 +43,13 @@ class State:
         return self._sharing[table]
 
     def apply(self, index: int, data: bytes) -> list[Commit] | None:
-        """Bring an entry into force and return its commits. No clock, no random source, no ids: only `data`.
+        """Apply an entry and return its commits. Deterministic: the result depends only on the state and `data`.
 
-        None says that the entry was passed over: it was not built on exactly this state, since it came from a
-        leader whose earlier entries were lost or overtaken. Every manager passes over the same ones.
+        Returns None if the entry is skipped because it is not based on exactly this state, as when its leader's earlier
+        entries were lost or superseded. Every manager skips the same entries.
 
         Raises:
-            SwarmError: CORRUPT or NOT_SUPPORTED, and nothing of the entry is in force.
+            SwarmError: CORRUPT or NOT_SUPPORTED; no part of the entry is applied.
         """
         if index <= self.index:
             raise SwarmError(Code.INTERNAL, f"log entry {index} was handed to the store after entry {self.index}")

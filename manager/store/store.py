@@ -1,4 +1,4 @@
-"""The store: state, overlay, line of transactions and history, joined into one object."""
+"""The `Store` class, which combines the applied state, the overlay, the transaction queue and the watch history."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ _log = structlog.get_logger()
 
 
 class Store:
-    """The replicated state on one manager. Everything here runs on one event loop.
+    """The replicated state on one manager. All methods run on one event loop.
 
-    `run` must be running for `update` to get anywhere; reading, watching, `apply` and `restore` need no task.
+    `update` makes progress only while `run` is running. Reading, watching, `apply` and `restore` work without it.
     """
 
     def __init__(
@@ -49,8 +49,8 @@ class Store:
     ) -> None:
         """
         Args:
-            history_changes, history_bytes: what watches may be behind, in changes (a commit counts as one more), and in
-                bytes of the rows that were replaced or removed.
+            history_changes, history_bytes: how far watches may lag, in changes (each commit counts as one extra) and in
+                bytes of replaced or deleted rows.
         """
         self._proposer = proposer
         self._state = State()
@@ -73,7 +73,7 @@ class Store:
         return self._state.index
 
     def view(self) -> View:
-        """Return a read of the applied state, valid until the next await."""
+        """Return a read-only view of the applied state, valid until the next await."""
         return AppliedView(self._state)
 
     def watch(self, *tables: Table[Any], since: int | None = None) -> Watch:
@@ -88,18 +88,18 @@ class Store:
         return Watch(self._history, frozenset(tables or TABLES), start)
 
     async def update(self, change: Callable[[Transaction], R], *, request_id: str = "") -> R:
-        """Run `change` now, on everything applied and in flight, and return its result once that is applied.
+        """Run `change` now against the applied and pending state, and return its result once it is applied.
 
-        `change` must be synchronous and keep nothing of its transaction. If it raises, nothing is written and the
-        error is the caller's, once what it is about is applied. With a `request_id` that was used before, `change` is
-        not run: the first result is returned (plain data, or a stored row as it is by now). Cancelling the call does
-        not take the transaction back.
+        `change` must be synchronous and must not keep its transaction. If it raises, nothing is written, and the error
+        is raised once the writes that it could see are applied. If `request_id` was used before, `change` is not run
+        and the first result is returned (plain data, or the row's current contents). Cancelling the call does not abort
+        the transaction.
 
         Raises:
-            SwarmError: UNAVAILABLE or NOT_LEADER: the log refused, or lost, this or an earlier transaction;
-                whether this one comes into force is unknown (use a request id, and try again).
+            SwarmError: UNAVAILABLE or NOT_LEADER: the log rejected or lost this or an earlier transaction, and the
+                outcome is unknown; retry with a request id.
                 RESOURCE_EXHAUSTED: over 200 changes, or 1.5 MB (3 MB without a request id).
-                NOT_FOUND: the row that this request was answered with before has been removed.
+                NOT_FOUND: the row that this request returned the first time has been removed.
         """
         if request_id:
             joined = self._requests.get(request_id)
@@ -114,24 +114,24 @@ class Store:
             result, pending = self._transact(change, request_id)
         except SwarmError:
             if tail is not None:
-                # The reason may be a write that nobody can read yet, or that comes to nothing.
+                # The error may stem from a pending write that is not visible yet, or that will fail.
                 await tail.wait()
             raise
         if pending is not None:
             await pending.wait()
         elif tail is not None:
-            # It wrote nothing, but what it read may come to nothing still.
+            # It wrote nothing, but the pending writes that it read may still fail.
             await tail.wait()
         return result
 
     async def update_each(self, items: Sequence[T], write: Callable[[Transaction, T], None]) -> None:
-        """Write items in their order, as many in one transaction as fit, and return once all are applied.
+        """Write items in order, in as few transactions as possible, and return once all are applied.
 
-        `write` is as `change` of `update`, and changes one row for an item. It is called for all of them at once, so
-        that nobody else's write comes between.
+        `write` follows the same rules as `change` in `update`, and changes one row per item. It is called for all items
+        without an await, so no other write can interleave.
 
         Raises:
-            SwarmError: as `update`. Some may have been written.
+            SwarmError: as `update`. Some items may have been written.
         """
         under_way: list[Pending | None] = []
         done = 0
@@ -145,7 +145,7 @@ class Store:
                 await waiting.wait()
 
     async def run(self) -> None:
-        """Bring queued transactions into the log; never returns. When it ends, waiting updates are UNAVAILABLE."""
+        """Propose queued transactions to the log until cancelled. Pending updates then fail with UNAVAILABLE."""
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
@@ -158,11 +158,11 @@ class Store:
             self._discard(SwarmError(Code.UNAVAILABLE, "this manager is stopping: try another one"))
 
     def apply(self, index: int, data: bytes) -> None:
-        """Bring a committed entry into force. The log calls it in order of `index`, on every manager alike.
+        """Apply a committed entry. The log calls this in `index` order on every manager.
 
         Raises:
-            SwarmError: CORRUPT or NOT_SUPPORTED: the entry cannot be read. The manager must stop, since it
-                cannot follow the others any more.
+            SwarmError: CORRUPT or NOT_SUPPORTED, the entry cannot be decoded. The manager must stop, since it can no
+                longer follow the log.
         """
         commits = self._state.apply(index, data)
         own = self._line.applied(data)
@@ -176,16 +176,16 @@ class Store:
         self._wake.set()
 
     def snapshot(self) -> Snapshot:
-        """Take the applied state as of now: a copy of each table. The Snapshot encodes it slice by slice, anywhere."""
+        """Copy the applied state. The returned `Snapshot` can be encoded incrementally on any thread."""
         return Snapshot(self._state)
 
     async def restore(self, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> None:
-        """Replace everything by a snapshot's bytes, in chunks of any size. Watches learn COMPACTED.
+        """Replace the state with a snapshot, given in chunks of any size. Open watches fail with COMPACTED.
 
         The old state is served until the new one is complete. No entry may be applied meanwhile.
 
         Raises:
-            SwarmError: CORRUPT or NOT_SUPPORTED; the store is left as it was.
+            SwarmError: CORRUPT or NOT_SUPPORTED; the store is unchanged.
         """
         reader = SnapshotReader()
         async for chunk in in_turns(chunks):
@@ -204,7 +204,7 @@ class Store:
             raise SwarmError(Code.UNAVAILABLE, "too many writes wait for the log already: try again in a moment")
 
     def _transact(self, change: Callable[[Transaction], R], request_id: str) -> tuple[R, Pending | None]:
-        """Run `change` on the overlay and put it in line; return its result, and what it waits for if it wrote."""
+        """Run `change` on the overlay and queue it; return its result and, if anything was queued, its `Pending`."""
         transaction = OverlayTransaction(self._overlay, self._limits)
         try:
             result = change(transaction)
@@ -235,7 +235,7 @@ class Store:
         return result, pending
 
     def _answer(self, known: bytes) -> Any:
-        """Return the result that is kept of a request."""
+        """Decode the stored result of an earlier request."""
         result = codec.decode_result(known)
         if not isinstance(result, codec.RowResult):
             return result
@@ -257,16 +257,16 @@ class Store:
         assert not self._line.has(entry), "the log must apply an entry before propose() returns"
 
     def _settle(self, entry: Entry) -> None:
-        """End the transactions of an entry of ours that is applied, and lift what they laid over the state."""
+        """Complete the transactions of our own applied entry and remove their writes from the overlay."""
         for pending in entry.group:
             self._overlay.uncover(pending.keys, pending.revision)
             self._requests.pop(pending.transaction.request_id, None)
             pending.end(None)
 
     def _discard(self, error: SwarmError, failed: Entry | None = None) -> None:
-        """Fail everything that is not applied: each transaction is built on those before it.
+        """Fail all unapplied transactions, since each is based on those before it.
 
-        An error that is about the `failed` entry alone (the disk is full, say) is not the answer to the others.
+        An error specific to the `failed` entry goes only to its transactions; the others get UNAVAILABLE.
         """
         others = error
         if failed is not None and not error.retryable:
@@ -279,7 +279,7 @@ class Store:
 
 
 def _write_some(items: Sequence[T], start: int, write: Callable[[Transaction, T], None], tx: Transaction) -> int:
-    """Write items from `start` on; return the place of the first that is left."""
+    """Write items from `start` until the transaction is full; return the index of the first unwritten item."""
     for place in range(start, len(items)):
         if tx.is_full:
             return place

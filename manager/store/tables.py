@@ -1,4 +1,6 @@
-"""What is stored: one typed constant a table, with its indexes. Numbers are in the log and never reused."""
+"""The store's schema: one typed constant per table, with its indexes. Table numbers appear in the log and are never
+reused.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ from swarmpy.model.volume_claim import VolumeClaim, slot_key
 
 
 class Row(Protocol):
-    """What every stored object has. `version` is the revision that wrote it; the store sets it."""
+    """The fields of every stored object. The store sets `version` to the revision that wrote it."""
 
     @property
     def id(self) -> str: ...
@@ -33,10 +35,10 @@ T = TypeVar("T", bound=Row)
 
 @dataclass(frozen=True, slots=True)
 class By(Generic[T]):
-    """An index: rows by a key made from the row. `normalize` is put on keys that are asked for, too.
+    """Definition of an index on a key derived from the row. `normalize` is applied to lookup keys.
 
-    With `place`, the index is grouped: a second index named `place` finds the rows of `<key>/<place>` at no
-    further cost in memory (a million tasks could not afford one container for each place).
+    With `place`, the index has two levels: a second index named `place` finds rows by `<key>/<place>` at no extra
+    memory cost. One container per slot would be too expensive with a million tasks.
     """
 
     name: str
@@ -48,10 +50,10 @@ class By(Generic[T]):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Table(Generic[T]):
-    """A table's name, its number in the log, the type of its rows and its indexes.
+    """A table's name, its number in the log, its row type and its indexes.
 
-    `shared_texts` and `shared_values` name the fields, strings and others, whose values many rows have in common:
-    equal ones become one object (see `sharing`).
+    `shared_texts` (strings) and `shared_values` (other types) name fields whose values repeat across rows and are
+    interned; see `sharing`.
     """
 
     number: int

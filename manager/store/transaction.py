@@ -1,4 +1,4 @@
-"""Writing: a transaction's checks, its own writes read back, and its undoing."""
+"""Store transactions: validation, read-your-writes and rollback."""
 
 from __future__ import annotations
 
@@ -20,23 +20,20 @@ class Transaction(View, Protocol):
 
     @property
     def is_full(self) -> bool:
-        """Whether it has changed so much that what is left should go into another transaction.
-
-        Until then any row fits.
-        """
+        """Whether further writes should go into another transaction. While this is false, any one row still fits."""
 
     def create(self, table: Table[T], obj: T) -> T:
-        """Add a row and return it with its version. ALREADY_EXISTS: its id, or its key in a unique index."""
+        """Add a row and return it with its version. Raises ALREADY_EXISTS for a duplicate id or unique key."""
 
     def update(self, table: Table[T], obj: T) -> T:
-        """Replace a row and return it with its version.
+        """Replace a row and return it with its new version.
 
-        OUT_OF_SEQUENCE: `obj.version` is not that of the stored row (a row written in this transaction has
-        `revision`). NOT_FOUND: there is no such row.
+        Raises OUT_OF_SEQUENCE if `obj.version` differs from the stored row's (a row written in this transaction has
+        `revision`), and NOT_FOUND if there is no such row.
         """
 
     def delete(self, table: Table[T], row_id: str) -> None:
-        """Remove a row. NOT_FOUND: there is no such row."""
+        """Delete a row. Raises NOT_FOUND if there is no such row."""
 
 
 class OverlayTransaction:

@@ -1,4 +1,4 @@
-"""Reading: what a view is, and the view of what is applied."""
+"""The store's read interface, and its implementation for the applied state."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarmpy.manager.store.tables import T, Table
 
 
 class View(Protocol):
-    """A consistent read. It and every collection it returns are valid until the next await."""
+    """A consistent read-only view. It and every collection that it returns are valid until the next await."""
 
     @property
     def revision(self) -> int:

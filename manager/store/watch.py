@@ -1,4 +1,4 @@
-"""Watching: one bounded history of commits that every watch reads at its own pace."""
+"""Watches: one bounded history of commits, which each watch reads at its own pace."""
 
 from __future__ import annotations
 
@@ -52,10 +52,10 @@ class Watch:
         self._history.close(self)
 
     async def next(self) -> Commit:
-        """Wait for the next commit and return it. If the call is cancelled, no commit is lost.
+        """Wait for the next commit and return it. Cancelling the call loses no commit.
 
         Raises:
-            CompactedError: this watch was too slow, and from now on it only says so.
+            CompactedError: this watch fell behind the history; all later calls raise it too.
         """
         while True:
             commit = self.take()
@@ -85,7 +85,7 @@ class Watch:
         return None
 
     async def wait(self) -> None:
-        """Wait until `take` has something to say. One caller at a time."""
+        """Wait until `take` may have a commit or an error. Only one task may wait at a time."""
         assert self._waiter is None, "only one task may wait for a watch"
         if self._pending:
             return
@@ -96,7 +96,7 @@ class Watch:
             self._waiter = None
 
     def published(self, revision: int, tables: frozenset[Table[Any]]) -> None:
-        """Be told of a new commit and the tables it touched. While nothing is pending, others are passed over."""
+        """Notify the watch of a new commit. If it is caught up, it skips commits to other tables without waking."""
         if self._pending or revision <= self._read:
             return
         if self._tables.isdisjoint(tables):
@@ -105,12 +105,12 @@ class Watch:
             self.rouse()
 
     def lose(self) -> None:
-        """Be told that the state was replaced as a whole."""
+        """Invalidate the watch because the whole state was replaced."""
         self._read = -1
         self.rouse()
 
     def rouse(self) -> None:
-        """Look at the history when next asked, and end a wait."""
+        """Mark the watch as having unread history, and wake its waiter."""
         self._pending = True
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
@@ -124,10 +124,10 @@ class Watch:
 
 
 class History:
-    """The latest commits, as many as hold at most so many changes and bytes, and the watches that read them.
+    """The most recent commits, bounded by change count and bytes, and the watches that read them.
 
-    The bytes are those of rows that were replaced or removed: the others are in memory anyway. A small store keeps
-    fewer changes: a watch that falls behind reads the state again, which is cheap there.
+    Only replaced or deleted rows count toward the bytes, since the others are in memory anyway. A small store keeps
+    fewer changes, because a watch that falls behind can reread it cheaply.
     """
 
     def __init__(self, most_changes: int, most_bytes: int) -> None:
@@ -152,10 +152,10 @@ class History:
         self._watches.pop(watch, None)
 
     def publish(self, commit: Commit, rows: int) -> None:
-        """Append the commit of the next revision and wake the watches that it concerns.
+        """Append the next revision's commit and wake the watches that it affects.
 
         Args:
-            rows: how many the store has now.
+            rows: the number of rows now in the store.
         """
         assert commit.revision == self.last + 1, "revisions have no gaps"
         self._commits.append(commit)
