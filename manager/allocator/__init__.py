@@ -1,6 +1,6 @@
-"""Gives out what is scarce in the whole cluster: VIP indexes, published ports, subnets, and addresses on networks.
+"""The allocator of cluster-wide resources: VIP indexes, published ports, subnets and IP addresses.
 
-Owns what a network has beyond its spec, `Service.endpoint`, `allocated_for`, `allocation_problem` and `Task.networks`,
-and moves tasks from NEW to PENDING once they and their service have what they need. Reads networks, services, service
-versions, tasks, nodes' addresses and the cluster's settings. Host ports of tasks are the workers' business.
+It writes the allocated fields of networks, `Service.endpoint`, `allocated_for`, `allocation_problem` and
+`Task.networks`. It moves tasks from NEW to PENDING once they and their service are fully allocated. It reads networks,
+services, service versions, tasks, node addresses and the cluster's settings. Workers allocate the host ports of tasks.
 """

@@ -1,4 +1,4 @@
-"""The addresses of one network: which are free, and none that somebody had a moment ago. Pure."""
+"""IP address allocation within one network, with a delay before released addresses are reused. Pure."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from typing import Final
 from swarmpy.model.network import Network
 
 REUSE_AFTER_S: Final = 30.0
-"""For so long an address rests after its release: others may still know it as its last owner's."""
+"""Cooldown before a released address is reused, since other nodes may still associate it with its last owner."""
 
 
 class AddressPool:
-    """The addresses of an allocated network. Its first and last one, its gateway and others' are given to nobody.
+    """The address pool of a network. The network, broadcast, gateway and auxiliary addresses are reserved.
 
-    Free ones are looked for from a cursor on, which never goes back and is stored: what lies behind it may have been
-    given before, what lies ahead in its first round was not. That is how a new leader, who does not know what was
-    released a moment before, leaves it alone without waiting.
+    Allocation follows a stored cursor that only moves forward. Until it wraps around, the addresses ahead of it have
+    never been allocated. A new leader, which does not know about recent releases, can therefore allocate without
+    waiting.
     """
 
     def __init__(self, network: Network, known_since_s: float) -> None:
         """
         Args:
-            known_since_s: monotonic seconds from which on every release is known; `-inf` for a new network.
+            known_since_s: monotonic time since which all releases are known; `-inf` for a new network.
         """
         subnet = IPv4Network(network.subnet)
         given_from = IPv4Network(network.spec.ip_range or subnet)
@@ -34,22 +34,22 @@ class AddressPool:
         self._size = given_from.num_addresses
         self._reserved = {int(address) - self._first for address in reserved if address in given_from}
         self._held: set[int] = set()
-        self._beside: set[int] = set()  # chosen ones that are not among those to give
+        self._beside: set[int] = set()  # explicitly requested addresses outside the allocatable range
         self._resting: dict[int, float] = {}
         self._all_rested_s = known_since_s + REUSE_AFTER_S
 
     @property
     def size(self) -> int:
-        """How many addresses can be given at a time."""
+        """The number of allocatable addresses."""
         return self._size - len(self._reserved)
 
     @property
     def held(self) -> frozenset[str]:
-        """The addresses that are held."""
+        """The addresses currently allocated."""
         return frozenset(str(IPv4Address(self._first + offset)) for offset in (*self._held, *self._beside))
 
     def take(self, now_s: float) -> str | None:
-        """Return a free address and hold it; None if there is none (yet)."""
+        """Allocate and return a free address; None if none is available now."""
         if not self.free(now_s):
             return None
         for _ in range(self._size):
@@ -63,7 +63,7 @@ class AddressPool:
         return None
 
     def hold(self, address: str) -> bool:
-        """Hold this very address, rested or not; False if it is held already."""
+        """Allocate a specific address, even during its cooldown; return False if it is already allocated."""
         offset = self._offset(address)
         held = self._held if 0 <= offset < self._size and offset not in self._reserved else self._beside
         if offset in held:
@@ -73,7 +73,7 @@ class AddressPool:
         return True
 
     def release(self, address: str, now_s: float) -> None:
-        """Take an address back, and let it rest; one that is not held is ignored."""
+        """Release an address and start its cooldown. Does nothing if it is not allocated."""
         offset = self._offset(address)
         self._beside.discard(offset)
         if offset in self._held:
@@ -81,12 +81,12 @@ class AddressPool:
             self._resting[offset] = now_s + REUSE_AFTER_S
 
     def give_back(self, address: str) -> None:
-        """Take an address back that was never used."""
+        """Release an address that was never used, without a cooldown."""
         self._held.discard(self._offset(address))
         self._beside.discard(self._offset(address))
 
     def free(self, now_s: float) -> int:
-        """Return how many addresses can be had now, at most."""
+        """Return an upper bound on the number of addresses available now."""
         while self._resting:
             offset, rested_s = next(iter(self._resting.items()))
             if rested_s > now_s:
@@ -95,13 +95,15 @@ class AddressPool:
         return 0 if self._in_doubt(now_s) else self.size - len(self._held) - len(self._resting)
 
     def next_free_s(self, now_s: float) -> float | None:
-        """Return when more addresses will have rested; None if no time will bring any."""
+        """Return when the next cooldown ends; None if there is none."""
         if self._in_doubt(now_s):
             return self._all_rested_s
         return next(iter(self._resting.values()), None)
 
     def _in_doubt(self, now_s: float) -> bool:
-        """Whether all that comes next may have been released by an earlier leader a moment ago."""
+        """Return whether the cursor has wrapped, so that any next address may have just been released under an earlier
+        leader.
+        """
         return self.cursor >= self._size and now_s < self._all_rested_s
 
     def _offset(self, address: str) -> int:

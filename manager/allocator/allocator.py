@@ -1,4 +1,4 @@
-"""The allocator's loop: networks get a subnet, services what they lack, then their tasks may be scheduled."""
+"""The allocator's control loop: allocates subnets to networks, ports and VIPs to services, and addresses to tasks."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ log = structlog.get_logger()
 
 
 class Allocator:
-    """Runs on the leader. The pools are rebuilt from the stored rows whenever it starts."""
+    """Allocates network resources. Runs on the leader and rebuilds its pools from stored rows on every start."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store = store
@@ -49,7 +49,7 @@ class Allocator:
                             self._take(first)
                         for commit in watch.drain():
                             self._take(commit)
-                        self._wake()  # also after work: who was woken may be gone, and has left something for the next
+                        self._wake()  # also after work: a woken waiter may be gone, leaving its address to the next
                 except CompactedError as error:
                     log.warning("allocator_fell_behind", reason=error.message)
 
@@ -127,11 +127,11 @@ class Allocator:
         if after is None:
             assert change.before is not None, "a removed row was there before"
             self._steps.addresses.release(change.before.addresses, self._clock.monotonic())
-        elif not after.is_allocated and not after.problem:  # with a problem it waits in line already
+        elif not after.is_allocated and not after.problem:  # one with a problem is already on a wait list
             self._containers[after.id] = None
 
     def _deadline_s(self) -> float | None:
-        """Return when something will have rested that somebody waits for (monotonic); None if nobody does."""
+        """Return the monotonic time at which the next awaited cooldown ends; None if there is none."""
         now_s = self._clock.monotonic()
         times = [self._steps.addresses.next_free_s(n, now_s) for n in self._steps.waiting.networks]
         if self._without_subnet:
@@ -139,7 +139,7 @@ class Allocator:
         return min((at_s for at_s in times if at_s is not None), default=None)
 
     def _wake(self) -> None:
-        """Have those try again who waited for an address, or a subnet, that is there now."""
+        """Requeue the rows that were waiting for an address or subnet that is now available."""
         now_s, waiting = self._clock.monotonic(), self._steps.waiting
         rows = {Kind.SERVICE: self._services, Kind.TASK: self._tasks, Kind.CONTAINER: self._containers}
         for network_id in waiting.networks:
@@ -153,9 +153,9 @@ class Allocator:
         return bool(self._networks or self._services or self._tasks or self._containers or self._freed)
 
     async def _work(self) -> None:
-        """Do some of it: the watch is to be read in between, or it falls behind."""
+        """Process one batch of work. The watch must be drained between batches, or it falls behind."""
         if self._freed:
-            # A number may have become free: whoever waits for one may get it.
+            # A port or VIP index may have been freed, so retry the services that are waiting.
             self._freed = False
             waiting = [s.id for s in self._store.view().all(SERVICES) if s.allocation_problem]
             self._services.update(dict.fromkeys(waiting))
@@ -176,5 +176,7 @@ class Allocator:
 
 
 def _first(rows: OrderedDict[str, None]) -> list[str]:
-    """Take out the first rows, as many as one transaction may change; a plain dict would look at all that it had."""
+    """Pop one transaction's worth of ids. This needs an OrderedDict: popping a plain dict's front rescans deleted
+    entries.
+    """
     return [rows.popitem(last=False)[0] for _ in range(min(len(rows), MAX_CHANGES))]

@@ -1,4 +1,4 @@
-"""The control loop that makes the keys of encrypted networks, and new ones as time goes by."""
+"""The control loop that generates and rotates the keys of encrypted networks."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from swarmpy.model.cluster import Cluster
 from swarmpy.model.network_keys import next_ring
 
 LOOK_S: Final = 600.0
-"""How often the wall clock is looked at: it may have been set."""
+"""Interval for rechecking the wall clock, which may have jumped."""
 
 _log = structlog.get_logger()
 
 
 class NetworkKeys:
-    """Stores the next ring of keys when it is due. Run it on the leader only."""
+    """Rotates the network key ring when it is due. Run it on the leader only."""
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
@@ -33,7 +33,7 @@ class NetworkKeys:
         self._random_bytes = random_bytes
 
     async def run(self) -> None:
-        """Work until cancelled. Raises what the store raises when this manager loses its leadership."""
+        """Run until cancelled. Propagates the store's error when this manager loses leadership."""
         while True:
             try:
                 with self._store.watch(NETWORKS) as watch:
@@ -48,12 +48,12 @@ class NetworkKeys:
             await next_or_deadline(watch, self._clock, self._clock.monotonic() + LOOK_S)
 
     def _renew(self, tx: Transaction) -> int:
-        """Store the ring that is due, and return the newest key's number; 0: the present one stays."""
+        """Store the next key ring if it is due; return the newest key's number, or 0 if nothing changed."""
         changed = self._due(tx)
         return tx.update(CLUSTERS, changed).network_keys[-1].number if changed is not None else 0
 
     def _due(self, view: View) -> Cluster | None:
-        """Return the cluster's row with the ring that follows; None if there is nothing to change."""
+        """Return the cluster row with the next key ring; None if no change is due."""
         cluster = next(iter(view.all(CLUSTERS)), None)
         if cluster is None or not encrypted_networks(view):
             return None

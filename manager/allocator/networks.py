@@ -1,4 +1,4 @@
-"""The addresses of all networks: what services and tasks hold, and who waits for one. Pure."""
+"""Address allocation across all networks: the addresses in use, and the containers waiting for a specific one. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from swarmpy.model.subnets import around, spans
 Addresses = tuple[NetworkAddress, ...]
 
 Chosen = Mapping[str, str]
-"""Addresses that somebody asks for, by the ids of their networks."""
+"""Explicitly requested addresses, by network id."""
 
 SINCE_EVER: Final = -math.inf
 ANY: Final[Chosen] = MappingProxyType({})
@@ -31,7 +31,9 @@ ANY: Final[Chosen] = MappingProxyType({})
 
 @dataclass(frozen=True)
 class Lack:
-    """An address that could not be had: where, and the sentence for a person; `chosen`, if no other one will do."""
+    """A failed address allocation: the network, a message for the user, and the specific address if
+    one was requested.
+    """
 
     network_id: str
     reason: str
@@ -45,10 +47,10 @@ class NetworkPools:
         self._pools: dict[str, AddressPool] = {}
         self._names: dict[str, str] = {}
         self._lans: set[str] = set()
-        # Addresses of tasks whose network is gone, and what removed networks had until a moment ago.
+        # Addresses of tasks whose network was removed, and the subnets of recently removed networks.
         self._strays: dict[NetworkAddress, None] = {}
         self._left: deque[tuple[float, IPv4Network]] = deque()
-        # Containers that wait for one address, and those whose address is free now.
+        # Containers waiting for a specific address, and those whose address has been freed.
         self._awaited: dict[NetworkAddress, str] = {}
         self._served: list[str] = []
 
@@ -56,21 +58,21 @@ class NetworkPools:
         return network_id in self._pools
 
     def wanted_vips(self, service: Service) -> list[str]:
-        """Return the ids of the networks that the service's present spec asks a virtual address on.
+        """Return the ids of the networks on which the service's current spec needs a VIP.
 
-        On a LAN there is none: who is no task would find nobody there.
+        LAN networks get none, because hosts other than tasks could not reach it.
         """
         if service.spec.endpoint.mode is EndpointMode.DNSRR:
             return []
         return [one for one in targets(service.spec.task.networks) if one not in self._lans]
 
     def is_allocated(self, service: Service) -> bool:
-        """Whether the service has what its present spec asks for."""
+        """Return whether the service's allocation matches its current spec."""
         has = [vip.network_id for vip in service.endpoint.vips]
         return service.allocated_for == service.spec.endpoint and has == self.wanted_vips(service)
 
     def add(self, network: Network, known_since_s: float) -> None:
-        """Make the pool of an allocated network; see `AddressPool`. One that is there stays as it is."""
+        """Create the pool of an allocated network unless it exists; see `AddressPool`."""
         self._names[network.id] = network.name
         if network.spec.is_lan:
             self._lans.add(network.id)
@@ -78,7 +80,9 @@ class NetworkPools:
             self._pools[network.id] = AddressPool(network, known_since_s)
 
     def remove(self, network_id: str, now_s: float) -> None:
-        """Forget a network; its subnet rests, and the addresses of tasks that are still there are avoided."""
+        """Drop a network's pool. Its subnet enters a cooldown, and new subnets avoid the addresses of its remaining
+        tasks.
+        """
         pool = self._pools.pop(network_id, None)
         self._names.pop(network_id, None)
         self._lans.discard(network_id)
@@ -87,7 +91,7 @@ class NetworkPools:
             self._strays.update((NetworkAddress(network_id=network_id, address=a), None) for a in pool.held)
 
     def hold(self, addresses: Addresses) -> None:
-        """Hold what somebody was given before."""
+        """Mark previously allocated addresses as in use."""
         for one in addresses:
             if one.network_id in self._pools:
                 self._pools[one.network_id].hold(one.address)
@@ -95,7 +99,7 @@ class NetworkPools:
                 self._strays[one] = None
 
     def release(self, addresses: Addresses, now_s: float) -> None:
-        """Take back what somebody had."""
+        """Release addresses, and queue any container that is waiting for one of them."""
         for one in addresses:
             self._strays.pop(one, None)
             if one.network_id in self._pools:
@@ -104,16 +108,18 @@ class NetworkPools:
                 self._served.append(self._awaited.pop(one))
 
     def wait(self, address: NetworkAddress, container_id: str) -> None:
-        """Have `served` name a container once the address that it chose is released; the last one that asks."""
+        """Have `served` return the container once the address is released. Only the latest waiter
+        per address is kept.
+        """
         self._awaited[address] = container_id
 
     def served(self) -> list[str]:
-        """Take the containers that may try again for the address that they chose."""
+        """Return and clear the containers whose requested address has been released."""
         served, self._served = self._served, []
         return served
 
     def take(self, network_ids: Sequence[str], now_s: float, chosen: Chosen = ANY) -> Addresses | Lack:
-        """Return an address on each of the networks and hold them, or what lacks; then nothing is held."""
+        """Allocate an address on each network. On failure, allocate nothing and return a `Lack`."""
         taken: list[NetworkAddress] = []
         for network_id in network_ids:
             pool = self._pools.get(network_id)
@@ -131,9 +137,9 @@ class NetworkPools:
     def change(
         self, had: Addresses, network_ids: Sequence[str], now_s: float, chosen: Chosen = ANY
     ) -> Addresses | Lack:
-        """Return an address on each of the networks in place of `had`; those that are still wanted are kept.
+        """Replace `had` with one address on each of the given networks, keeping those that still apply.
 
-        Where one lacks, everything stays as it was.
+        On failure, change nothing and return a `Lack`.
         """
         fits = (one for one in had if chosen.get(one.network_id, one.address) == one.address)
         kept = {one.network_id: one for one in fits if one.network_id in network_ids}
@@ -148,21 +154,21 @@ class NetworkPools:
         return self._pools[network_id].cursor
 
     def free(self, network_id: str, now_s: float) -> int:
-        """Return how many addresses a network has free, at most; 0 if it has no pool."""
+        """Return an upper bound on a network's free addresses; 0 if it has no pool."""
         pool = self._pools.get(network_id)
         return 0 if pool is None else pool.free(now_s)
 
     def next_free_s(self, network_id: str, now_s: float) -> float | None:
-        """Return when more of a network's addresses will have rested; None if no time will bring any."""
+        """Return when the next address cooldown on a network ends; None if there is none."""
         pool = self._pools.get(network_id)
         return None if pool is None else pool.next_free_s(now_s)
 
     def next_subnet_s(self) -> float | None:
-        """Return when the next subnet will have rested; None if none rests."""
+        """Return when the next subnet cooldown ends; None if there is none."""
         return self._left[0][0] if self._left else None
 
     def forget_rested(self, now_s: float) -> bool:
-        """Let subnets be given again that have rested; tell whether there are any."""
+        """Free the subnets whose cooldown has ended; return whether there were any."""
         any_rested = False
         while self._left and self._left[0][0] <= now_s:
             self._left.popleft()
@@ -170,10 +176,10 @@ class NetworkPools:
         return any_rested
 
     def taken(self, networks: Sequence[Network], nodes: Iterable[Node], bits: int) -> Taken:
-        """Return what a new network must keep away from.
+        """Return the address ranges that a new subnet must avoid.
 
         Args:
-            bits: how large a network around each node's address is left alone.
+            bits: the prefix length of the range to avoid around each node's address.
         """
         addresses: set[str] = set()
         reached: set[str] = set()

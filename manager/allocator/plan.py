@@ -1,4 +1,4 @@
-"""What a service gets. Pure: pools in, an endpoint or a sentence out."""
+"""Allocation of a service's VIP index and published ports from the pools. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LAST_VIP_INDEX: Final = 65000
 
 @dataclass
 class Pools:
-    """What is free in the cluster: VIP indexes, and published ports for each transport."""
+    """The cluster's pools of VIP indexes and, per transport protocol, published ports."""
 
     vips: Pool = field(default_factory=lambda: Pool(1, LAST_VIP_INDEX))
     ports: dict[Transport, PortNumbers] = field(
@@ -29,7 +29,7 @@ class Pools:
     )
 
     def hold(self, endpoint: Endpoint) -> None:
-        """Hold what a service was given before."""
+        """Mark a service's existing VIP index and ports as in use."""
         if endpoint.vip_index:
             self.vips.hold(endpoint.vip_index)
         for port in endpoint.ports:
@@ -39,7 +39,7 @@ class Pools:
                 self.ports[port.transport].hold(port.published, port.address)
 
     def release(self, endpoint: Endpoint) -> None:
-        """Take back what a service was given."""
+        """Release a service's VIP index and ports."""
         if endpoint.vip_index:
             self.vips.release(endpoint.vip_index)
         for port in endpoint.ports:
@@ -51,17 +51,17 @@ class Pools:
 
 @dataclass(frozen=True)
 class Allocation:
-    """The outcome: an endpoint, or the old one with a sentence on why it cannot be had."""
+    """The result of an allocation: the new endpoint, or the old one and an error message."""
 
     endpoint: Endpoint
     problem: str = ""
 
 
 def allocate(service: Service, pools: Pools) -> Allocation:
-    """Return what `service` gets for its present spec, and hold it in `pools`.
+    """Allocate an endpoint for the service's current spec from `pools`.
 
-    What the service has and still wants is kept: a dynamic port does not change when another port is added.
-    On a problem everything stays as it was.
+    Existing allocations that are still needed are kept, so adding a port does not change a dynamic port. On failure
+    nothing changes.
     """
     spec, old = service.spec.endpoint, service.endpoint
     pools.release(old)
@@ -133,5 +133,5 @@ def _dynamic(port: PortSpec, old: Endpoint, numbers: PortNumbers) -> int:
 
 
 def _fixed_first(ports: Iterable[PortSpec]) -> list[PortSpec]:
-    """Order ports so that a dynamic one cannot be given a number that a later one asks for."""
+    """Sort fixed ports first, so that a dynamic port cannot take a number that a fixed one requests."""
     return sorted(ports, key=lambda p: not p.published)

@@ -1,13 +1,12 @@
-"""Pools of numbers: which are free, lowest first, and not the one that was given back a moment ago. Pure."""
+"""A pool of integers that allocates the lowest unused number first and reuses released ones last. Pure."""
 
 from __future__ import annotations
 
 
 class Pool:
-    """The integers `first`..`last`. A number that is released goes to the end of the line.
+    """A pool of the integers `first`..`last`. Released numbers are reused last.
 
-    Names and listeners of a removed service live on in caches for a few seconds, so its number should be the
-    last to be given to another one.
+    A removed service's DNS names and listeners stay cached for a few seconds, so its number should not be reused soon.
     """
 
     def __init__(self, first: int, last: int) -> None:
@@ -18,7 +17,7 @@ class Pool:
         self._released: dict[int, None] = {}
 
     def take(self) -> int | None:
-        """Return a free number and hold it, or None if there is none."""
+        """Allocate and return a free number; None if there is none."""
         while self._next <= self._last:
             number = self._next
             self._next += 1
@@ -31,7 +30,7 @@ class Pool:
         return None
 
     def hold(self, number: int) -> bool:
-        """Hold this very number; False if it is held already. One outside the range may be held, too."""
+        """Allocate a specific number, which may be outside the range; return False if it is already allocated."""
         if number in self._taken:
             return False
         self._taken.add(number)
@@ -39,7 +38,7 @@ class Pool:
         return True
 
     def release(self, number: int) -> None:
-        """Give a number back; one that is not held is ignored."""
+        """Release a number. Does nothing if it is not allocated."""
         if number not in self._taken:
             return
         self._taken.remove(number)

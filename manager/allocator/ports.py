@@ -1,4 +1,4 @@
-"""Published ports: which numbers are taken, on which addresses, and one that is free. Pure."""
+"""Allocation of published port numbers, per bind address. Pure."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from swarmpy.model.endpoints import addresses_meet
 
 
 class PortNumbers:
-    """The ports of one transport. A number may be held once on each of several addresses.
+    """The published ports of one transport protocol. A port may be allocated once per address.
 
-    Those published in mode host belong to nodes, not to the cluster: any number of services may have one. They are
-    only not given to a service that asks for any port.
+    Host-mode ports belong to nodes rather than the cluster, so any number of services may share one. They are only
+    excluded from dynamic allocation.
     """
 
     def __init__(self, first: int, last: int) -> None:
@@ -21,14 +21,14 @@ class PortNumbers:
         self._on_hosts: Counter[int] = Counter()
 
     def take(self, address: str = "") -> int | None:
-        """Return a number that nobody has on any address, and hold it on this one; None if there is none."""
+        """Allocate, on `address`, a port that is unused on every address; return None if there is none."""
         number = self._pool.take()
         if number is not None:
             self._held[number] = {address}
         return number
 
     def hold(self, number: int, address: str = "") -> bool:
-        """Hold this very number on an address; False if it is held on one that is, or may be, the same."""
+        """Allocate a specific port on an address; return False if it is in use on an address that may overlap."""
         held = self._held.get(number, set())
         if any(addresses_meet(address, other) for other in held):
             return False
@@ -37,17 +37,17 @@ class PortNumbers:
         return True
 
     def release(self, number: int, address: str = "") -> None:
-        """Give a number back; one that is not held is ignored."""
+        """Release a port. Does nothing if it is not allocated."""
         self._held.get(number, set()).discard(address)
         self._tidy(number)
 
     def hold_on_hosts(self, number: int) -> None:
-        """Leave out a number that tasks take on their nodes."""
+        """Exclude a host-mode port from dynamic allocation."""
         self._on_hosts[number] += 1
         self._pool.hold(number)
 
     def release_on_hosts(self, number: int) -> None:
-        """End what `hold_on_hosts` began."""
+        """Undo one `hold_on_hosts`."""
         if self._on_hosts[number]:
             self._on_hosts[number] -= 1
         self._tidy(number)

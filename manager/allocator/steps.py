@@ -1,6 +1,7 @@
-"""The transactions of the allocator: each gives rows what they lack, and says which it had no room left for.
+"""The allocator's transactions. Each allocates for a list of rows and returns those that did not fit in it.
 
-The pools change with the transaction: one that fails ends leadership, and the next leader builds its own.
+The pools are changed inside the transaction and never rolled back: a failed transaction ends leadership, and the next
+leader rebuilds them.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ from swarmpy.model.task import Task
 MAX_CHANGES: Final = 200
 
 Step = Callable[[Transaction], list[str]]
-"""Returns the ids of the rows that are still to be done."""
+"""A transaction function that returns the ids of the rows still to be processed."""
 
 
 class Steps:
-    """What is free in the cluster, and the transactions that give it out."""
+    """The allocator's pools, and factories for the transactions that allocate from them."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -42,12 +43,12 @@ class Steps:
         self.waiting = Waiting()
 
     def networks(self, network_ids: Sequence[str]) -> Step:
-        """Give networks a subnet, a gateway and a number."""
+        """Return a transaction that gives networks a subnet, a gateway and a VXLAN id (VNI)."""
 
         def change(tx: Transaction) -> list[str]:
             spec = next((cluster.spec for cluster in tx.all(CLUSTERS)), ClusterSpec())
             pools = spec.default_addr_pools or (DEFAULT_ADDR_POOL,)
-            # Whoever has named the pools knows what else is in there.
+            # With user-configured pools, avoid only the nodes' own addresses: the user knows what else is in them.
             bits = 32 if spec.default_addr_pools else CLOUD_BITS
             taken = self.addresses.taken(list(tx.all(NETWORKS)), tx.all(NODES), bits)
             for place, network_id in enumerate(network_ids):
@@ -67,7 +68,7 @@ class Steps:
         return change
 
     def services(self, service_ids: Sequence[str]) -> Step:
-        """Give services their ports and virtual addresses."""
+        """Return a transaction that gives services their ports and VIPs."""
 
         def change(tx: Transaction) -> list[str]:
             budget = _Budget(tx, self.addresses)
@@ -99,7 +100,9 @@ class Steps:
         return change
 
     def containers(self, container_ids: Sequence[str]) -> Step:
-        """Give single containers an address on each of their networks, and take back those on others."""
+        """Return a transaction that gives standalone containers an address on each of their networks and releases the
+        rest.
+        """
 
         def change(tx: Transaction) -> list[str]:
             budget = _Budget(tx, self.addresses)
@@ -129,7 +132,9 @@ class Steps:
         return change
 
     def tasks(self, task_ids: Sequence[str]) -> Step:
-        """Give tasks their addresses and let them go on to be scheduled, once their service has what it needs."""
+        """Return a transaction that gives tasks their addresses and makes them PENDING, once their service is
+        allocated.
+        """
 
         def change(tx: Transaction) -> list[str]:
             budget = _Budget(tx, self.addresses)
@@ -172,7 +177,9 @@ class Steps:
 
 @dataclass(frozen=True)
 class _Offer:
-    """What the tasks of a service version may have: the same for all of them."""
+    """Allocation inputs shared by all tasks of a service version. `is_open` means that the service
+    is fully allocated.
+    """
 
     is_open: bool
     problem: str
@@ -180,7 +187,7 @@ class _Offer:
 
 
 class _Budget:
-    """Counts what a transaction has changed, the cursors of the networks that it touched among it."""
+    """Counts a transaction's changes against the limit, including one cursor update per network touched."""
 
     def __init__(self, tx: Transaction, addresses: NetworkPools) -> None:
         self._tx = tx
@@ -190,7 +197,7 @@ class _Budget:
         self._left: list[str] = []
 
     def has_room(self, row_id: str, network_ids: Sequence[str]) -> bool:
-        """Tell whether one more row can be written; else it is left for the next transaction."""
+        """Return whether one more row fits; if not, defer it to the next transaction."""
         new = sum(network_id not in self._touched for network_id in network_ids) if network_ids else 0
         fits = self._written + len(self._touched) + new < MAX_CHANGES and not self._tx.is_full
         if not fits:
@@ -203,7 +210,7 @@ class _Budget:
             self._touched[network_id] = None
 
     def close(self) -> list[str]:
-        """Store how far the networks' cursors have come; return the rows that are left."""
+        """Store the cursors of the touched networks; return the ids of the deferred rows."""
         for network_id in self._touched:
             network = self._tx.get(NETWORKS, network_id)
             if network is not None and network_id in self._addresses:
@@ -214,6 +221,6 @@ class _Budget:
 
 
 def _reason(view: View, lack: Lack) -> str:
-    """Return why an address lacks; where a network has no subnet, that is why."""
+    """Return the message for a failed allocation, preferring the network's own problem, such as having no subnet."""
     network = view.get(NETWORKS, lack.network_id)
     return f"network {network.name}: {network.problem}" if network is not None and network.problem else lack.reason

@@ -1,4 +1,4 @@
-"""What a new network gets: a subnet that nobody else uses, a gateway, and a number for its packets. Pure."""
+"""Selection of a free subnet, a gateway and a VXLAN id (VNI) for a new network. Pure."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from swarmpy.model.states import NetworkDriver
 from swarmpy.model.subnets import Span, holds, spans
 
 FIRST_VNI: Final = 2**23
-"""Docker counts from 4097 on, at the same port, and a machine has each number once."""
+"""Far above Docker's VNIs, which start at 4097 on the same UDP port; a VNI must be unique on a host."""
 
 VNIS: Final = 2**23
-"""How many numbers there are from there on."""
+"""The size of the VNI range that starts at `FIRST_VNI`."""
 
 
 @dataclass(frozen=True)
 class Taken:
-    """What a new network must keep away from.
+    """The address ranges that a new subnet must avoid.
 
-    `networks` are all that there are; `ranges` what was left a moment ago, what is around nodes, and addresses of tasks
-    whose network is gone; `reached` what nodes have routes to.
+    `networks` lists all existing networks. `ranges` holds recently released subnets, the ranges around nodes, and
+    addresses of tasks whose network was removed. `reached` holds the subnets that nodes have routes to.
     """
 
     networks: Sequence[Network]
@@ -35,10 +35,10 @@ class Taken:
 
 
 def allocated(network: Network, taken: Taken, pools: Sequence[str], mask: int) -> Network:
-    """Return the network with its subnet, gateway and number, or with the problem of why it has none.
+    """Return the network with its subnet, gateway and VNI set, or with `problem` explaining why it has none.
 
     Args:
-        pools, mask: where subnets are picked from (CIDR), and their size in bits of the mask.
+        pools, mask: the CIDR ranges to pick subnets from, and the subnets' prefix length.
     """
     asked = network.spec.subnet
     subnet = IPv4Network(asked) if asked else pick_subnet(pools, mask, _used(taken), taken.reached)
@@ -53,18 +53,18 @@ def allocated(network: Network, taken: Taken, pools: Sequence[str], mask: int) -
 def pick_subnet(
     pools: Sequence[str], mask: int, taken: Iterable[Span], reached: Collection[Span] = ()
 ) -> IPv4Network | None:
-    """Return the first subnet of `mask` bits in the pools that overlaps nothing; None if there is none.
+    """Return the first free subnet with prefix length `mask` in the pools; None if there is none.
 
     Args:
-        reached: what nodes have routes to. One that a whole pool lies in tells no part of the pool from another, so
-            that pool is used all the same.
+        reached: the subnets that nodes have routes to. A route that covers a whole pool is ignored for that pool, since
+            no part of the pool could avoid it.
     """
     taken = tuple(taken)
     size = 2 ** (32 - mask)
     for pool in spans(pools):
         start, last = pool
         apart = (one for one in reached if not holds(one, pool))
-        # Ordered by where they begin, every range but those before the candidate is looked at once.
+        # With the ranges sorted by start, one pass is enough.
         for first_used, last_used in sorted((*taken, *apart)):
             if first_used >= start + size:
                 break
@@ -76,10 +76,10 @@ def pick_subnet(
 
 
 def pick_vni(network_id: str, networks: Iterable[Network]) -> int:
-    """Return a number that no network has.
+    """Return an unused VNI, derived from the network's random id.
 
-    It comes from the network's id, which is random. Nodes keep a removed network's tunnel until its last task has
-    stopped, and can have no other with its number: so none may be given again soon, and no leader has to know which.
+    Nodes keep a removed network's tunnel until its last task stops, and cannot create another with the same VNI. A
+    random choice makes early reuse unlikely without the leader tracking released VNIs.
     """
     used = {network.vni for network in networks}
     first = zlib.crc32(network_id.encode())

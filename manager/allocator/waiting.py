@@ -1,4 +1,4 @@
-"""Who waits for an address on which network, in order. Pure."""
+"""Per-network FIFO queues of the services, tasks and containers waiting for an address. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from itertools import islice
 
 
 class Kind(enum.Enum):
-    """What waits: a service, a task, or a single container."""
+    """The kind of object that is waiting: a service, a task or a standalone container."""
 
     SERVICE = enum.auto()
     TASK = enum.auto()
@@ -16,25 +16,27 @@ class Kind(enum.Enum):
 
 
 Waiter = tuple[str, Kind]
-"""The id of a row, and whose it is."""
+"""A waiting row's id and kind."""
 
 
 class Waiting:
-    """As many are woken as can be served, so that ten thousand who wait do not all try for one address."""
+    """Wait queues by network. Only as many waiters are woken as there are free addresses, to avoid
+    a thundering herd.
+    """
 
     def __init__(self) -> None:
         self._rows: dict[str, dict[Waiter, None]] = {}
 
     @property
     def networks(self) -> Sequence[str]:
-        """The networks that somebody waits for."""
+        """The ids of the networks that have waiters."""
         return tuple(self._rows)
 
     def add(self, network_id: str, row_id: str, kind: Kind) -> None:
         self._rows.setdefault(network_id, {})[row_id, kind] = None
 
     def pop(self, network_id: str, count: int) -> list[Waiter]:
-        """Return the first `count` that wait for a network; they wait no more."""
+        """Remove and return the first `count` waiters of a network."""
         rows = self._rows.get(network_id, {})
         first = list(islice(rows, count))
         for waiter in first:
