@@ -1,5 +1,5 @@
-"""The certificate authority: admits nodes by token, renews what is about to run out.
+"""The certificate authority: admits nodes by join token and renews their certificates.
 
-Owns the issuing of certificates and the node row's creation, which is one act: a certificate without a row is
-refused everywhere. Reads the cluster's root and tokens.
+Admission both issues the certificate and creates the node row, since a certificate without a row is rejected. The
+package reads the cluster's root CA and join tokens.
 """

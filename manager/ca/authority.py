@@ -1,4 +1,4 @@
-"""Issuing certificates: to whoever holds a join token, and again to nodes that are known."""
+"""Certificate issuance, for new nodes with a join token and for renewals by known nodes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from swarmpy.security.x509 import validity
 
 @dataclass(frozen=True)
 class Issued:
-    """A certificate, PEM, and whose it is; the root to trust, and the digest of the root that it is of."""
+    """An issued PEM certificate and its node, with the root to trust and the digest of the issuing root."""
 
     name: NodeName
     cert_pem: bytes
@@ -33,7 +33,7 @@ class Issued:
 
 
 class Authority:
-    """The use cases of the CA."""
+    """The cluster's CA: admits new nodes and renews certificates."""
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
@@ -67,7 +67,7 @@ class Authority:
         role = self._role_of(cluster, token)
         now_s = self._clock.now()
         fresh = new_id(self._random_bytes)
-        # Signed before the row is written: a request that cannot be signed must leave nothing behind.
+        # Sign before writing the row, so that an invalid CSR leaves nothing behind.
         issued = self._issue(cluster, csr_pem, NodeName(cluster.id, fresh, role), takes_chain)
 
         def change(tx: Transaction) -> str:
@@ -89,7 +89,7 @@ class Authority:
         return self._issue(cluster, csr_pem, NodeName(cluster.id, node_id, role), takes_chain)
 
     def renew(self, holder: NodeName, csr_pem: bytes, *, takes_chain: bool = True) -> Issued:
-        """Return a new certificate for a node of the cluster. NODE_REMOVED: it is none any more."""
+        """Issue a new certificate to a node. Raises NODE_REMOVED if it is no longer in the cluster."""
         node = self._store.view().get(NODES, holder.node_id)
         cluster = self._cluster()
         if node is None or holder.cluster_id != cluster.id:
@@ -120,5 +120,5 @@ class Authority:
 
 
 def _security(cluster: Cluster, issued: Issued) -> NodeSecurity:
-    """Return what a node has that was given a certificate just now: it will say the same."""
+    """Return the certificate status of a newly admitted node, matching what the node will report itself."""
     return NodeSecurity(issuer=issued.issuer, trusted=cluster.root_ca.digest, expires_at=validity(issued.cert_pem)[1])

@@ -1,4 +1,4 @@
-"""The bootstrap port: the two calls that a joiner makes before it has a certificate."""
+"""The bootstrap port, which serves the two calls that a joining node makes before it has a certificate."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ log = structlog.get_logger()
 
 REQUEST_DEADLINE_S: Final = 3.0
 ANSWER_DEADLINE_S: Final = 15.0
-# A TLS connection costs 300 kB from its first moment, whoever made it: few have one at a time. The others wait in the
-# kernel's queue, where they cost this process nothing.
+# A TLS connection costs 300 kB even before authentication, so only a few are served at a time. The rest wait in the
+# kernel's accept queue at no cost to this process.
 MAX_SERVED: Final = 64
 BACKLOG: Final = 1024
 ACCEPT_AGAIN_S: Final = 0.1
@@ -49,7 +49,7 @@ class BootstrapServer:
         """
         Args:
             root: returns the cluster's id and its root certificate.
-            admit: takes a node in, here or on the manager that leads.
+            admit: admits a node, locally or through the leader.
         """
         self._root = root
         self._admit = admit
@@ -59,13 +59,13 @@ class BootstrapServer:
 
     @asynccontextmanager
     async def serve(self, identity: Callable[[], Identity], address: Address) -> AsyncIterator[None]:
-        """Listen while the block runs.
+        """Listen for the duration of the block.
 
         Args:
-            identity: returns what is shown to who connects; asked each time.
+            identity: returns the identity to present to clients; called for each connection.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the port cannot be had.
+            SwarmError: FAILED_PRECONDITION, the port cannot be bound.
         """
         contexts = _Contexts(identity)
         with await _listening(address) as sock:
@@ -84,7 +84,7 @@ class BootstrapServer:
                 try:
                     connection, peer = await loop.sock_accept(sock)
                 except OSError as error:
-                    # The peer has given up already, or no descriptor is left: others may be let go soon.
+                    # The peer already disconnected, or file descriptors ran out; some may be freed soon.
                     self._places.release()
                     log.warning("bootstrap_not_accepted", reason=error.strerror)
                     await self._clock.sleep(ACCEPT_AGAIN_S)
@@ -104,14 +104,14 @@ class BootstrapServer:
                 writer.close()
                 await writer.wait_closed()
         except TimeoutError:
-            # Anybody can bring this about as often as he likes, so it is no line in the log.
+            # Any client can trigger this at will, so log it only at debug level.
             log.debug("bootstrap_connection_silent", peer=peer)
         except (OSError, SwarmError) as error:
             log.debug("bootstrap_connection_failed", peer=peer, reason=str(error))
-            # asyncio's frames hold the error that holds them, and the connection's buffers: without this they would
-            # stay until the next full collection, which a flood of bad handshakes would outrun.
+            # asyncio's frames form a reference cycle with the error and hold the connection's buffers. A flood of bad
+            # handshakes would otherwise pile these up faster than full garbage collections free them.
             clear_frames(error.__traceback__)
-        except Exception as error:  # a boundary: whatever a stranger sends, the manager goes on
+        except Exception as error:  # boundary: no input from an unauthenticated client may stop the manager
             log.error("bootstrap_connection_failed", peer=peer, exc_info=error)
         finally:
             self._places.release()
@@ -135,13 +135,13 @@ class BootstrapServer:
             if error.code is Code.PERMISSION_DENIED:
                 log.warning("join_refused", peer=peer)
             return _refusal(error)
-        except Exception as error:  # the boundary: everything leaves as an answer
+        except Exception as error:  # boundary: every failure becomes an error response
             log.error("bootstrap_call_failed", peer=peer, exc_info=error)
             return _refusal(SwarmError(Code.INTERNAL, "the call failed inside the manager: see its log"))
 
 
 async def admit_node(authority: Authority, request: pb.IssueCertificateRequest) -> pb.IssueCertificateResponse:
-    """Take a node in, on the leader.
+    """Admit a node to the cluster. Must run on the leader.
 
     Raises:
         SwarmError: as `Authority.admit`.
@@ -165,7 +165,7 @@ async def admit_node(authority: Authority, request: pb.IssueCertificateRequest) 
 def _request_id(request: pb.IssueCertificateRequest) -> str:
     if not 0 < len(request.request_id) <= 64:
         raise invalid("request_id is missing or longer than 64 characters: it is made once and kept for retries")
-    # Apart from the ids of the user's calls: the result of another call is no node.
+    # The prefix keeps these ids apart from those of other calls, whose stored results are not nodes.
     return f"{type(request).__name__}/{request.request_id}"
 
 
@@ -176,7 +176,7 @@ async def _listening(address: Address) -> socket.socket:
         family, _, _, _, place = found[0]
         sock = socket.create_server(place, family=family, backlog=BACKLOG)
     except OSError as error:
-        # The socket module adds words of its own to the system's; a name that cannot be found has no number of it.
+        # The socket module appends its own text to the OS message, and a failed name lookup has no OS errno.
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error.strerror)
         sentence = f"cannot listen on {address} for joining nodes: {reason.lower()}"
         raise SwarmError(Code.FAILED_PRECONDITION, sentence) from error
@@ -189,7 +189,7 @@ def _refusal(error: SwarmError) -> pb.BootstrapResponse:
 
 
 def to_response(issued: Issued) -> pb.IssueCertificateResponse:
-    """Return the wire's form of a certificate."""
+    """Convert an issued certificate to its protobuf response."""
     return pb.IssueCertificateResponse(
         certificate_pem=issued.cert_pem,
         root_pem=issued.root_pem,
@@ -201,7 +201,7 @@ def to_response(issued: Issued) -> pb.IssueCertificateResponse:
 
 
 class _Contexts:
-    """The server's context for the identity that this node has now."""
+    """Caches the server's TLS context and rebuilds it when the node's identity changes."""
 
     def __init__(self, identity: Callable[[], Identity]) -> None:
         self._identity = identity
@@ -216,9 +216,10 @@ class _Contexts:
 
 
 def server_context(identity: Identity) -> ssl.SSLContext:
-    """Return a server context for this identity; the ssl module takes certificates from files only.
+    """Return a TLS server context for this identity.
 
-    The file is one in memory: the key of a locked node must not come to the disk.
+    The ssl module loads certificates only from files, so this uses a memfd: a locked node's key must never touch the
+    disk.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

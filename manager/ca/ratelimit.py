@@ -1,4 +1,4 @@
-"""A token bucket for each caller. Pure but for the clock it is given."""
+"""Per-caller rate limiting with token buckets."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class RateLimit:
         level, at_s = self._buckets.pop(caller, (self._burst, now_s))
         level = min(self._burst, level + (now_s - at_s) * self._per_second)
         if len(self._buckets) >= MAX_CALLERS:
-            # The oldest is the one that called least recently: buckets are put back at the end.
+            # Evict the least recently used bucket; each use reinserts a bucket at the end.
             del self._buckets[next(iter(self._buckets))]
         allowed = level >= 1
         self._buckets[caller] = (level - 1 if allowed else level, now_s)

@@ -1,4 +1,4 @@
-"""The control loop that ends a rotation, of the root certificate or of the unlock key, once all nodes have followed."""
+"""The control loop that completes a root certificate or unlock key rotation once all nodes have switched."""
 
 from __future__ import annotations
 
@@ -22,19 +22,21 @@ from swarmpy.security.unlock_key import unlock_key_id
 log = structlog.get_logger()
 
 PACE_S: Final = 0.1
-"""Nodes follow one by one: so many of their words are looked at together."""
+"""Pause between checks, so that reports from many nodes are handled together."""
 LOOK_S: Final = 600.0
-"""How often the wall clock is looked at: certificates of nodes that are away end."""
+"""Interval for rechecking the wall clock, since the certificates of offline nodes expire without an event."""
 
 
 class Rotations:
-    """Stores what follows when the last node has a certificate of the next root. Run it on the leader only."""
+    """Activates the next root, or drops former unlock keys, once the last node has switched. Run it
+    on the leader only.
+    """
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
 
     async def run(self) -> None:
-        """Work until cancelled. Raises what the store raises when this manager loses its leadership."""
+        """Run until cancelled. Propagates the store's error when this manager loses leadership."""
         while True:
             with self._store.watch(CLUSTERS, NODES) as watch:
                 try:
@@ -54,7 +56,7 @@ class Rotations:
             log.info("rotation_ended", root=changed.root_ca.digest, unlock_key=unlock_key_id(changed.unlock_key))
 
     def _ended(self, view: View) -> Cluster | None:
-        """Return the cluster's row without the rotations that are over; None if there is nothing to change."""
+        """Return the cluster row with its finished rotations completed; None if there is nothing to change."""
         before = cluster = next(iter(view.all(CLUSTERS)), None)
         if before is None or cluster is None:
             return None
@@ -66,7 +68,7 @@ class Rotations:
         return None if cluster is before else cluster
 
     def _with_root(self, cluster: Cluster, root: NextRoot) -> Cluster:
-        """Have nodes trust the next root: who joins from now on has to name it, so there are new tokens."""
+        """Make `root` the trusted root, and generate new join tokens, since tokens contain the root's digest."""
         root_ca = RootCA(
             cert_pem=root.cert_pem,
             key_pem=root.key_pem,

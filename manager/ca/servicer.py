@@ -1,4 +1,4 @@
-"""The CA RPC on the control port: renewal for holders of a certificate."""
+"""The CA gRPC service on the control port, which renews the certificates of authenticated nodes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarmpy.security.names import NodeName
 
 
 class CAServicer(node_pb2_grpc.CAServicer):
-    """Serves RenewCertificate. `peer` names the caller by its certificate; `current` makes what is read current."""
+    """Serves RenewCertificate. `peer` identifies the caller by its certificate; `current` is a read barrier."""
 
     def __init__(
         self, authority: Authority, peer: Callable[[Any], NodeName], current: Callable[[], Awaitable[None]]
