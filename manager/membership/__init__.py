@@ -1,6 +1,6 @@
-"""Who is in the group of managers that agree: joining it, leaving it, and keeping rows and Raft's members in step.
+"""Raft membership: managers joining and leaving, and keeping the node rows in sync with the Raft configuration.
 
-Owns `Node.manager`, `Cluster.next_raft_id` and `Cluster.feature_level`. Reads the nodes' roles, which the user decides,
-and the members that Raft has. Changes go one at a time, through Raft first where somebody leaves, and through the
-rows first where somebody comes: a member is never without an address.
+It writes `Node.manager`, `Cluster.next_raft_id` and `Cluster.feature_level`, and reads the user-assigned node roles and
+Raft's members. Changes happen one at a time. A leaving member is removed from Raft first, and a joining member is
+written to the rows first, so that every member always has an address.
 """

@@ -1,4 +1,4 @@
-"""The use cases of joining the group and leaving it, on the leader."""
+"""The leader's handling of managers' requests to join or leave the Raft group."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SPARED_WITHIN_S: Final = 5.0
 
 @dataclass(frozen=True)
 class Placed:
-    """A new member: its id, and who else is in the group as (member id, node id, `host:port`)."""
+    """The result of a join: the new member's id, and all members as (member id, node id, `host:port`)."""
 
     member_id: int
     members: tuple[tuple[int, str, str], ...]
@@ -37,22 +37,22 @@ class Placed:
 
 
 class Placement:
-    """Takes managers into the group, and lets them go.
+    """Adds managers to the Raft group and removes them on request.
 
     Args:
-        lock: held while the group changes; shared with the `members` loop, which does the rest of both.
+        lock: held during a membership change; shared with the `Members` loop, which completes both operations.
     """
 
     def __init__(self, store: Store, group: Group, clock: Clock, lock: asyncio.Lock) -> None:
         self._store, self._group, self._clock, self._lock = store, group, clock, lock
 
     async def join(self, node_id: str, addr: str, feature_level: int, request_id: str) -> Placed:
-        """Make a node's manager a learner; the same request again gives the same member.
+        """Add a node's manager as a Raft learner. Repeating a request returns the same member.
 
-        A node that has a member already has lost its log: it gets a new member, since the old one may have voted.
+        A node that already has a member id has lost its log. It gets a new id, since the old member may have voted.
 
         Raises:
-            SwarmError: PERMISSION_DENIED, it is no manager's node; FAILED_PRECONDITION, its release is too old.
+            SwarmError: PERMISSION_DENIED, the node's role is not manager; FAILED_PRECONDITION, its release is too old.
         """
         now_s = self._clock.now()
 
@@ -81,11 +81,13 @@ class Placement:
         return Placed(member_id, members, next(iter(view.all(CLUSTERS))).feature_level)
 
     async def leave(self, node_id: str, request_id: str) -> None:
-        """Let a manager go that leaves the cluster; returns once it is in the group no more, or alone in it.
+        """Demote a manager that is leaving the cluster, and wait until it is out of the Raft group or is its only
+        member.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, no quorum would be left; UNAVAILABLE, it has not gone in time; NOT_LEADER,
-                another manager leads by now, as this one may have to go itself: only that one knows how it ends.
+            SwarmError: FAILED_PRECONDITION, no quorum would remain; UNAVAILABLE, it was not removed in time;
+                NOT_LEADER, leadership moved (this manager may be the one leaving) and only the new leader knows the
+                outcome.
         """
         node = self._store.view().get(NODES, node_id)
         if node is None or node.manager is None or not self._is_one_of_several(node_id):
@@ -108,7 +110,9 @@ class Placement:
             await self._clock.sleep(RETRY_S)
 
     async def _spared(self, member_id: int, name: str) -> None:
-        """Return once the others can do without a member: one of them may be about to come back."""
+        """Wait briefly until a quorum would survive removing a member, since another manager may be
+        about to reconnect.
+        """
         until_s = self._clock.monotonic() + SPARED_WITHIN_S
         while (reason := why_not_without(self._group.status(), member_id, name)) is not None:
             if self._clock.monotonic() >= until_s or len(self._group.status().conf.voters) == 1:
@@ -116,12 +120,14 @@ class Placement:
             await self._clock.sleep(RETRY_S)
 
     def _is_one_of_several(self, node_id: str) -> bool:
-        """Tell whether a node's manager is in the group with others: the last one has nobody who goes on without it."""
+        """Return whether the node is a manager and not the only one. The last manager is never
+        removed from the group.
+        """
         managers = {node.id for node in self._store.view().find(NODES, "group", MANAGERS)}
         return node_id in managers and len(managers) > 1
 
     async def _add_learner(self, member_id: int) -> None:
-        """Add a member, once a change that is under way is through."""
+        """Add a learner, retrying while another membership change is in progress."""
         change = ConfChange(changes=(MemberChange(ConfChangeKind.ADD_LEARNER, member_id),))
         until_s = self._clock.monotonic() + PATIENCE_S
         while True:

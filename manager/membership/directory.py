@@ -1,4 +1,4 @@
-"""Where the other managers are: told to Raft's transport, from the rows, on every manager."""
+"""Supplies the Raft transport with peer addresses from the node rows. Runs on every manager."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ log = structlog.get_logger()
 
 
 class Directory:
-    """Keeps the transport's addresses what the rows say.
+    """Keeps the Raft transport's peer addresses in sync with the node rows.
 
     Args:
-        member_id: this manager, which needs no way to itself.
-        known: the others until the first row has come.
-        set_peers: takes the whole directory, whenever it changes.
+        member_id: this manager's id, which is left out of the peers.
+        known: the peers to use until the first manager row is replicated.
+        set_peers: called with all peers whenever they change.
     """
 
     def __init__(
@@ -34,7 +34,7 @@ class Directory:
         self._told: Mapping[int, Peer] | None = None
 
     async def run(self) -> None:
-        """Follow the rows until cancelled."""
+        """Watch the node rows until cancelled."""
         while True:
             with self._store.watch(NODES) as watch:
                 try:

@@ -1,4 +1,4 @@
-"""What the rooms here ask of Raft, and what follows from its answers for quorums; pure."""
+"""The Raft interface used for membership changes, and quorum checks on its status. Pure."""
 
 from __future__ import annotations
 
@@ -10,39 +10,42 @@ from swarmpy.model.node import Node
 from swarmpy.model.states import NodeRole
 
 ANSWERS_WITHIN_TICKS: Final = 5
-"""Heartbeats go out and are answered every tick; this many may be late on a busy machine."""
+"""Heartbeats are exchanged every tick; this many ticks of delay are tolerated on a busy machine."""
 
 
 class Group(Protocol):
-    """The replicated log as membership sees it."""
+    """The part of the Raft log interface that membership changes need."""
 
     def status(self) -> Status: ...
 
     async def change_members(self, change: ConfChange) -> ConfState:
-        """Return the members once the change is in force.
+        """Apply a membership change and return the resulting configuration.
 
         Raises:
-            SwarmError: NOT_LEADER, UNAVAILABLE; FAILED_PRECONDITION, another change is under way.
+            SwarmError: NOT_LEADER, UNAVAILABLE; FAILED_PRECONDITION, another change is in progress.
         """
 
     async def transfer(self, to: int = 0) -> None:
-        """Hand the lead to another voter (0: the best one); return once this member no longer leads."""
+        """Transfer leadership to another voter (0: the best candidate); return once this member is no longer the
+        leader.
+        """
 
 
 def members_of(conf: ConfState) -> frozenset[int]:
-    """Return everybody in the configuration, with a vote or without."""
+    """Return the ids of all voters and learners in the configuration."""
     return frozenset((*conf.voters, *conf.voters_outgoing, *conf.learners, *conf.learners_next))
 
 
 def active_of(status: Status) -> frozenset[int]:
-    """Return who was heard of lately, the leader itself included. Only a leader knows."""
+    """Return the recently active members, including the leader itself. Meaningful only on the leader."""
     return frozenset(peer.member_id for peer in status.peers if peer.active) | {status.member_id}
 
 
 def answering_of(status: Status) -> frozenset[int]:
-    """Return who answers right now, the leader itself included: those that can be counted on.
+    """Return the members that are responding right now, including the leader itself.
 
-    `active_of` takes up to a second and a half to notice a death, and a new leader takes all for active at first.
+    This is stricter than `active_of`, which takes up to 1.5 s to notice a failure, and for which a new leader initially
+    assumes that all members are active.
     """
     answering = (
         peer.member_id
@@ -53,21 +56,21 @@ def answering_of(status: Status) -> frozenset[int]:
 
 
 def may_do_without(status: Status, member_ids: Collection[int]) -> bool:
-    """Tell whether those left behind by `member_ids` have a quorum that is there."""
+    """Return whether the voters other than `member_ids` have a responding quorum."""
     rest = frozenset(status.conf.voters) - frozenset(member_ids)
     return bool(rest) and len(rest & answering_of(status)) > len(rest) // 2
 
 
 def to_be_workers(managers: Iterable[Node]) -> frozenset[int]:
-    """Return the members that were demoted, and are to be let go."""
+    """Return the member ids of demoted managers that have yet to be removed."""
     return frozenset(n.manager.raft_id for n in managers if n.manager and n.spec.role is NodeRole.WORKER)
 
 
 def why_not_without(status: Status, member_id: int, name: str, going: Collection[int] = ()) -> str | None:
-    """Return why the voter `member_id`, the node `name`, cannot be let go; None if it can.
+    """Return why the voter `member_id` (node `name`) cannot be removed; None if it can.
 
     Args:
-        going: members that are to be let go in any case.
+        going: members that are being removed anyway.
     """
     rest = frozenset(status.conf.voters) - {member_id, *going}
     if member_id not in status.conf.voters:

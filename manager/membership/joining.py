@@ -1,4 +1,4 @@
-"""The joiner's side: a manager process without a log asks the others to be taken in."""
+"""The client side of a join: a manager without a Raft log asks the other managers to add it."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ CALL_DEADLINE_S: Final = 20.0
 async def ask_to_join(
     identity: Identity, own_addr: str, request_id: str, clock: Clock, *, feature_level: int = features.LEVEL
 ) -> pb.JoinManagersResponse:
-    """Return this manager's place in the group, once a manager has given it one; asks until then.
+    """Ask the other managers to add this one to the Raft group, retrying with backoff until one does.
 
     Args:
-        request_id: kept over retries and restarts, so that one joiner gets one place.
+        request_id: reused across retries and restarts, so that the manager gets only one member id.
 
     Raises:
-        SwarmError: a manager has refused for good.
+        SwarmError: a manager rejected the join permanently.
     """
     others = [address for address in identity.managers if address != own_addr]
     if not others:
@@ -68,5 +68,7 @@ async def ask_to_join(
 
 
 def _is_passing(failure: BaseException) -> bool:
-    """Tell whether to ask again: a refusal ends this process for good, a manager's trouble must not."""
+    """Return whether to retry. A rejection stops this process for good, which another manager's internal error must
+    not.
+    """
     return isinstance(failure, SwarmError) and (failure.retryable or failure.code is Code.INTERNAL)

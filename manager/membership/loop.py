@@ -1,4 +1,4 @@
-"""The leader's `members` loop: rows and Raft's members in step with what the nodes are to be."""
+"""The leader's `members` loop, which reconciles Raft's members and the node rows with the nodes' desired roles."""
 
 from __future__ import annotations
 
@@ -39,10 +39,11 @@ RETRYABLE: Final = frozenset({Code.FAILED_PRECONDITION, Code.UNAVAILABLE, Code.N
 
 
 class Members:
-    """Looks after every change of the nodes, and five times a second, since Raft's progress is no event.
+    """Reconciles Raft membership after every node change, and five times a second because Raft progress raises no
+    event.
 
     Args:
-        lock: held while the group changes; shared with who lets managers join.
+        lock: held during a membership change; shared with `Placement`, which handles joins.
     """
 
     def __init__(self, store: Store, group: Group, clock: Clock, lock: asyncio.Lock) -> None:
@@ -51,7 +52,7 @@ class Members:
         self._said: Step | None = None
 
     async def run(self) -> None:
-        """Keep the group as it should be, until cancelled."""
+        """Reconcile membership until cancelled."""
         while True:
             with self._store.watch(NODES, CLUSTERS) as watch:
                 try:
@@ -65,7 +66,7 @@ class Members:
                     log.warning("members_fell_behind", reason=error.message)
 
     async def _look(self) -> bool:
-        """Do the next thing, if there is one; return whether to look again at once."""
+        """Take the next step, if any; return whether to check again immediately."""
         view, status = self._store.view(), self._group.status()
         nodes, cluster = list(view.find(NODES, "group", MANAGERS)), next(iter(view.all(CLUSTERS)), None)
         if cluster is None or not status.peers:
@@ -88,9 +89,10 @@ class Members:
         self._silent_since_s = {member_id: self._silent_since_s.get(member_id, now_s) for member_id in silent}
 
     async def _write(self, rows: list[Node], level: int | None, now_s: float) -> bool:
-        """Write rows; False if one has changed since it was read.
+        """Write rows; return False if one has changed since it was read.
 
-        That change may be on its way still: whoever looked again at once would keep it, and all else, from arriving.
+        The conflicting change may not be applied yet. Retrying immediately would starve the event loop and keep it from
+        ever being applied.
         """
         try:
             await self._store.update(_rows(rows, level, now_s))
@@ -129,7 +131,9 @@ class Members:
         await self._group.change_members(ConfChange(changes=(MemberChange(kind, member_id),)))
 
     async def _try(self, work: Callable[[], Awaitable[None]]) -> bool:
-        """Do what may have to wait for a change under way or a quorum; whoever loses the lead over it is told so."""
+        """Run a Raft operation; return False if it failed on a concurrent change, a missing quorum
+        or lost leadership.
+        """
         try:
             await work()
         except SwarmError as error:
@@ -141,7 +145,7 @@ class Members:
 
 
 def _rows(rows: list[Node], level: int | None, now_s: float) -> Callable[[Transaction], None]:
-    """Return what writes rows, as many as fit: the next look finds the others."""
+    """Return a transaction function that writes as many rows as fit. The next pass picks up the rest."""
 
     def change(tx: Transaction) -> None:
         for row in rows:

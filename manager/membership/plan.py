@@ -1,4 +1,4 @@
-"""What is to be done next so that the group becomes what the nodes' roles say; pure."""
+"""Planning of the next change that brings the Raft group in line with the nodes' roles. Pure."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from swarmpy.model.node import Node
 from swarmpy.model.states import NodeRole
 
 CAUGHT_UP_ENTRIES: Final = 100
-"""A learner that is no further behind gets its vote: what is left is there before the change is committed."""
+"""A learner at most this far behind is promoted; it catches up before the promotion is committed."""
 
 
 @dataclass(frozen=True)
 class Admit:
-    """Take in, as a learner, whoever was given his place by a leader that then lost the lead."""
+    """Add as a learner a manager whose join was interrupted by a leader change after it got its member id."""
 
     member_id: int
 
 
 @dataclass(frozen=True)
 class Promote:
-    """Give a learner its vote."""
+    """Promote a learner to voter."""
 
     member_id: int
 
 
 @dataclass(frozen=True)
 class Remove:
-    """Let a member go."""
+    """Remove a member from the Raft group."""
 
     member_id: int
     reason: str
@@ -42,12 +42,12 @@ class Remove:
 
 @dataclass(frozen=True)
 class HandOver:
-    """Give the lead away: this manager is to be let go."""
+    """Transfer leadership, because this manager is to be removed."""
 
 
 @dataclass(frozen=True)
 class Stuck:
-    """A member should go, and its going would leave no quorum."""
+    """A member should be removed, but that would lose the quorum."""
 
     member_id: int
     reason: str
@@ -57,10 +57,10 @@ Step: TypeAlias = Admit | Promote | Remove | HandOver | Stuck
 
 
 def next_step(nodes: Iterable[Node], status: Status) -> Step | None:
-    """Return the one change of the members that comes next; None where all is as it should be.
+    """Return the next single membership change; None if there is nothing to do now.
 
     Args:
-        status: of this member, which leads.
+        status: the Raft status of this member, which must be the leader.
     """
     if status.conf.voters_outgoing:
         return None  # a change is under way
@@ -99,9 +99,9 @@ def _why_out(node: Node | None) -> str:
 
 
 def rows_in_step(nodes: Iterable[Node], status: Status) -> list[Node]:
-    """Return the rows that say something else of their manager than Raft does, as they should be.
+    """Return corrected copies of the node rows whose manager status disagrees with Raft.
 
-    One that is to be a manager and is no member yet is about to be admitted.
+    A manager that is not a member yet keeps its status, because it is about to be admitted.
     """
     members, learners = members_of(status.conf), frozenset(status.conf.learners)
     active = active_of(status)
@@ -126,13 +126,13 @@ def rows_in_step(nodes: Iterable[Node], status: Status) -> list[Node]:
 def dead_managers(
     nodes: Iterable[Node], status: Status, silent_since_s: Mapping[int, float], now_s: float, after_s: float
 ) -> list[Node]:
-    """Return the first manager that was silent for so long that it is to become a worker, as its row should be.
+    """Return the row of the first manager that has been unreachable for `after_s`, demoted to worker.
 
-    One at a time: whether the next may follow is seen once this one is gone.
+    Returns at most one, so that the quorum is rechecked after each removal.
 
     Args:
-        silent_since_s: member -> monotonic time at which it was found silent.
-        after_s: 0 is never.
+        silent_since_s: the monotonic time at which each member was first found unreachable.
+        after_s: 0 disables demotion.
     """
     if not after_s:
         return []

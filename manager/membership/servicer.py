@@ -1,4 +1,6 @@
-"""The Membership RPCs. The caller is named by its certificate, or by the manager that relays for it."""
+"""The Membership gRPC service. The caller is identified by its certificate, or by the manager that
+forwards the call.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +19,11 @@ Admit = Callable[[node_pb2.IssueCertificateRequest], Awaitable[node_pb2.IssueCer
 
 
 class MembershipServicer(membership_pb2_grpc.MembershipServicer):
-    """Serves managers that come and go.
+    """Serves the requests of joining and leaving managers.
 
     Args:
-        caller: returns the id of the node that makes a call, given its context.
-        admit: takes in the node that another manager's bootstrap port was asked for.
+        caller: returns the id of the calling node, given the RPC context.
+        admit: admits a node whose request was forwarded from another manager's bootstrap port.
     """
 
     def __init__(self, placement: Placement, caller: Callable[[Any], str], admit: Admit) -> None:
