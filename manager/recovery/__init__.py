@@ -1,6 +1,7 @@
-"""Beginning anew with one manager: after the quorum was lost, or from a snapshot file.
+"""Disaster recovery: restarts the cluster with a single manager, after quorum loss or from a snapshot file.
 
-Owns the swap of the manager's log directory for one that is rebuilt (`raft.new`, `raft.old-<UTC>`), and the report in
-it. Reads the order that this node's worker leaves, the present log, the snapshot file. Runs before the log is opened.
-The rebuilt directory begins with a snapshot: the old state, and one transaction that makes this manager the only one.
+It runs before the Raft log is opened, and replaces the log directory with a rebuilt one (see `raft.new` and
+`raft.old-<UTC>`) that includes a report. It reads the recovery order written by this node's worker, the current log and
+the snapshot file. The rebuilt log starts with a snapshot: the old state, plus one transaction that makes this the only
+manager.
 """

@@ -1,7 +1,8 @@
-"""A rebuilt log directory in place of the old one, safe at every step.
+"""Crash-safe replacement of the Raft log directory with a rebuilt one.
 
-`raft.new` is written whole and synced, its report last. Then `raft` becomes `raft.old-<UTC>`, the member's place is
-stored, and `raft.new` becomes `raft`. A start that finds no `raft` and a whole `raft.new` does the rest.
+`raft.new` is written completely and synced, with its report last. Then `raft` is renamed to `raft.old-<UTC>`, the new
+member id is stored, and `raft.new` is renamed to `raft`. If startup finds no `raft` but a complete `raft.new`, it
+finishes the swap.
 """
 
 from __future__ import annotations
@@ -41,10 +42,10 @@ def build(
     salt: int,
     sealer: Sealer,
 ) -> None:
-    """Write a new log beside the one in `directory`: it begins with a snapshot, and with the members of its mark.
+    """Write a new log next to the current one in `directory`. It starts with a snapshot and with the members in `mark`.
 
     Raises:
-        SwarmError: RESOURCE_EXHAUSTED, the disk is full; the log that there is was not touched.
+        SwarmError: RESOURCE_EXHAUSTED, the disk is full; the current log is untouched.
     """
     discard(disk, directory)
     new = directory / NEW
@@ -66,10 +67,10 @@ def build(
 
 
 def swap(disk: Disk, directory: Path, old: Path, save_place: Callable[[int], None]) -> None:
-    """Let what `build` wrote take the place of the log, which is kept as `old`.
+    """Replace the current log with the one that `build` wrote, keeping the current one as `old`.
 
     Raises:
-        LogFailedError: the disk failed; the next start does the rest, or finds all as it was.
+        LogFailedError: the disk failed; the next start either finishes the swap or finds everything unchanged.
     """
     with _failing(old, "naming"):
         if LOG in disk.list_dir(directory):
@@ -79,10 +80,10 @@ def swap(disk: Disk, directory: Path, old: Path, save_place: Callable[[int], Non
 
 
 def complete(disk: Disk, directory: Path, save_place: Callable[[int], None]) -> None:
-    """Do the rest of a swap that was cut off behind its first step, if there is one.
+    """Finish a swap whose first rename has been done, if there is one.
 
     Args:
-        save_place: stores, durably, which member this manager is.
+        save_place: durably stores this manager's member id.
     """
     report = None if LOG in disk.list_dir(directory) else read_report(disk, directory / NEW)
     if report is None:
@@ -94,16 +95,16 @@ def complete(disk: Disk, directory: Path, save_place: Callable[[int], None]) -> 
 
 
 def discard(disk: Disk, directory: Path) -> None:
-    """Remove a new log that never came into force."""
+    """Remove a new log that was never swapped in."""
     new = directory / NEW
     if REPORT_FILE in disk.list_dir(new):
-        disk.unlink(new / REPORT_FILE)  # first: without it, what is left counts for nothing
+        disk.unlink(new / REPORT_FILE)  # first, because a directory without its report is ignored
         disk.sync_dir(new)
     shutil.rmtree(new, ignore_errors=True)
 
 
 def old_name(disk: Disk, directory: Path, now_s: float) -> Path:
-    """Return the name under which the present log is to be kept, for the wall time `now_s`."""
+    """Return an unused path for the old log, timestamped with wall-clock time `now_s`."""
     name = OLD + time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now_s))
     taken, number, free = disk.list_dir(directory), 1, name
     while free in taken:
@@ -113,14 +114,14 @@ def old_name(disk: Disk, directory: Path, now_s: float) -> Path:
 
 
 def read_report(disk: Disk, directory: Path) -> RecoveryReport | None:
-    """Return what a log directory says of how it was rebuilt; None if it was not, or not wholly."""
+    """Return the recovery report in a log directory; None if the log was not rebuilt, or only partly."""
     if REPORT_FILE not in disk.list_dir(directory) or not storage.exists(disk, directory):
         return None
     file = disk.open(directory / REPORT_FILE)
     try:
         return msgspec.msgpack.decode(file.pread(file.size(), 0), type=RecoveryReport)
     except msgspec.DecodeError:
-        return None  # it has its name only once it is whole: of no release of ours
+        return None  # the file is written atomically, so it cannot be one of ours
     finally:
         file.close()
 

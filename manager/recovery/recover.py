@@ -1,4 +1,4 @@
-"""Carries out the order to begin anew, at a start of the manager, before its log is opened."""
+"""Executes a pending recovery order at manager startup, before the Raft log is opened."""
 
 from __future__ import annotations
 
@@ -47,16 +47,16 @@ def recover(
     node_key: bytes = b"",
     disk: Disk | None = None,
 ) -> None:
-    """Begin anew if this node's worker left an order to; do the rest if that was cut off. Blocks until it is done.
+    """Execute the recovery order left by this node's worker, if any, or finish an interrupted one. Blocks until done.
 
     Args:
-        directory: the manager's own.
-        addr: `host:port` at which nodes are to reach this manager.
-        node_key: seals the log's key on a locked node; else empty.
+        directory: the manager's state directory.
+        addr: this manager's advertised `host:port`.
+        node_key: encrypts the log's key on a locked node; otherwise empty.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, the order cannot be carried out; it is dropped, and the log is as it was.
-            INTERNAL, the disk failed in the swap: the next start does the rest, or begins from what was there.
+        SwarmError: FAILED_PRECONDITION, the order cannot be executed; it is dropped and the log is unchanged.
+            INTERNAL, the disk failed during the swap; the next start finishes it or starts from the old log.
     """
     disk = disk or OsDisk()
     rebuild.complete(disk, directory, lambda member_id: _save_place(directory, member_id))
@@ -72,7 +72,7 @@ def recover(
 
 
 class _Attempt:
-    """One order, and what it takes to carry it out."""
+    """One attempt to execute a recovery order, with its inputs."""
 
     def __init__(
         self,
@@ -135,7 +135,7 @@ def _carry_out(attempt: _Attempt) -> None:
         report = attempt.build()
     except SwarmError as error:
         _drop_order(directory)
-        with contextlib.suppress(OSError):  # what is left of it counts for nothing, and goes at the next start
+        with contextlib.suppress(OSError):  # leftovers are ignored, and removed at the next start
             rebuild.discard(attempt.disk, directory)
         raise precondition(f"{_WHAT[attempt.order.kind]}: {error.message}") from error
     rebuild.swap(attempt.disk, directory, attempt.old, lambda member_id: _save_place(directory, member_id))

@@ -1,4 +1,4 @@
-"""What changes in the state when a group of managers begins anew with one of them; pure."""
+"""The state changes that make one manager the only member of a new Raft group. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from swarmpy.model.states import NodeRole, NodeState
 
 @dataclass(frozen=True)
 class Founder:
-    """The only manager from now on. `hostname` is that of a node that the cluster does not know yet."""
+    """The sole manager after recovery. `hostname` is needed only if the stored state does not contain its node."""
 
     node_id: str
     addr: str
@@ -29,20 +29,21 @@ class Founder:
 
 @dataclass(frozen=True)
 class Anew:
-    """The member that the founder is, and the former managers, as their rows were."""
+    """The result of a recovery: the founder's new member id, and the former managers' rows as they were before."""
 
     member_id: int
     given_up: tuple[Node, ...]
 
 
 def begin_anew(state: State, index: int, founder: Founder, *, now_s: float) -> Anew:
-    """Make `founder` the only manager, by one transaction at log entry `index`.
+    """Make `founder` the only manager, with one transaction at log entry `index`.
 
-    Others that were managers are workers that are down: those that still run come back as such. It is an entry like
-    any other, built on the state before it, so that nothing which was made for the old group can be applied after it.
+    Former managers become workers in state DOWN, and reconnect as workers if they are still running. The change is an
+    ordinary entry chained to the previous state, so no entry made for the old group can be applied after it.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION: the state has no cluster, or one of a newer release, or not this node.
+        SwarmError: FAILED_PRECONDITION, the state has no cluster, is from a newer release, or does not contain this
+            node.
     """
     cluster = cluster_of(state)
     if cluster.feature_level > founder.feature_level:
@@ -70,7 +71,7 @@ def begin_anew(state: State, index: int, founder: Founder, *, now_s: float) -> A
 
 
 def cluster_of(state: State) -> Cluster:
-    """Return the cluster's row. FAILED_PRECONDITION: there is none."""
+    """Return the cluster row. Raises FAILED_PRECONDITION if there is none."""
     for cluster in state.rows(CLUSTERS).all():
         return cluster
     raise precondition("this manager has not received the state of the swarm yet: use another manager's")
@@ -98,7 +99,9 @@ def _own(known: Node | None, founder: Founder, member_id: int, now_s: float) -> 
 
 
 def _as_unheard(node: Node) -> Node:
-    """Return a node as one in another boot: the endpoints that it has heard of may not be those of this state."""
+    """Clear a node's boot id so that it gets a full endpoint update; its endpoints may not match
+    the recovered state.
+    """
     return msgspec.structs.replace(node, boot_id="")
 
 

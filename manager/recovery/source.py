@@ -1,4 +1,4 @@
-"""Where the state comes from: the manager's own snapshot and whole log, or a snapshot file. Changes nothing on disk."""
+"""Loads the state to recover from: the manager's own snapshot and log, or a snapshot file. Changes nothing on disk."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from swarmpy.snapshot.reader import SnapshotFile
 
 @dataclass(frozen=True)
 class Source:
-    """A state, and where in which log it stands.
+    """A loaded state and its position in the Raft log.
 
     Attributes:
-        index: of the last entry, one without data counted.
-        committed: the last entry that was known to be committed.
-        saved: the header of the file that it is from, None if it is this manager's own.
+        index: the index of the last entry, counting entries without data.
+        committed: the index of the last entry known to be committed.
+        saved: the header of the snapshot file; None if the state is from this manager's own log.
     """
 
     state: State
@@ -38,7 +38,7 @@ class Source:
 
 
 def read_log(disk: Disk, directory: Path, sealer: Sealer, cluster_id: str) -> Source:
-    """Return the state after every entry that is stored in `directory`, known to be committed or not.
+    """Return the state after replaying every entry in `directory`, including those not known to be committed.
 
     Raises:
         SwarmError: NOT_FOUND, CORRUPT, FAILED_PRECONDITION: there is no log, it is damaged, or its key is missing.
@@ -55,7 +55,7 @@ def read_log(disk: Disk, directory: Path, sealer: Sealer, cluster_id: str) -> So
 
 
 def read_file(path: Path, cluster_id: str) -> Source:
-    """Return the state of a snapshot file. CORRUPT, FAILED_PRECONDITION: it is none of this cluster's, or damaged."""
+    """Load a snapshot file. Raises CORRUPT if it is damaged, or FAILED_PRECONDITION if it is from another cluster."""
     with SnapshotFile(path) as file:
         state, header = _restore(file.chunks()), file.header
     if header.cluster.id != cluster_id:

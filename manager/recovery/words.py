@@ -1,4 +1,4 @@
-"""What a person is told of a cluster that begins anew: what is kept, and what is not; pure."""
+"""The text of the recovery report, which tells the user what was kept and what was lost. Pure."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from swarmpy.snapshot.format import Header
 
 TOLD: Final[tuple[Table[Any], ...]] = (NODES, SERVICES, CONFIGS, NETWORKS, TASKS)
 QUORUM_LEFT: Final = 2
-"""So many former managers may form a quorum without this one: two of three, three of five."""
+"""This many former managers may form a quorum without this one (two of three; three of five need more)."""
 
 
 def after_force(source: Source, revision: int, given_up: Sequence[Node], own: Node, old_log: Path) -> tuple[str, ...]:
-    """Return the sentences for a manager that went on alone with what it had.
+    """Return the report lines for a forced recovery from this manager's own log.
 
     Args:
-        revision: of the state before it was changed.
-        own: this node's row, as it was before.
+        revision: the state's revision before the recovery.
+        own: this node's row before the recovery.
     """
     lines = [f"kept: the state of this manager at revision {revision}: {counts(source.state)}"]
     unsure = source.index - source.committed
@@ -44,7 +44,7 @@ def after_force(source: Source, revision: int, given_up: Sequence[Node], own: No
 def after_restore(
     source: Source, header: Header, revision: int, given_up: Sequence[Node], addr: str
 ) -> tuple[str, ...]:
-    """Return the sentences for a cluster that was brought back from a file."""
+    """Return the report lines for a restore from a snapshot file."""
     saved = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.created_at))
     lines = [
         f"kept: the state at revision {revision}: {counts(source.state)}",
