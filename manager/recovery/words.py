@@ -15,7 +15,7 @@ from swarmpy.snapshot.format import Header
 
 TOLD: Final[tuple[Table[Any], ...]] = (NODES, SERVICES, CONFIGS, NETWORKS, TASKS)
 QUORUM_LEFT: Final = 2
-"""This many former managers may form a quorum without this one (two of three; three of five need more)."""
+"""The fewest former managers that could form a quorum without this one: two out of three."""
 
 
 def after_force(source: Source, revision: int, given_up: Sequence[Node], own: Node, old_log: Path) -> tuple[str, ...]:
