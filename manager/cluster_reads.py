@@ -74,8 +74,9 @@ _VISIBLE: Final[Mapping[str, str]] = {
 
 
 def without_values(answer: Message) -> Message:
-    """Return a copy of a response with disallowed strings cleared. Environment variables and
-    options keep their names.
+    """Return a copy of a response with disallowed strings cleared.
+
+    Environment variables and options keep their names.
     """
     blanked = type(answer)()
     blanked.CopyFrom(answer)

@@ -65,8 +65,9 @@ class Leader:
         self._changed.set()
 
     async def run(self) -> None:
-        """Run the loops whenever this manager is the leader. Raises a loop's failure if no other
-        manager can take over.
+        """Run the loops whenever this manager is the leader.
+
+        Raises a loop's failure if no other manager can take over.
         """
         while True:
             await self._changed.wait()

@@ -28,8 +28,9 @@ class Log(Protocol):
 
 
 class LeaderFailure:
-    """Transfers leadership after a loop fails. If no manager can take over and the log is full,
-    waits for disk space.
+    """Transfers leadership after a loop fails.
+
+    If no manager can take over and the log is full, waits for disk space.
     """
 
     def __init__(self, raft: Log, clock: Clock) -> None:

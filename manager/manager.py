@@ -146,8 +146,9 @@ async def serve(settings: Settings, clock: Clock, random_bytes: RandomBytes = os
 
 
 class Manager:
-    """A manager that is a member of the Raft group. `run` serves until cancelled or until an
-    essential component fails.
+    """A manager that is a member of the Raft group.
+
+    `run` serves until cancelled or until an essential component fails.
     """
 
     def __init__(

@@ -90,8 +90,9 @@ async def find_or_join(
 def _find(
     directory: Path, identity: Identity, random_bytes: RandomBytes, node_key: bytes
 ) -> tuple[MemberRecord, Sealer]:
-    """Return the stored record and the log's cipher; create the log of a founding manager. Member id 0 means it must
-    join.
+    """Return the stored record and the log's cipher; create the log of a founding manager.
+
+    Member id 0 means it must join.
     """
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     path, raft = directory / FILE, directory / LOG

@@ -43,8 +43,9 @@ def is_moving(service: Service) -> bool:
 
 
 def begin(tx: Transaction, service: Service, moves: Sequence[Move], now_s: float) -> Service:
-    """Start a rebalance. It is rolled out under the update policy, like an update that leaves the
-    template unchanged.
+    """Start a rebalance.
+
+    It is rolled out under the update policy, like an update that leaves the template unchanged.
     """
     changed = msgspec.structs.replace(
         service,

@@ -34,8 +34,9 @@ class Log(Protocol):
 
 
 class StalledLeader:
-    """Forwards leadership changes, and reports leadership as lost while Raft is stalled. Requires `watch` to be
-    running.
+    """Forwards leadership changes, and reports leadership as lost while Raft is stalled.
+
+    Requires `watch` to be running.
 
     Args:
         tell: callback for each leadership change.

@@ -101,9 +101,7 @@ class AddressPool:
         return next(iter(self._resting.values()), None)
 
     def _in_doubt(self, now_s: float) -> bool:
-        """Return whether the cursor has wrapped, so that any next address may have just been released under an earlier
-        leader.
-        """
+        """Return whether the cursor has wrapped and may reach addresses just released under an earlier leader."""
         return self.cursor >= self._size and now_s < self._all_rested_s
 
     def _offset(self, address: str) -> int:

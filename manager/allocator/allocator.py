@@ -176,7 +176,8 @@ class Allocator:
 
 
 def _first(rows: OrderedDict[str, None]) -> list[str]:
-    """Pop one transaction's worth of ids. This needs an OrderedDict: popping a plain dict's front rescans deleted
-    entries.
+    """Pop one transaction's worth of ids.
+
+    This needs an OrderedDict: popping a plain dict's front rescans deleted entries.
     """
     return [rows.popitem(last=False)[0] for _ in range(min(len(rows), MAX_CHANGES))]

@@ -31,9 +31,7 @@ ANY: Final[Chosen] = MappingProxyType({})
 
 @dataclass(frozen=True)
 class Lack:
-    """A failed address allocation: the network, a message for the user, and the specific address if
-    one was requested.
-    """
+    """A failed address allocation: the network, an error message, and the requested address, if any."""
 
     network_id: str
     reason: str
@@ -80,8 +78,9 @@ class NetworkPools:
             self._pools[network.id] = AddressPool(network, known_since_s)
 
     def remove(self, network_id: str, now_s: float) -> None:
-        """Drop a network's pool. Its subnet enters a cooldown, and new subnets avoid the addresses of its remaining
-        tasks.
+        """Drop a network's pool.
+
+        Its subnet enters a cooldown, and new subnets avoid the addresses of its remaining tasks.
         """
         pool = self._pools.pop(network_id, None)
         self._names.pop(network_id, None)
@@ -108,8 +107,9 @@ class NetworkPools:
                 self._served.append(self._awaited.pop(one))
 
     def wait(self, address: NetworkAddress, container_id: str) -> None:
-        """Have `served` return the container once the address is released. Only the latest waiter
-        per address is kept.
+        """Have `served` return the container once the address is released.
+
+        Only the latest waiter per address is kept.
         """
         self._awaited[address] = container_id
 

@@ -100,9 +100,7 @@ class Steps:
         return change
 
     def containers(self, container_ids: Sequence[str]) -> Step:
-        """Return a transaction that gives standalone containers an address on each of their networks and releases the
-        rest.
-        """
+        """Return a transaction that syncs standalone containers' addresses with the networks they are on."""
 
         def change(tx: Transaction) -> list[str]:
             budget = _Budget(tx, self.addresses)
@@ -132,9 +130,7 @@ class Steps:
         return change
 
     def tasks(self, task_ids: Sequence[str]) -> Step:
-        """Return a transaction that gives tasks their addresses and makes them PENDING, once their service is
-        allocated.
-        """
+        """Return a transaction that gives tasks addresses and makes them PENDING once their service is allocated."""
 
         def change(tx: Transaction) -> list[str]:
             budget = _Budget(tx, self.addresses)
@@ -177,8 +173,9 @@ class Steps:
 
 @dataclass(frozen=True)
 class _Offer:
-    """Allocation inputs shared by all tasks of a service version. `is_open` means that the service
-    is fully allocated.
+    """Allocation inputs shared by all tasks of a service version.
+
+    `is_open` means that the service is fully allocated.
     """
 
     is_open: bool

@@ -20,8 +20,9 @@ Waiter = tuple[str, Kind]
 
 
 class Waiting:
-    """Wait queues by network. Only as many waiters are woken as there are free addresses, to avoid
-    a thundering herd.
+    """Wait queues by network.
+
+    Only as many waiters are woken as there are free addresses, to avoid a thundering herd.
     """
 
     def __init__(self) -> None:

@@ -1,5 +1,6 @@
-"""The Raft status report. It must work without a quorum, so it uses local state and treats the leader's input as
-optional.
+"""The Raft status report.
+
+It must work without a quorum, so it uses local state and treats the leader's input as optional.
 """
 
 from __future__ import annotations

@@ -180,8 +180,9 @@ def _as_said(row: ContainerAttachment, said: ContainerAttachment | None) -> Cont
 
 
 def _had(asked: NetworkAttachment, said: NetworkAttachment, row: ContainerAttachment) -> NetworkAttachment:
-    """Return an attachment as reported. A requested address that was refused is dropped, so that it is not granted
-    later.
+    """Return an attachment as reported.
+
+    A requested address that was refused is dropped, so that it is not granted later.
     """
     has = (one.address for one in row.addresses if one.network_id == asked.target)
     return msgspec.structs.replace(asked, aliases=said.aliases, address=asked.address if asked.address in has else "")

@@ -37,9 +37,7 @@ T = TypeVar("T", bound=Config | Secret)
 
 @dataclass(frozen=True)
 class Updated(Generic[T]):
-    """An update's result: the config or secret without its data, the ids of the services updated to
-    it, and warnings.
-    """
+    """An update's result: the config or secret without its data, the updated services' ids, and warnings."""
 
     row: T
     service_ids: tuple[str, ...] = ()
@@ -61,8 +59,9 @@ class DataVersions(Generic[T]):
     async def update(
         self, ref: str, version: int, spec: ConfigSpec | SecretSpec, options: pb.DataUpdate, request_id: str
     ) -> Updated[T]:
-        """Update labels and data. Changed data creates a new version and rolls it out to services; identical data does
-        not.
+        """Update labels and data.
+
+        Changed data creates a new version and rolls it out to services; identical data does not.
 
         Args:
             version: the row version that the change is based on; 0 skips the check.

@@ -14,8 +14,9 @@ from swarmpy.model.states import ConcurrencyPolicy
 
 
 def with_run(view: View, service: Service, before: ServiceSpec | None = None) -> Service:
-    """Return a job with its runs and timetable updated for its new spec. `before` is the old spec, or None for a new
-    job.
+    """Return a job with its runs and timetable updated for its new spec.
+
+    `before` is the old spec, or None for a new job.
 
     Any change starts a new run, as does an unchanged spec after a failed run. If the job has or had a schedule, only a
     forced update does.

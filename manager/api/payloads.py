@@ -60,8 +60,9 @@ def needs_any_of(task: TaskSpec, object_id: str) -> bool:
 
 
 def sealed(tx: Transaction, row: T, random_bytes: RandomBytes) -> T:
-    """Return a secret with its data encrypted, or a config unchanged. The first secret creates the
-    cluster's data key.
+    """Return a secret with its data encrypted, or a config unchanged.
+
+    The first secret creates the cluster's data key.
     """
     if not isinstance(row, Secret):
         return row

@@ -1,5 +1,4 @@
-"""Request forwarding, so that any manager can serve any call: reads wait for a read barrier, and writes go to the
-leader.
+"""Request forwarding, so that any manager can serve any call: reads use a read barrier, writes go to the leader.
 
 This is an interceptor, invisible to the servicers. A call is forwarded only one hop. If the receiver is not the leader,
 it says so and the original manager retries until the caller's deadline, so an election causes a delay rather than an
@@ -49,8 +48,9 @@ class Consensus(Protocol):
         """`host:port` of the leader; empty if this manager knows of no leader."""
 
     async def read_barrier(self) -> None:
-        """Wait until all writes acknowledged before the call are applied locally. Raises
-        UNAVAILABLE without a quorum.
+        """Wait until all writes acknowledged before the call are applied locally.
+
+        Raises UNAVAILABLE without a quorum.
         """
 
     def when_leader_changes(self, callback: Callable[[], None]) -> AbstractContextManager[None]:
@@ -75,8 +75,7 @@ class LeaderCalls:
         limit_s: float | None = None,
         is_relayed: bool = False,
     ) -> T:
-        """Call `here` if this manager is the leader and `there` otherwise, retrying with backoff while there is no
-        leader.
+        """Call `here` on the leader and `there` on a follower, retrying with backoff while there is no leader.
 
         Args:
             there: makes the call on a channel to the leader, with a timeout in seconds.
@@ -200,8 +199,9 @@ class Relay(grpc.aio.ServerInterceptor):
         return call
 
     async def _check_current(self, request: Any) -> None:
-        """Check a request. Recheck a rejection after a read barrier, since the feature level may
-        just have been raised.
+        """Check a request.
+
+        Recheck a rejection after a read barrier, since the feature level may just have been raised.
         """
         try:
             self._check(request)

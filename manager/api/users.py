@@ -16,8 +16,9 @@ _MOST_NAMED: Final = 5
 
 
 def users_of(view: View, needs: Callable[[TaskSpec], bool]) -> list[str]:
-    """Return the names of the services that use an object. Those that need it only until their update ends are marked
-    so.
+    """Return the names of the services that use an object.
+
+    Those that need it only until their update ends are marked so.
 
     Args:
         needs: returns whether a task template uses the object.

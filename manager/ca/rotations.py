@@ -28,8 +28,9 @@ LOOK_S: Final = 600.0
 
 
 class Rotations:
-    """Activates the next root, or drops former unlock keys, once the last node has switched. Run it
-    on the leader only.
+    """Activates the next root, or drops former unlock keys, once the last node has switched.
+
+    Run it on the leader only.
     """
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:

@@ -15,9 +15,7 @@ from swarmpy.model.states import NodeState
 
 
 def is_up(row: ContainerAttachment, node: Node) -> bool:
-    """Return whether a container is discoverable: it is running and its node is not down. Otherwise its names do not
-    resolve.
-    """
+    """Return whether a container's names should resolve: it is running and its node is not down."""
     return row.running and node.state is not NodeState.DOWN
 
 

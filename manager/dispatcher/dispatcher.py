@@ -145,8 +145,9 @@ class Dispatcher:
                 self._forget(session.node_id)
 
     def beat(self, session: WorkerSession) -> None:
-        """Record a heartbeat. If the cluster has grown since the session began, it gets the longer timeout of newer
-        sessions.
+        """Record a heartbeat.
+
+        If the cluster has grown since the session began, it gets the longer timeout of newer sessions.
         """
         session.heard_at_s = self._clock.monotonic()
         period_s = period_for(len(self._heartbeats), session.heartbeat_period_s)
@@ -158,9 +159,7 @@ class Dispatcher:
         self._rouse_waiting(self.watermark.report(node_id, revision, busy), before)
 
     def leave_endpoints(self, node_id: str) -> None:
-        """Remove a node from the drain watermark because it forwards no connections: it is gone or
-        has no data plane.
-        """
+        """Remove a node from the drain watermark because it is gone or has no data plane."""
         before = self.watermark.settled(self.endpoints.revision)
         self._rouse_waiting(self.watermark.leave(node_id), before)
 
@@ -253,8 +252,7 @@ class Dispatcher:
             self._take_heartbeat(cluster_change)
 
     def _take_heartbeat(self, change: Change[Cluster]) -> None:
-        """If the heartbeat period changed, end the existing sessions, since workers learn the period only when they
-        connect.
+        """End existing sessions if the heartbeat period changed, since workers learn it only on connecting.
 
         Nodes that are already reconnecting get the same grace period as the others.
         """
@@ -332,9 +330,7 @@ class Dispatcher:
             session.end(error)
 
     async def _publish_endpoints(self) -> None:
-        """Publish endpoint changes: immediately when idle, otherwise batched while the sessions send the previous
-        round.
-        """
+        """Publish endpoint changes: at once when idle, otherwise batched while the previous round is sent."""
         while True:
             await self._publish_due.wait()
             self._publish_due.clear()
@@ -369,9 +365,7 @@ class Dispatcher:
                 log.warning("nodes_down", nodes=silent)
 
     async def note(self, node_id: str, level: int, **said: object) -> None:
-        """Store fields that a node reports about itself, provided that the cluster's feature level
-        is at least `level`.
-        """
+        """Store fields that a node reports about itself, if the cluster's feature level is at least `level`."""
         node = self._store.view().get(NODES, node_id)
         if node is not None and any(getattr(node, name) != value for name, value in said.items()):
             await self._store.update(_note(node_id, level, said))

@@ -1,6 +1,4 @@
-"""The drain watermark: the endpoints revision applied by all data planes, and the withdrawn tasks
-still in use. Pure.
-"""
+"""The drain watermark: the endpoints revision that all data planes applied, and withdrawn tasks still in use. Pure."""
 
 from __future__ import annotations
 

@@ -262,8 +262,9 @@ class EndpointSet:
         return backend(task, node) if node is not None else None
 
     def _neighbour_of(self, task: Task | None) -> Neighbour | None:
-        """Return a task's neighbour row. It exists from assignment onwards, because other nodes need it before the task
-        starts.
+        """Return a task's neighbour row.
+
+        It exists from assignment onwards, because other nodes need it before the task starts.
         """
         if task is None or not task.networks or not task.occupies_node:
             return None

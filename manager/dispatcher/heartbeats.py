@@ -25,8 +25,9 @@ def period_for(nodes: int, wanted_s: float) -> float:
 
 
 class Heartbeats:
-    """A heartbeat deadline for each node, in monotonic seconds. Heartbeats are cheap because the heap is updated
-    lazily.
+    """A heartbeat deadline for each node, in monotonic seconds.
+
+    Heartbeats are cheap because the heap is updated lazily.
 
     A node that returns after a timeout was overloaded rather than dead, and restarting its tasks adds load. Its timeout
     therefore doubles each time, up to eight times the normal one.
@@ -103,16 +104,12 @@ class Heartbeats:
         return [node_id for node_id in due if not self._is_spared(node_id, now_s)]
 
     def _cut_off(self, now_s: float) -> int:
-        """Return how many nodes went silent at once, or 0 unless they are a majority of at least `FEWEST_TOGETHER`
-        nodes.
-        """
+        """Return how many nodes went silent at once if they are a majority and `FEWEST_TOGETHER` or more; else 0."""
         late = sum(now_s - heard_s >= (MISSED_BEATS - 1) * period_s for heard_s, period_s in self._heard.values())
         return late if late >= FEWEST_TOGETHER and late > len(self._heard) / 2 else 0
 
     def _is_spared(self, node_id: str, now_s: float) -> bool:
-        """Extend an overdue node's deadline and return True if it is presumed partitioned; otherwise record its
-        timeout.
-        """
+        """Extend an overdue node's deadline and return True if it seems partitioned; else record its timeout."""
         heard_s, period_s = self._heard[node_id]
         last_s = heard_s + MISSED_BEATS_TOGETHER * period_s
         if self.cut_off and now_s < last_s:

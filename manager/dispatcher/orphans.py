@@ -44,8 +44,9 @@ class Orphans:
                 await self._store.update_each(task_ids, partial(_orphan, now_s, message))
 
     def _left_behind(self, view: View) -> list[str]:
-        """Return the unwanted tasks on removed nodes. The orchestrator would treat an orphaned
-        wanted task as failed.
+        """Return the unwanted tasks on removed nodes.
+
+        The orchestrator would treat an orphaned wanted task as failed.
         """
         tasks = {node_id: _unstopped(view, node_id) for node_id in self.removed}
         self.removed = {node_id for node_id, some in tasks.items() if some}

@@ -29,8 +29,9 @@ _SMOOTHING: Final = 0.2  # tasks arrive in bursts of thousands, with empty round
 
 
 def is_urgent(task: Task, view: View) -> bool:
-    """Return whether a task is part of an update, restart or move. Only tasks of services that are scaling may be
-    delayed.
+    """Return whether a task is part of an update, restart or move.
+
+    Only tasks of services that are scaling may be delayed.
     """
     if task.desired_state is TaskState.REMOVE:
         return False

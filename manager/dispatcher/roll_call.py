@@ -31,8 +31,9 @@ class RollCall:
         self._missing = set(node_ids)
 
     def came(self, node_id: str) -> None:
-        """Record that a node has connected. Only its first session counts, so each node delays the
-        loops at most once.
+        """Record that a node has connected.
+
+        Only its first session counts, so each node delays the loops at most once.
         """
         if node_id in self._missing:
             self._missing.remove(node_id)

@@ -36,8 +36,9 @@ PROTOCOL: Final = 1
 HELLO_DEADLINE_S: Final = 10.0
 LARGE_BYTES: Final = 1024 * 1024
 LARGE_AT_ONCE: Final = 16
-"""Maximum sessions sending large endpoint updates at once. Each holds a copy, and a new leader sends full sets to all
-nodes.
+"""Maximum sessions sending large endpoint updates at once.
+
+Each holds a copy, and a new leader sends full sets to all nodes.
 """
 
 Context: TypeAlias = "grpc.aio.ServicerContext[pb.WorkerMessage, pb.ManagerMessage]"

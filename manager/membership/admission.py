@@ -81,8 +81,7 @@ class Placement:
         return Placed(member_id, members, next(iter(view.all(CLUSTERS))).feature_level)
 
     async def leave(self, node_id: str, request_id: str) -> None:
-        """Demote a manager that is leaving the cluster, and wait until it is out of the Raft group or is its only
-        member.
+        """Demote a leaving manager, and wait until it is out of the Raft group or is its only member.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, no quorum would remain; UNAVAILABLE, it was not removed in time;
@@ -110,9 +109,7 @@ class Placement:
             await self._clock.sleep(RETRY_S)
 
     async def _spared(self, member_id: int, name: str) -> None:
-        """Wait briefly until a quorum would survive removing a member, since another manager may be
-        about to reconnect.
-        """
+        """Wait briefly until removing a member would leave a quorum; another manager may be about to reconnect."""
         until_s = self._clock.monotonic() + SPARED_WITHIN_S
         while (reason := why_not_without(self._group.status(), member_id, name)) is not None:
             if self._clock.monotonic() >= until_s or len(self._group.status().conf.voters) == 1:
@@ -120,8 +117,9 @@ class Placement:
             await self._clock.sleep(RETRY_S)
 
     def _is_one_of_several(self, node_id: str) -> bool:
-        """Return whether the node is a manager and not the only one. The last manager is never
-        removed from the group.
+        """Return whether the node is a manager and not the only one.
+
+        The last manager is never removed from the group.
         """
         managers = {node.id for node in self._store.view().find(NODES, "group", MANAGERS)}
         return node_id in managers and len(managers) > 1

@@ -26,9 +26,7 @@ class Group(Protocol):
         """
 
     async def transfer(self, to: int = 0) -> None:
-        """Transfer leadership to another voter (0: the best candidate); return once this member is no longer the
-        leader.
-        """
+        """Transfer leadership to another voter (0: the best candidate); return once this member has stepped down."""
 
 
 def members_of(conf: ConfState) -> frozenset[int]:

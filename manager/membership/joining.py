@@ -68,7 +68,8 @@ async def ask_to_join(
 
 
 def _is_passing(failure: BaseException) -> bool:
-    """Return whether to retry. A rejection stops this process for good, which another manager's internal error must
-    not.
+    """Return whether to retry.
+
+    A rejection stops this process for good, which another manager's internal error must not.
     """
     return isinstance(failure, SwarmError) and (failure.retryable or failure.code is Code.INTERNAL)

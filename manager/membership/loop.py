@@ -39,8 +39,7 @@ RETRYABLE: Final = frozenset({Code.FAILED_PRECONDITION, Code.UNAVAILABLE, Code.N
 
 
 class Members:
-    """Reconciles Raft membership after every node change, and five times a second because Raft progress raises no
-    event.
+    """Reconciles Raft membership after every node change, and polls Raft's progress five times a second.
 
     Args:
         lock: held during a membership change; shared with `Placement`, which handles joins.
@@ -131,9 +130,7 @@ class Members:
         await self._group.change_members(ConfChange(changes=(MemberChange(kind, member_id),)))
 
     async def _try(self, work: Callable[[], Awaitable[None]]) -> bool:
-        """Run a Raft operation; return False if it failed on a concurrent change, a missing quorum
-        or lost leadership.
-        """
+        """Run a Raft operation; return False if it failed on a concurrent change, no quorum or lost leadership."""
         try:
             await work()
         except SwarmError as error:

@@ -1,5 +1,6 @@
-"""The Membership gRPC service. The caller is identified by its certificate, or by the manager that
-forwards the call.
+"""The Membership gRPC service.
+
+The caller is identified by its certificate, or by the manager that forwards the call.
 """
 
 from __future__ import annotations

@@ -50,8 +50,9 @@ Action = StartTask | StopTask | ReleaseTask
 
 @dataclass(frozen=True, slots=True)
 class PlaceActions:
-    """Actions on one slot that are applied atomically. `holders` are the slot's wanted tasks at the time of the
-    decision.
+    """Actions on one slot that are applied atomically.
+
+    `holders` are the slot's wanted tasks at the time of the decision.
     """
 
     place: Place

@@ -43,8 +43,9 @@ class Decision:
     ended: tuple[Run, ...] = ()
 
     def parts(self) -> Iterator[Decision]:
-        """Split the decision into parts that are cheap to copy per transaction. The first part
-        updates the service row.
+        """Split the decision into parts that are cheap to copy per transaction.
+
+        The first part updates the service row.
         """
         yield Decision(self.service, self.groups[:_PART], self.status, self.ended)
         for start in range(_PART, len(self.groups), _PART):

@@ -1,6 +1,4 @@
-"""The orchestrator's work queue, fed by store changes and filtered so that routine task progress
-costs almost nothing.
-"""
+"""The orchestrator's work queue, fed by store changes and filtered to ignore routine task progress."""
 
 from __future__ import annotations
 

@@ -27,9 +27,7 @@ _log = structlog.get_logger()
 
 
 class Enforcer:
-    """Sets such tasks to desired SHUTDOWN with a reason; the orchestrator then replaces them. Does not handle node
-    drains.
-    """
+    """Shuts down tasks that no longer fit their node, for the orchestrator to replace. Does not handle drains."""
 
     def __init__(self, store: Store, give_way: GiveWay = to_nobody) -> None:
         self._store = store

@@ -19,9 +19,7 @@ NodeOf = Callable[[str], Node | None]
 
 
 def is_gone(task: Task, node_of: NodeOf) -> bool:
-    """Return whether no further status can arrive for the task: it has stopped, has no node, or its
-    node was removed.
-    """
+    """Return whether the task can report nothing more: it has stopped, has no node, or its node was removed."""
     return task.state.is_stopped or not task.node_id or node_of(task.node_id) is None
 
 

@@ -65,8 +65,9 @@ class Orchestrator:
                 _log.info("orchestrator_starts_over", revision=error.revision)
 
     async def _follow(self, watch: Watch) -> None:
-        """Reconcile until the wall clock jumps. The caller then starts over, as a new leader would, to recompute all
-        timers.
+        """Reconcile until the wall clock jumps.
+
+        The caller then starts over, as a new leader would, to recompute all timers.
         """
         self._backlog = Backlog()
         self._progress = {}

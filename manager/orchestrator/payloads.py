@@ -45,9 +45,7 @@ class PayloadReaper:
 
 
 def unneeded(view: View) -> list[str]:
-    """Return the ids of old payloads that no spec, previous spec or service version uses, and of all whose owner was
-    removed.
-    """
+    """Return the ids of old payloads that no service references, and of those whose secret or config was removed."""
     kept = {payload.id for payload in view.all(PAYLOADS)}
     if not kept:
         return []

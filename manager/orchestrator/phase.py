@@ -40,9 +40,7 @@ class Phase(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """A slot's update phase, the task responsible for it, and the wall-clock time it began (`since`
-    is 0 if unknown).
-    """
+    """A slot's update phase, the task responsible for it, and when it began (wall clock; 0 if unknown)."""
 
     phase: Phase
     task_id: str = ""
@@ -53,8 +51,9 @@ class Standing:
 STEADY: Final = Standing(Phase.STEADY)
 
 PREPARING_S: Final = 3600.0
-"""Extra time for a new task that is being prepared and reports no problem. Images may be large, and the node times out
-stalled pulls itself.
+"""Extra time for a new task that is being prepared and reports no problem.
+
+Images may be large, and the node times out stalled pulls itself.
 """
 
 
@@ -124,8 +123,9 @@ def _belongs(context: ServiceContext, task: Task) -> bool:
 
 
 def _failed(context: ServiceContext, task: Task) -> bool:
-    """Return whether a task failed within the monitor period. A successful exit that needs no
-    restart is not a failure.
+    """Return whether a task failed within the monitor period.
+
+    A successful exit that needs no restart is not a failure.
     """
     spec = context.service.spec
     if not ended_by_itself(task):

@@ -18,9 +18,7 @@ from swarmpy.model.wishes import Want, Wish
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """The result of reconciling one slot: its actions, whether to follow its task changes, and when to recheck (wall
-    clock).
-    """
+    """One slot's reconcile result: actions, whether to follow its tasks, and when to recheck (wall clock)."""
 
     place: Place
     groups: tuple[PlaceActions, ...] = ()
@@ -54,9 +52,7 @@ def look_at(
 
 
 def give_up(place: Place, tasks: Sequence[Task], wish: Wish) -> Iterator[PlaceActions]:
-    """Yield actions that stop the tasks of a slot that should be EMPTY, or mark them for removal if
-    it should be GONE.
-    """
+    """Yield actions that stop the tasks of an EMPTY slot, or mark those of a GONE slot for removal."""
     for task in tasks:
         if wish.want is Want.GONE and task.desired_state is not TaskState.REMOVE:
             yield PlaceActions(place, frozenset(), (StopTask(task.id, wish.why, TaskState.REMOVE),))

@@ -98,9 +98,7 @@ class Reaper:
             self._places.add((task.service_id, task.place))  # a new task may push the oldest out of the history
 
     def _template_left(self, task: Task) -> None:
-        """Queue the service if the deleted task may have been the last user of an old version or of
-        a removed service.
-        """
+        """Queue a version cleanup if the deleted task belonged to an old version or to a removed service."""
         service = self._store.view().get(SERVICES, task.service_id)
         if service is None or task.spec_version < service.spec_version - 1:
             self._services.add(task.service_id)

@@ -17,8 +17,9 @@ _SETTLED: Final = frozenset({Phase.DONE, Phase.FAILED})
 
 
 class Rollout:
-    """An update's slots, indexed by phase. `settled_at` is when each was seen to be done or failed, by this manager's
-    clock.
+    """An update's slots, indexed by phase.
+
+    `settled_at` is when each was seen to be done or failed, by this manager's clock.
 
     Worker clocks may be wrong. Their timestamps are used only for slots that had settled before this leader first saw
     them, and are capped at the current time.

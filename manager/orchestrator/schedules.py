@@ -37,8 +37,9 @@ class Schedules:
                 _log.info("schedules_start_over", revision=error.revision)
 
     async def _follow(self, watch: Watch) -> None:
-        """Run until the wall clock jumps. Checks every job first, since a clock that was far ahead may have set its
-        next time.
+        """Run until the wall clock jumps.
+
+        Checks every job first, since a clock that was far ahead may have set its next time.
         """
         wall = WallWatcher(self._clock)
         self._next_at = {}

@@ -217,9 +217,7 @@ def _takes_tasks(node: Node) -> bool:
 
 
 def _is_checked(version: ServiceVersion | None) -> bool:
-    """Return whether readiness depends on a probe: a health check, a readiness check or the
-    automatic TCP port check.
-    """
+    """Return whether readiness depends on a probe: a health check, a readiness check or a TCP port check."""
     if version is None:
         return False
     container = version.task.container

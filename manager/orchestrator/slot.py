@@ -25,9 +25,7 @@ from swarmpy.model.states import RestartCondition, TaskState, UpdateOrder
 from swarmpy.model.task import Task
 
 HANDOVER_S: Final = 60.0
-"""How long a task on a drained node waits for its successor, and how long a successor waits beyond
-a stop grace period.
-"""
+"""How long a task on a drained node waits for its successor, and a successor waits beyond a stop grace period."""
 
 STUCK_RESTARTS: Final = 5
 """After this many restarts of its successor, a task on a drained node is stopped anyway."""
@@ -165,9 +163,7 @@ def _is_blocked_by(head: Task, task: Task) -> bool:
 
 
 def _can_take_over(context: ServiceContext, task: Task, head: Task) -> bool:
-    """Return whether to stop a task for its successor, which is either prepared or waiting for resources the task
-    holds.
-    """
+    """Return whether to stop a task because its successor is prepared, or needs resources that the task holds."""
     if head.node_id:
         return head.state >= TaskState.READY
     was_offered = head.desired_state is TaskState.READY
@@ -202,8 +198,9 @@ def _give_up_leaving(context: ServiceContext, tasks: Sequence[Task], holders: li
 def _successor(
     context: ServiceContext, tasks: Sequence[Task], holders: Sequence[Task], plan: SlotPlan
 ) -> StartTask | None:
-    """Return the action that creates the slot's next task, if one is needed. Marks the newest
-    task's exit as handled.
+    """Return the action that creates the slot's next task, if one is needed.
+
+    Marks the newest task's exit as handled.
     """
     youngest = tasks[-1]
     head = holders[-1] if holders else None
@@ -264,8 +261,7 @@ def _restarted(
 
 
 def replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: bool) -> StartTask:
-    """Return a replacement for the slot's newest task that is not a restart: the delay and counters carry over
-    unchanged.
+    """Return a replacement for the slot's newest task. Unlike a restart, it keeps the delay and counters.
 
     With `waits`, it starts only after all tasks that may still be running in the slot have stopped.
     """

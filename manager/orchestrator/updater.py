@@ -33,9 +33,7 @@ began tracking the update. This keeps updates from hanging forever.
 
 @dataclass(frozen=True, slots=True)
 class UpdatePlan:
-    """The next step of an update: slots to switch, any new status, when to recheck (wall clock), and whether it is
-    finished.
-    """
+    """An update's next step: slots to switch, any new status, when to recheck (wall clock), and if it is done."""
 
     switch: tuple[Place, ...] = ()
     status: UpdateStatus | None = None

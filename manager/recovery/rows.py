@@ -99,9 +99,7 @@ def _own(known: Node | None, founder: Founder, member_id: int, now_s: float) -> 
 
 
 def _as_unheard(node: Node) -> Node:
-    """Clear a node's boot id so that it gets a full endpoint update; its endpoints may not match
-    the recovered state.
-    """
+    """Clear a node's boot id to force a full endpoint update; its endpoints may not match the recovered state."""
     return msgspec.structs.replace(node, boot_id="")
 
 

@@ -104,8 +104,9 @@ class Circle:
         return node_id
 
     def steps(self) -> Iterator[tuple[str, str]]:
-        """Make every beneficial move, yielding its source and target node. Balances between groups first, then within
-        them.
+        """Make every beneficial move, yielding its source and target node.
+
+        Balances between groups first, then within them.
         """
         while (giver := self._givers.first()) is not None and (taker := self._takers.first()) is not None:
             if giver is taker or not taker.order_with_one_more() < giver.order:

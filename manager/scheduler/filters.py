@@ -108,9 +108,7 @@ def platform(demand: Demand, info: NodeInfo) -> Reason | None:
 
 
 def resource(demand: Demand, info: NodeInfo) -> Reason | None:
-    """Check only the resources that the task reserves, since a node that has shrunk may briefly have negative free
-    capacity.
-    """
+    """Check only the resources that the task reserves; a shrunken node may briefly have negative free capacity."""
     reserved = demand.need.reservations
     lacks = info.nano_cpus < reserved.nano_cpus > 0 or info.memory_bytes < reserved.memory_bytes > 0
     lacks = lacks or any(info.lacks(kind, amount) for kind, amount in reserved.generic.items())

@@ -56,9 +56,7 @@ def is_waiting(task: Task) -> bool:
 
 
 class _Look(NamedTuple):
-    """A cached node ranking for one `Demand`, valid while `Fleet.changes` equals `changes` and until monotonic
-    `until_s`.
-    """
+    """A cached node ranking, valid while `Fleet.changes` equals `changes` and until monotonic `until_s`."""
 
     dealer: Dealer
     demand: Demand
@@ -177,9 +175,7 @@ class Scheduler:
             self._fleet.note_failure(after, self._clock.now())
 
     async def _schedule(self, watch: Watch) -> None:
-        """Place every queued group one slice at a time, applying new commits in between so that capacity is never
-        stale.
-        """
+        """Place queued groups one slice at a time, applying new commits in between to keep capacity current."""
         while self._due or self._room_appeared:
             await self._give_way()
             self._take_all(watch)
@@ -259,9 +255,7 @@ class Scheduler:
         return look.dealer
 
     def _older(self, tasks: Iterable[Task], placement: Placement) -> dict[str, Seat]:
-        """Return the node and resources of the predecessor of each unplaced task that must wait for it to stop, by task
-        id.
-        """
+        """Return, by task id, the node and resources of the predecessor that each unplaced task waits for."""
         found: dict[str, Seat] = {}
         for task in tasks:
             if task.desired_state is not TaskState.READY or task.id in placement.nodes:
@@ -356,9 +350,7 @@ def _chunks(items: Sequence[Item]) -> list[Sequence[Item]]:
 
 
 def _may_help(change: Change[Node]) -> bool:
-    """Return whether a node change may free capacity for a pending task, or end a wait for that
-    node's tasks to stop.
-    """
+    """Return whether a node change may free capacity, or end a pending task's wait for that node's tasks to stop."""
     before, after = change.before, change.after
     if before is None or after is None:
         return True
@@ -368,9 +360,7 @@ def _may_help(change: Change[Node]) -> bool:
 
 
 def _assigner(nodes: Mapping[str, str], affinities: Mapping[str, Affinity]) -> Callable[[Transaction], list[str]]:
-    """Return a transaction function that assigns the tasks and returns the ids of those that can no
-    longer be assigned.
-    """
+    """Return a transaction function that assigns the tasks and returns the ids of those it had to skip."""
 
     def change(tx: Transaction) -> list[str]:
         skipped = []

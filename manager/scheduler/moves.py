@@ -109,9 +109,7 @@ def _has_successor(view: View, task: Task) -> bool:
 
 
 def _movable(tasks: Iterable[Task], nodes: Mapping[str, NodeInfo]) -> dict[str, list[Task]]:
-    """Return the tasks that can be moved, by node: those that are running and are the only wanted
-    task in their slot.
-    """
+    """Return the movable tasks by node: those that are running and are the only wanted task in their slot."""
     wanted = [task for task in tasks if task.is_wanted]
     held = Counter(task.slot for task in wanted)
     found: defaultdict[str, list[Task]] = defaultdict(list)

@@ -70,8 +70,9 @@ class NodeInfo:
         return any(held[:2] == wanted[:2] and addresses_meet(held[2], wanted[2]) for held in self.host_ports)
 
     def lacks(self, kind: str, amount: int) -> bool:
-        """Return whether the node is short of a generic resource. An amount of 0 only requires that the node has the
-        resource.
+        """Return whether the node is short of a generic resource.
+
+        An amount of 0 only requires that the node has the resource.
         """
         return self.generic[kind] < amount if amount else not self.node.description.resources.generic.get(kind)
 

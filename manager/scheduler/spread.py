@@ -53,8 +53,9 @@ class Place:
 
 
 class Group:
-    """Nodes or subgroups that receive tasks in rank order. Full members get none, but their tasks count toward the
-    load.
+    """Nodes or subgroups that receive tasks in rank order.
+
+    Full members get none, but their tasks count toward the load.
     """
 
     def __init__(self, name: str, choices: Iterable[Choice]) -> None:

@@ -88,9 +88,7 @@ class Overlay:
         return [row for row in rows if row is not None]
 
     def write(self, table: Table[T], row_id: str, row: T | None, revision: int) -> int | None:
-        """Add a pending row, or a deletion if `row` is None; return the revision of any pending
-        write that it shadows.
-        """
+        """Add a pending row, or a deletion if `row` is None; return the revision of any write that it shadows."""
         layer = self._layers.get(table)
         if layer is None:
             layer = self._layers[table] = _Layer(table)
@@ -102,9 +100,7 @@ class Overlay:
         return covered
 
     def uncover(self, keys: Iterable[Key], revision: int) -> None:
-        """Drop the pending writes of an applied or undone revision, except those that later
-        revisions have overwritten.
-        """
+        """Drop the pending writes of an applied or undone revision, unless later revisions overwrote them."""
         for table, row_id in keys:
             layer = self._layers.get(table)
             if layer is not None and layer.shadow.get(row_id) == revision:

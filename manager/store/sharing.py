@@ -30,8 +30,9 @@ class Sharing:
         ]
 
     def share(self, rows: Sequence[Any]) -> None:
-        """Intern the fields of rows in place. The rows must not be referenced elsewhere yet; their
-        values stay equal.
+        """Intern the fields of rows in place.
+
+        The rows must not be referenced elsewhere yet; their values stay equal.
         """
         # Iterating field by field is three times as fast as row by row.
         for field, get in self._texts:

@@ -1,5 +1,6 @@
-"""The store's schema: one typed constant per table, with its indexes. Table numbers appear in the log and are never
-reused.
+"""The store's schema: one typed constant per table, with its indexes.
+
+Table numbers appear in the log and are never reused.
 """
 
 from __future__ import annotations
