@@ -1,6 +1,5 @@
-"""What the cluster stores and talks about, as frozen structs.
+"""The cluster's data model, as frozen structs.
 
-Owns the shape of every object and the rules it must keep (`validate`). Reads and writes nothing: the
-model does no I/O, has no clock and makes no ids. Everything here is shared by reference and never
-changed in place; a change makes a new struct (`msgspec.structs.replace`).
+Defines the fields of every object and its validation rules (`validate`). The model does no I/O, reads no clock and
+generates no ids. Structs are shared by reference and never mutated; use `msgspec.structs.replace` to change one.
 """

@@ -1,4 +1,4 @@
-"""A single container of a node that is on networks of the cluster: managers know of it just this much."""
+"""The managers' record of a standalone container that is attached to cluster networks."""
 
 from __future__ import annotations
 
@@ -8,10 +8,13 @@ from swarmpy.model.spec import NetworkAttachment
 
 
 class ContainerAttachment(Model, frozen=True):
-    """Writers: `addresses` and `problem`, why one lacks, the allocator; the rest the API, by the node's word.
+    """A standalone container's attachment to cluster networks.
 
-    `id` and `name` are the container's; on its networks it is found by both, and by its aliases, while it is `running`.
-    Its addresses are its own for as long as it is there, started or not.
+    `id` and `name` are the container's. Both, and its aliases, resolve on its networks while it is `running`. It keeps
+    its addresses for as long as it exists, even when stopped.
+
+    The allocator writes `addresses` and `problem` (why an address is missing). The API writes the other fields as the
+    node reports them.
     """
 
     id: str
@@ -26,7 +29,7 @@ class ContainerAttachment(Model, frozen=True):
 
     @property
     def is_allocated(self) -> bool:
-        """Whether it has an address on each of its networks, the one that was chosen, and on no other."""
+        """Whether it has one address on each of its networks and no others, and every requested address was granted."""
         return [one.network_id for one in self.addresses] == [one.target for one in self.networks] and all(
             joined.address in ("", one.address) for joined, one in zip(self.networks, self.addresses, strict=True)
         )

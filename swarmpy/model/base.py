@@ -1,7 +1,7 @@
-"""What every struct of the model is: frozen, keyword-only, untracked by the garbage collector.
+"""The base class of all model structs: frozen, keyword-only and not tracked by the garbage collector.
 
-Modules with the structs that every process decodes have no `from __future__ import annotations`: msgspec would compile
-the text of each annotation anew, in each process.
+Modules with structs that every process decodes omit `from __future__ import annotations`, because msgspec would
+otherwise compile every annotation string in each process.
 """
 
 from __future__ import annotations

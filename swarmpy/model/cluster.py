@@ -1,4 +1,4 @@
-"""The cluster itself: one row that holds its settings, its root certificate and its join tokens."""
+"""The cluster object, a single row with the cluster's settings, root certificate and join tokens."""
 
 from typing import Final
 
@@ -9,7 +9,7 @@ DEFAULT_ADDR_POOL: Final = "10.0.0.0/8"
 
 
 class NextRoot(Model, frozen=True):
-    """A root that takes the present one's place once every node has a certificate of it; the fields are as there."""
+    """The root CA that replaces the current one once it has issued every node a certificate. See `RootCA`."""
 
     cert_pem: str = ""
     key_pem: str = ""
@@ -18,11 +18,10 @@ class NextRoot(Model, frozen=True):
 
 
 class RootCA(Model, frozen=True):
-    """The root certificate that nodes trust, and its key, PEM. Only managers ever see the key.
+    """The root CA certificate that nodes trust, and its key, in PEM. Only managers see the key.
 
-    `cross_pem` certifies this root by the one before it, for nodes that still trust that one. While there is a `next`
-    root, it is that one which nodes get certificates of. `rotations` counts the roots that the cluster made itself
-    after its first one.
+    `cross_pem` is this root cross-signed by the previous one, for nodes that still trust that one. During a rotation,
+    `next` issues node certificates. `rotations` counts the roots that the cluster generated after its first.
     """
 
     cert_pem: str = ""
@@ -41,13 +40,14 @@ class JoinTokens(Model, frozen=True):
 
 
 class ClusterSpec(Model, frozen=True):
-    """The cluster's settings. `remove_dead_managers_after_s` 0: never. Nodes that have joined or come back are given
-    tasks of others once they have been there for `rebalance_after_s`; 0: never.
+    """The cluster's settings.
 
-    Networks without a subnet of their own get one of `default_addr_mask` bits out of `default_addr_pools` (none:
-    `DEFAULT_ADDR_POOL`). Nodes tunnel what tasks say to each other by the UDP port `data_path_port`; 0: the usual
-    one. These are decided when the cluster begins. With `autolock` managers that are started anew need
-    the cluster's unlock key.
+    Nodes that have joined or returned receive tasks from other nodes after `rebalance_after_s`. A value of 0 disables
+    this, as it does for `remove_dead_managers_after_s`. With `autolock`, a restarted manager needs the unlock key.
+
+    Networks without a subnet get one of `default_addr_mask` bits from `default_addr_pools` (empty:
+    `DEFAULT_ADDR_POOL`). Overlay traffic uses the UDP port `data_path_port` (0: the default). These three are fixed
+    when the cluster is created.
     """
 
     name: str = "default"
@@ -66,14 +66,17 @@ class ClusterSpec(Model, frozen=True):
 
 
 class Cluster(Model, frozen=True):
-    """Writer: the API; `feature_level` and `next_raft_id` the leader's `members` loop and joining; `network_keys` the
-    leader's `network keys` loop; the end of a rotation, of the root or the unlock key, its `rotations` loop.
+    """The stored cluster object.
 
-    `feature_level` is the lowest of the managers: nothing above it is ever written. `next_raft_id` is the member id
-    that the next manager gets. `data_key` seals what secrets hold; there is one from the first secret on, and only
-    managers ever see it. `network_keys` are there from the first encrypted network on; only nodes with tasks on such
-    networks are told them. `unlock_key` locks what managers have on disk while the spec asks for it;
-    `former_unlock_keys`, oldest first, are kept for managers that have not heard of it yet.
+    `feature_level` is the lowest level among the managers; nothing that needs a higher one is written. `next_raft_id`
+    is the Raft member id for the next manager. `data_key` encrypts secret data; it is created with the first secret and
+    only managers see it. `network_keys` are created with the first encrypted network and sent only to nodes with tasks
+    on such networks. `unlock_key` encrypts the managers' data on disk while autolock is on; `former_unlock_keys`,
+    oldest first, are kept for managers that do not have it yet.
+
+    The API writes all fields, with these exceptions. The leader's `members` loop and the join handler write
+    `feature_level` and `next_raft_id`, its `network keys` loop writes `network_keys`, and its `rotations` loop
+    completes rotations of the root CA and the unlock key.
     """
 
     id: str

@@ -1,4 +1,4 @@
-"""A config: a named piece of data that the cluster keeps, in versions."""
+"""Configs: named, versioned data that the cluster stores for tasks."""
 
 from typing import Final
 
@@ -6,15 +6,15 @@ from swarmpy.model.base import Model
 from swarmpy.model.payloads import payload_id
 
 TEMPLATES: Final = "golang"
-"""The one template driver."""
+"""The only supported template driver."""
 
 MAX_CONFIG_BYTES: Final = 1000 * 1024
 
 
 class ConfigSpec(Model, frozen=True):
-    """What the user decides about a config; `data` is any bytes, at most `MAX_CONFIG_BYTES`.
+    """The user-defined part of a config. `data` is arbitrary bytes, at most `MAX_CONFIG_BYTES`.
 
-    With a `template_driver`, `TEMPLATES`, each task gets them with its own values for the placeholders.
+    If `template_driver` is `TEMPLATES`, placeholders in the data are expanded for each task.
     """
 
     name: str = ""
@@ -24,7 +24,7 @@ class ConfigSpec(Model, frozen=True):
 
 
 class Config(Model, frozen=True):
-    """Writer: the API. `number` counts the versions of its data from 1; the spec has the present one."""
+    """A stored config, written by the API. `number` is the data's current version, counted from 1."""
 
     id: str
     spec: ConfigSpec = ConfigSpec()
@@ -39,5 +39,5 @@ class Config(Model, frozen=True):
 
     @property
     def payload(self) -> str:
-        """The id of the present version of its data."""
+        """The id of the current version of its data."""
         return payload_id(self.id, self.number)

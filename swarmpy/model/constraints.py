@@ -1,4 +1,4 @@
-"""Placement constraints, such as `key == value`, and preferences, over what is known of a node. Pure."""
+"""Parsing and matching of placement constraints (`key == value`) and spread preferences."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarmpy.model.states import word
 KEYS: Final = ("node.id", "node.hostname", "node.ip", "node.role", "node.platform.os", "node.platform.arch")
 LABEL_PREFIXES: Final = ("node.labels.", "engine.labels.")
 SERVICE: Final = "service"
-"""The key for tasks of other services on the same node."""
+"""The constraint key that matches on other services with tasks on the same node."""
 
 _FORM: Final = re.compile(r"\s*([^\s=!<>]+)\s*(==|!=|<=|>=|<|>)\s*+((?:.*\S)?)(?:(?<=\S)\s+)?")
 _VALUE: Final = re.compile(r"[A-Za-z0-9:\-_\s.*()?+\[\]\\^$|/@]+")
@@ -36,16 +36,16 @@ _TOLD: Final[Mapping[str, Callable[[Node], str]]] = {
     "node.platform.os": lambda node: node.description.platform.os,
     "node.platform.arch": lambda node: node.description.platform.arch,
 }
-"""What a node says for the keys that are no labels. Thousands of nodes are asked for each service that is placed."""
+"""Getters for the keys that are not labels. They must be fast: placing a service checks thousands of nodes."""
 
 
 Wildcards = tuple[tuple[str, ...], ...]
-"""The alternatives of a value, each as the case-folded pieces between its asterisks."""
+"""A parsed wildcard value: its `|` alternatives, each case-folded and split at `*`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Constraint:
-    """One condition. Values compare without regard to case, or as numbers; `a|b*` is `a`, or what begins with `b`."""
+    """A placement constraint. Values compare case-insensitively or as numbers; `a|b*` matches `a` or the prefix `b`."""
 
     key: str
     sign: str
@@ -55,13 +55,13 @@ class Constraint:
 
     @property
     def is_of_swarm(self) -> bool:
-        """Whether Docker Swarm and earlier releases would take it for the same."""
+        """Whether Docker Swarm and earlier releases would interpret the constraint the same way."""
         return self.pattern is None and self.sign not in _COMPARED and self.key != SERVICE
 
     def holds(self, text: str) -> bool:
-        """Tell whether a value is one of those that are meant, whether they are wanted or not.
+        """Return whether `text` matches the constraint's value, ignoring the operator.
 
-        One that is written the same is meant, whatever else the value stands for: a label may have a `*` in it.
+        A literal match always counts, because a label may itself contain `*`.
         """
         folded = text.casefold()
         if folded == self.value.casefold():
@@ -74,10 +74,10 @@ class Constraint:
 
 @lru_cache(4096)
 def parse(text: str) -> Constraint:
-    """Return the constraint that `text` says.
+    """Parse a placement constraint.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT: not of the form, an unknown key, or an address or number that is none.
+        SwarmError: INVALID_ARGUMENT for bad syntax, an unknown key, or an invalid address or number.
     """
     match = _FORM.fullmatch(text)
     if match is None:
@@ -99,7 +99,7 @@ def parse(text: str) -> Constraint:
 
 
 def _pattern(value: str) -> Wildcards | None:
-    """Return what a value with `*` or `|` stands for; a backslash before one of them takes its meaning away."""
+    """Parse a value with `*` or `|` wildcards, which a backslash escapes. Return None for a plain value."""
     tokens = re.split(r"(\\[*|\\]|[*|])", value.casefold())
     if len(tokens) == 1:
         return None
@@ -138,13 +138,13 @@ def _number(text: str) -> float | None:
 
 
 def spelled(text: str) -> str:
-    """Return a constraint with its key in the letters that all releases know; what is none stays as it is."""
+    """Return a constraint with its key in the canonical case that all releases accept. Invalid text is unchanged."""
     match = _FORM.fullmatch(text)
     return text if match is None else text.replace(match[1], _known(match[1]), 1)
 
 
 def _known(key: str) -> str:
-    """Return a key in the letters that `KEYS` and `LABEL_PREFIXES` have; people write `node.Labels.zone`, too."""
+    """Normalize a key's case to that of `KEYS` and `LABEL_PREFIXES`; users also write `node.Labels.zone`."""
     for prefix in LABEL_PREFIXES:
         if key.lower().startswith(prefix):
             return prefix + key[len(prefix) :]
@@ -152,9 +152,9 @@ def _known(key: str) -> str:
 
 
 def matches(constraint: Constraint, node: Node) -> bool:
-    """Tell whether a node meets the constraint by itself. A label that it does not have equals nothing.
+    """Return whether a node satisfies the constraint. A missing label equals no value.
 
-    What tasks of other services are there is for who places tasks: see `SERVICE`.
+    `SERVICE` constraints always pass here; the scheduler evaluates them.
     """
     if constraint.key == SERVICE:
         return True
@@ -169,7 +169,7 @@ def matches(constraint: Constraint, node: Node) -> bool:
 
 
 def with_services(text: str, named: Callable[[str], str]) -> str:
-    """Return a constraint with the services that it is about renamed; another one stays as it is."""
+    """Map the service names in a `SERVICE` constraint through `named`. Other constraints are unchanged."""
     match = _FORM.fullmatch(text)
     if match is None or match[1] != SERVICE:
         return text
@@ -177,7 +177,7 @@ def with_services(text: str, named: Callable[[str], str]) -> str:
 
 
 def value_of(key: str, node: Node) -> str | None:
-    """Return what a node has for a key; None for a label that it has not."""
+    """Return a node's value for a constraint key, or None for a missing label."""
     told = _TOLD.get(key)
     if told is not None:
         return told(node)
@@ -188,11 +188,11 @@ def value_of(key: str, node: Node) -> str | None:
 
 
 EACH_NODE: Final = ("node.id", "node.hostname")
-"""What tasks are spread over without being told."""
+"""Spread keys that need no preference, because tasks are spread across nodes by default."""
 
 
 def spread_key(text: str) -> str:
-    """Return the label that a preference such as `spread=node.labels.zone` spreads tasks over; empty for EACH_NODE.
+    """Return the label key of a preference such as `spread=node.labels.zone`, or "" for a key in `EACH_NODE`.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -207,9 +207,9 @@ def spread_key(text: str) -> str:
 
 
 def stored_preference(text: str) -> str:
-    """Return a preference as it is stored; empty for one that Docker's scheduler passes over.
+    """Normalize a preference for storage. Return "" for one that Docker's scheduler ignores.
 
-    Files and programs have such as `spread=node.role`.
+    Existing Compose files and API clients do use such preferences, for example `spread=node.role`.
     """
     try:
         key = spread_key(text)
@@ -219,7 +219,7 @@ def stored_preference(text: str) -> str:
 
 
 def _suggestion(key: str) -> str:
-    import difflib  # for who mistypes only
+    import difflib  # only needed after a typo
 
     known = [*KEYS, SERVICE, *(f"{prefix}NAME" for prefix in LABEL_PREFIXES)]
     close = difflib.get_close_matches(key[:100], known, n=1, cutoff=0.6)

@@ -1,4 +1,4 @@
-"""A container that a user started on one node: what was asked for, and what has become of it."""
+"""Configuration and state of standalone containers, which a user starts on one node."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarmpy.model.spec import Healthcheck, Mount, NetworkAttachment, TaskSpec
 
 
 class ContainerStatus(enum.IntEnum):
-    """Docker's words for what a container does. RESTARTING: it has ended and waits for its next run."""
+    """Docker's container states. RESTARTING means that the container has exited and is waiting to be restarted."""
 
     CREATED = 0
     RUNNING = 1
@@ -25,11 +25,11 @@ class ContainerStatus(enum.IntEnum):
 
 
 GOES_ON: Final = (ContainerStatus.RUNNING, ContainerStatus.PAUSED, ContainerStatus.RESTARTING)
-"""Of these Docker says that they run: they are listed, and removed by force alone."""
+"""States that Docker treats as running: such containers are listed by default and need force to be removed."""
 
 
 class HealthState(enum.IntEnum):
-    """What the health check says; NONE where there is none, or nothing runs."""
+    """A container's health status. NONE if it has no health check or is not running."""
 
     NONE = 0
     STARTING = 1
@@ -38,7 +38,7 @@ class HealthState(enum.IntEnum):
 
 
 class RestartKind(enum.IntEnum):
-    """When a container that has ended runs again."""
+    """Docker's container restart policies."""
 
     NO = 0
     ON_FAILURE = 1
@@ -47,17 +47,17 @@ class RestartKind(enum.IntEnum):
 
 
 class RestartRule(Model, frozen=True):
-    """`most` is the number of restarts in a row after failures, 0 for no limit; it means something for ON_FAILURE."""
+    """A container's restart policy. `most` limits consecutive restarts for ON_FAILURE; 0 is unlimited."""
 
     kind: RestartKind = RestartKind.NO
     most: int = 0
 
 
 class PortBinding(Model, frozen=True):
-    """A port of this machine that leads to a container's port.
+    """A host port that is forwarded to a container port.
 
-    `address` empty is every address of the machine; `port` 0 is a free one of the node's choice. With `last` it is one
-    that is free when the container starts, from `port` to that.
+    An empty `address` means all host addresses, and `port` 0 lets the node pick a free port. If `last` is set, a free
+    port between `port` and `last` is picked when the container starts.
     """
 
     target: int
@@ -68,7 +68,7 @@ class PortBinding(Model, frozen=True):
 
 
 class ContainerNetwork(Model, frozen=True):
-    """A network of the cluster that a container is on, its address there, and what it is called beside its name."""
+    """A container's address and aliases on a cluster network."""
 
     id: str
     name: str = ""
@@ -79,9 +79,9 @@ class ContainerNetwork(Model, frozen=True):
 
 
 class Inherited(Model, frozen=True):
-    """What the image of a container says, which holds where its user says nothing.
+    """Defaults from a container's image, which apply unless the user overrides them.
 
-    `ports` are such as `80/tcp`; `volumes` are directories.
+    `ports` have the form `80/tcp`; `volumes` are directory paths.
     """
 
     entrypoint: tuple[str, ...] = ()
@@ -97,11 +97,11 @@ class Inherited(Model, frozen=True):
 
 
 class Fitting(Model, frozen=True):
-    """How a single container fits into its node, beyond what services can say. What is 0 or empty is as usual.
+    """Host config options that only standalone containers have. 0 or empty selects the default.
 
-    `cpus` and `memory_nodes` are lists such as `0-2,4`. `swap_bytes` is memory and swap together, -1 for no limit.
-    `pid_of` and `ipc_of` are containers whose processes and shared memory it has for its own.
-    `terminal_width` and `terminal_height` are the initial size of its terminal, in cells.
+    `cpus` and `memory_nodes` are lists such as `0-2,4`. `swap_bytes` is memory plus swap, -1 for no limit. `pid_of` and
+    `ipc_of` name the containers whose PID and IPC namespaces it joins. `terminal_width` and `terminal_height` are the
+    initial terminal size, in cells.
     """
 
     cpu_shares: int = 0
@@ -123,15 +123,15 @@ USUAL: Final = Fitting()
 
 
 class ContainerConfig(Model, frozen=True):
-    """What the user asked for. `publish_all` binds each port that the image exposes to a free one.
+    """The user's configuration of a container. `publish_all` binds every exposed port to a free host port.
 
-    `open_stdin` keeps a standard input for who attaches; with `stdin_once` it ends with the first who did. `given` is
-    the JSON with which a client of the Docker Engine API asked for the container, empty for others: it is given back as
-    it came, with what means nothing here.
+    `open_stdin` keeps stdin open for attached clients; with `stdin_once` it closes when the first one detaches. `given`
+    is the original JSON of a Docker Engine API create request, and otherwise empty. It is returned verbatim, including
+    unsupported fields.
 
     `volumes_from` are `CONTAINER[:ro|:rw]`, whose mounts the node adds to the container's. `declared_volumes` are the
-    paths of the mounts given as `-v /path`, which give way to those, as an image's VOLUME does. `volume_driver` is the
-    driver of the image's volumes, and `volume_labels` go on all anonymous volumes.
+    paths given as `-v /path`; like an image's VOLUME, they are overridden by `volumes_from`. `volume_driver` is the
+    driver of the image's volumes, and `volume_labels` are set on all anonymous volumes.
     """
 
     task: TaskSpec
@@ -149,13 +149,13 @@ class ContainerConfig(Model, frozen=True):
     volume_labels: dict[str, str] = {}
 
     def beside(self, container_id: str) -> ContainerConfig:
-        """Return what is asked for, in the network of this container."""
+        """Return a copy of the config that joins the network namespace of the given container."""
         joined = (NetworkAttachment(target=f"{CONTAINER}{container_id}"),)
         return msgspec.structs.replace(self, task=msgspec.structs.replace(self.task, networks=joined))
 
 
 class CheckResult(Model, frozen=True):
-    """One answer to a health check, with wall times in seconds; `exit_code` is -1 where there was none in time."""
+    """The result of one health check. Times are Unix timestamps; `exit_code` is -1 after a timeout."""
 
     started_at: float
     ended_at: float
@@ -164,10 +164,10 @@ class CheckResult(Model, frozen=True):
 
 
 class ContainerState(Model, frozen=True):
-    """What a container does. Times are wall seconds, 0 before they are known.
+    """A container's runtime state. Times are Unix timestamps, 0 until known.
 
-    `exit_code` is 128 + n after signal n; None until it has ended once. `checks` are the last answers to the health
-    check, and `failed_checks` are those in a row that count against it.
+    `exit_code` is 128 + n after signal n, and None until the first exit. `checks` are the latest health check results;
+    `failed_checks` counts the consecutive failures toward becoming unhealthy.
     """
 
     status: ContainerStatus = ContainerStatus.CREATED
@@ -184,17 +184,18 @@ class ContainerState(Model, frozen=True):
 
     @property
     def is_over(self) -> bool:
-        """Whether nothing runs, and nothing will by itself."""
+        """Whether the container is stopped and will not restart by itself."""
         return self.status in (ContainerStatus.CREATED, ContainerStatus.EXITED)
 
 
 class Container(Model, frozen=True):
-    """A container of a node. `service_id` and `service` are those of a service's task, empty for one of a user.
+    """A container on a node. `service_id` and `service` are set only if it runs a service's task.
 
-    `image_id` is the digest of the image's configuration. `command` is what runs, the image's defaults filled in;
-    `ports` are the bindings in force; `address` is where the node reaches it, and `gateway` where it reaches the node;
-    `networks` are those of the cluster. `mounts` are those of the image, too; volumes without a name have the node's.
-    `written_bytes` is None unless it was asked for. `hostname` is the name inside it, empty before its first start.
+    `image_id` is the digest of the image config. `command` is the effective command, with the image's defaults applied,
+    and `ports` are the active bindings. `address` is the container's IP address as seen from the node, and `gateway`
+    the node's as seen from the container. `networks` lists cluster networks. `mounts` includes the image's volumes, and
+    anonymous volumes have their generated names. `written_bytes` is None unless requested. `hostname` is empty before
+    the first start.
     """
 
     id: str
@@ -219,5 +220,5 @@ class Container(Model, frozen=True):
 
     @property
     def is_left_over(self) -> bool:
-        """Whether nothing runs, and neither will by itself nor by a service that has yet to start it."""
+        """Whether the container is stopped for good: it will not restart, and no service is about to start it."""
         return self.state.is_over and (not self.service_id or bool(self.state.finished_at))

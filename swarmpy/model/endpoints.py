@@ -1,6 +1,6 @@
-"""What every node's data plane is told: services, their ports, and the backends that may serve them.
+"""Service discovery data for each node's data plane: services, their ports and their backends.
 
-Derived by the leader's dispatcher from stored objects, and stored nowhere itself. An update is encoded once
+The leader's dispatcher derives it from stored objects; it is not stored itself. An update is encoded once
 (MessagePack), passes through each worker as opaque bytes, and is decoded only by the data planes.
 """
 
@@ -23,25 +23,25 @@ class Transport(enum.IntEnum):
 
 
 class AppProtocol(enum.IntEnum):
-    """How the balancer treats a connection: as bytes, or as HTTP/1.1 messages with known ends."""
+    """Whether the load balancer proxies a connection as a byte stream or as HTTP/1.1 messages."""
 
     TCP = 0
     HTTP = 1
 
 
 class PublishMode(enum.IntEnum):
-    """Where a port is published: on every node through the balancer, or on the task's node only."""
+    """Where a port is published: on every node through the load balancer, or only on the task's node."""
 
     INGRESS = 0
     HOST = 1
 
 
 class ServicePort(Model, frozen=True):
-    """One port of a service that the balancer serves.
+    """A service port that the load balancer serves.
 
-    `published` is the port on every node, 0 if the port is reachable through the VIP only. It is on `address`, where a
-    node has that; without one it is on the node's data address. `proxy_protocol` is the version of the PROXY header
-    that tells the task the client's address, 0 for none.
+    `published` is the port on every node, or 0 if the port is reachable only through the VIP. It is bound to `address`
+    on the nodes that have that address, and by default to the node's data address. `proxy_protocol` is the version of
+    the PROXY header that passes the client's address to the task, 0 for none.
     """
 
     target: int
@@ -58,18 +58,18 @@ EVERY_ADDRESS: Final = "0.0.0.0"
 
 
 HELD_PORT: Final = "another task here still has it"
-"""Ends the reason of a task that waits for a port in mode host: it gets the port once that other task has ended."""
+"""Suffix of the reason reported by a task that waits for another task to release a host-mode port."""
 
 
 def addresses_meet(one: str, other: str) -> bool:
-    """Tell whether one port cannot be published on both: no address given is each node's data address, so any."""
+    """Return whether two bind addresses conflict. An empty one, the node's data address, may conflict with any."""
     return one == other or not {"", EVERY_ADDRESS}.isdisjoint((one, other))
 
 
 def services_clash(one: ServicePort, other: ServicePort) -> bool:
-    """Tell whether two services cannot both publish what they want to.
+    """Return whether the published ports of two services conflict.
 
-    In mode host they can, number by number: their tasks are on different nodes then.
+    Two host-mode ports never conflict, because their tasks are placed on different nodes.
     """
     return (
         0 < one.published == other.published
@@ -97,7 +97,7 @@ class PortHistory(Model, frozen=True):
 
 
 class HostPort(Model, frozen=True):
-    """Where a task listens for one target port: `port` on `address`, or on its node's data address if that is empty."""
+    """The host `port` and `address` for one of a task's target ports. An empty address is the node's data address."""
 
     target: int
     port: int
@@ -109,23 +109,23 @@ class HostPort(Model, frozen=True):
         return TargetPort(self.target, self.transport)
 
     def reached_at(self, data_addr: str) -> str:
-        """Return an address at which the task is reached from its own node, whose data address is given."""
+        """Return the address at which the task's own node reaches this port, given the node's data address."""
         return data_addr if self.address in ("", EVERY_ADDRESS) else self.address
 
 
 def published_on_node(held: Iterable[HostPort], ports: Iterable[ServicePort]) -> tuple[HostPort, ...]:
-    """Return those of a task's ports that its service publishes in mode host, so that anybody may use them.
+    """Return the task's ports that its service publishes in host mode, which are open to any client.
 
-    By the others the cluster's nodes reach it.
+    The remaining ports are only for traffic from cluster nodes.
     """
     published = {(port.target, port.transport) for port in ports if port.mode is PublishMode.HOST}
     return tuple(port for port in held if (port.target, port.transport) in published)
 
 
 class ServiceNetwork(Model, frozen=True):
-    """A network that a service is on. `vip` is its virtual address there, empty with round-robin names.
+    """A service's attachment to a network. `vip` is its virtual IP there, empty with DNS round-robin.
 
-    On this network, and there only, the `aliases` are names of the service like its own.
+    The `aliases` resolve to the service on this network only.
     """
 
     network_id: str
@@ -134,11 +134,11 @@ class ServiceNetwork(Model, frozen=True):
 
 
 class ServiceEndpoint(Model, frozen=True):
-    """A service as names and listeners see it.
+    """A service as seen by DNS and the load balancer's listeners.
 
-    `vip_index` (1..65534) is cluster-wide; each node renders it in its own loopback /16.
-    `stack` is the stack's name or empty: `<short>.<stack>.swarm` names the service too.
-    Tasks on a network find the services that have it in `networks`; tasks on none find them by `vip_index`.
+    `vip_index` (1..65534) is cluster-wide; each node maps it into its own loopback /16. If `stack` is set,
+    `<short>.<stack>.swarm` also resolves to the service. Tasks on a network discover the services that list it in
+    `networks`; tasks without a network use `vip_index`.
     """
 
     service_id: str
@@ -151,9 +151,9 @@ class ServiceEndpoint(Model, frozen=True):
 
 
 class Backend(Model, frozen=True):
-    """A task that names resolve to (`Task.is_discoverable`). `address` is its node's data address.
+    """A task that service names resolve to (`Task.is_discoverable`). `address` is its node's data address.
 
-    It has not listened on its `closed_ports` yet. It is `starting` for as long as that keeps it from being ready.
+    The task has not listened on its `closed_ports` yet. `starting` is true while that keeps it from being ready.
     """
 
     task_id: str
@@ -176,10 +176,10 @@ def backends_for(backends: Sequence[Backend], port: TargetPort) -> list[Backend]
 
 
 class Neighbour(Model, frozen=True):
-    """A task that has addresses on networks, from being assigned to a node until it is known to have stopped.
+    """A task's addresses on cluster networks, from its assignment to a node until it is known to have stopped.
 
-    `node_addr` is its node's data address. Whether it may be given connections is said by its `Backend`.
-    `hostname` is what its service's spec has it call itself, if anything: a name of this task on its networks.
+    `node_addr` is its node's data address. Its `Backend` determines whether it receives connections. `hostname` is the
+    host name from the service spec, if any, and resolves to this task on its networks.
     """
 
     task_id: str
@@ -192,23 +192,22 @@ class Neighbour(Model, frozen=True):
 
 
 class NodeAddress(Model, frozen=True):
-    """A node's data address: where it is, and where its connections to other nodes' tasks come from."""
+    """A node's data address, which is also the source of its connections to tasks on other nodes."""
 
     node_id: str
     address: str
 
 
 class EndpointsUpdate(Model, frozen=True):
-    """A change of the endpoints, up to and including store revision `revision`.
+    """An endpoint update that covers all changes up to and including store revision `revision`.
 
-    With `complete` the update replaces everything known; without it, `services`, `backends`, `networks`, `neighbours`
-    and `nodes` are added or replaced by id (backends and neighbours: their task's), and the removed ids are withdrawn.
-    Withdrawing a service withdraws its backends; neighbours stay, also those on a network that is withdrawn. A complete
-    update without nodes is an earlier release's, which does not tell them.
-    Updates arrive in rising order of `revision`.
+    A `complete` update replaces all state. Otherwise `services`, `backends`, `networks`, `neighbours` and `nodes` are
+    added or replaced by id (the task id for backends and neighbours), and the `removed_*` ids are deleted. Removing a
+    service removes its backends. Neighbours remain, even on a removed network. A complete update without nodes comes
+    from an earlier release, which does not send them. Updates arrive in increasing order of `revision`.
 
-    `starting_backends` are sent apart from `backends` so that data planes of earlier releases, which would treat them
-    as ready, ignore them.
+    `starting_backends` are sent separately from `backends` so that data planes of earlier releases, which would treat
+    them as ready, ignore them.
     """
 
     revision: int
@@ -235,5 +234,5 @@ ENCODER: Final = msgspec.msgpack.Encoder()
 
 @cache
 def decoder() -> msgspec.msgpack.Decoder[EndpointsUpdate]:
-    """Return what reads an update; most who know of endpoints never do."""
+    """Return the update decoder. It is created lazily because most importers never decode an update."""
     return msgspec.msgpack.Decoder(EndpointsUpdate)

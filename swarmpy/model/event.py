@@ -1,4 +1,4 @@
-"""Something that happened on a node, as its users follow it."""
+"""Events that a node reports to its users."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from swarmpy.model.base import Model
 
 
 class NodeEvent(Model, frozen=True):
-    """`kind` is what it happened to, such as `container`; `at` is in wall seconds."""
+    """An event. `kind` is the object type, such as `container`; `at` is a Unix timestamp."""
 
     kind: str
     action: str

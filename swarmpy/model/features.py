@@ -1,4 +1,7 @@
-"""What a release can store. A cluster's level is the lowest of its managers, and rises once all have a newer one."""
+"""Feature levels, which gate what may be stored while managers run different releases.
+
+A cluster's level is the lowest among its managers, so it rises once all of them are upgraded.
+"""
 
 from __future__ import annotations
 
@@ -8,108 +11,107 @@ from typing import Final
 from swarmpy.errors import invalid
 
 LEVEL: Final = 7
-"""What this release can do."""
+"""The feature level of this release."""
 
 CONFIGS: Final = 2
-"""The level from which on configs may be stored."""
+"""Minimum feature level for configs."""
 
 NETWORKS: Final = 3
-"""The level from which on networks may be stored, and services that join them."""
+"""Minimum feature level for networks and for services that join them."""
 
 PORTS: Final = 4
-"""The level from which on ports may be published otherwise than by TCP on every node's data address."""
+"""Minimum feature level for published ports other than plain TCP on every node's data address."""
 
 HOST_PORTS: Final = 6
-"""The level from which on services may be stored whose tasks have several ports of their node for one target."""
+"""Minimum feature level for services with several host-mode ports for one target port."""
 
 CREDENTIALS: Final = 4
-"""The level from which on services may be stored with credentials for their image's registry."""
+"""Minimum feature level for services with registry credentials."""
 
 ATTACHMENTS: Final = 5
-"""The level from which on single containers may be on networks."""
+"""Minimum feature level for attaching standalone containers to cluster networks."""
 
 ISOLATION: Final = 5
-"""The level from which on services may be stored whose containers have devices, privileges or security options."""
+"""Minimum feature level for services with devices, privileges or security options."""
 
 RUNTIMES: Final = 6
-"""The level from which on services may be stored whose containers another program runs than usual."""
+"""Minimum feature level for services with a non-default container runtime."""
 
 VOLUME_OPTIONS: Final = 5
-"""The level from which on services may be stored that have nodes make volumes with options."""
+"""Minimum feature level for services whose volumes have driver options."""
 
 FILES: Final = 6
-"""The level from which on services may be stored whose tasks see secrets or configs as files."""
+"""Minimum feature level for services that mount secrets or configs as files."""
 
 PREFERENCES: Final = 6
-"""The level from which on services may be stored that have placement preferences."""
+"""Minimum feature level for services with placement preferences."""
 
 PLACEMENT: Final = 6
-"""The level from which on services may be stored with constraints that Docker Swarm does not have, or a strategy."""
+"""Minimum feature level for a placement strategy, and for constraints that Docker Swarm does not have."""
 
 GENERIC_RESOURCES: Final = 6
-"""The level from which on services may be stored that reserve what only some nodes say that they have."""
+"""Minimum feature level for services that reserve generic resources, such as GPUs."""
 
 MOUNTS: Final = 6
-"""The level from which on services may be stored with volumes of another driver than `local`, and with options of file
-systems in memory beside `size` and `mode`."""
+"""Minimum feature level for volume drivers other than `local`, and tmpfs options other than `size` and `mode`."""
 
 SECRETS: Final = 6
-"""The level from which on secrets may be stored."""
+"""Minimum feature level for secrets."""
 
 RESULTS: Final = 6
-"""The level from which on the row that a request was answered with is kept for retries by its id, not whole."""
+"""Minimum feature level for recording a request's result, for retries, as a row id instead of the whole row."""
 
 MODES: Final = 6
-"""The level from which on services may be stored that are not replicated ones."""
+"""Minimum feature level for service modes other than replicated."""
 
 UNSERVED_PORTS: Final = 6
-"""The level from which on nodes are stored with the published ports that they cannot serve."""
+"""Minimum feature level for recording the published ports that a node cannot serve."""
 
 OPEN_STDIN: Final = 6
-"""The level from which on services may be stored whose containers have a standard input that stays open."""
+"""Minimum feature level for services whose containers keep stdin open."""
 
 DRIVER_OPTIONS: Final = 6
-"""The level from which on services and networks may be stored with what means something to Docker's drivers alone."""
+"""Minimum feature level for service and network options that only Docker's drivers use."""
 
 LOGS: Final = 6
-"""The level from which on services may be stored whose logs are sent to receivers, or have more options than sizes."""
+"""Minimum feature level for remote log drivers, and for log options other than size limits."""
 
 ENCRYPTION: Final = 6
-"""The level from which on encrypted networks may be stored, and the keys for them."""
+"""Minimum feature level for encrypted networks and their keys."""
 
 MACVLAN: Final = 6
-"""The level from which on networks may be stored that are the nodes' LAN, or keep addresses from tasks."""
+"""Minimum feature level for macvlan networks and for networks with reserved addresses."""
 
 MOVES: Final = 6
-"""The level from which on tasks may be moved to other nodes for the balance alone."""
+"""Minimum feature level for moving tasks between nodes to rebalance them."""
 
 ROOT_ROTATION: Final = 6
-"""The level from which on a cluster's root certificate may be replaced, and nodes are stored with what they trust."""
+"""Minimum feature level for root CA rotation and for recording which root each node trusts."""
 
 AUTOLOCK: Final = 6
-"""The level from which on managers may be locked."""
+"""Minimum feature level for manager autolock."""
 
 CLOSED_PORTS: Final = 7
-"""The level from which on tasks are stored with the target ports on which they do not listen."""
+"""Minimum feature level for recording the target ports on which a task does not listen."""
 
 RETRIES: Final = 7
-"""The level from which on services are stored with the revision at which their failed slots were to start again."""
+"""Minimum feature level for recording the revision at which a service's failed slots are retried."""
 
 VOLUME_AFFINITY: Final = 7
-"""The level from which on volume claims are stored, and services may choose their volume affinity."""
+"""Minimum feature level for volume claims and volume affinity."""
 
 REGISTRY_TOKENS: Final = 7
-"""The level from which on services may be stored with a bearer token for their image's registry."""
+"""Minimum feature level for services with a registry bearer token."""
 
 VARIABLE: Final = "SWARMPY_FEATURE_LEVEL"
-"""Has a node act as one of an older release would, so that an upgrade can be tried out."""
+"""Environment variable that makes a node act like an older release, for testing upgrades."""
 
 
 def level_of(environ: Mapping[str, str]) -> int:
-    """Return the level of this node.
+    """Return this node's feature level.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the environment asks for one that this release does not have.
+        SwarmError: INVALID_ARGUMENT if the environment requests a level that this release does not support.
     """
     text = environ.get(VARIABLE, "") or str(LEVEL)
     if not text.isdecimal() or not 1 <= int(text) <= LEVEL:

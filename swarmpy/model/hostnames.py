@@ -1,4 +1,4 @@
-"""What the containers of a service call themselves: others on its networks find them by that. Pure."""
+"""Host names of a service's containers, which other containers on the same networks can resolve."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An image that a node has, as its users see it."""
+"""The user-facing description of an image stored on a node."""
 
 from __future__ import annotations
 
@@ -7,14 +7,15 @@ from typing import Final
 from swarmpy.model.base import Model
 
 NAMELESS: Final = "nameless"
-"""What an image is called, with its digest, that nobody has given a name: by its ID it can be used and removed."""
+"""The placeholder name, combined with the digest, of an unnamed image. Its ID is enough to use or remove it."""
 
 
 class LocalImage(Model, frozen=True):
-    """An image with all its names, in their short forms.
+    """An image with all its names, in short form.
 
-    `id` is the digest of its configuration, empty where `problem` says why the image cannot be used. `size_bytes` is
-    what its layers take unpacked, `stored_bytes` what came from the registry. Times are wall seconds, 0 if unknown.
+    `id` is the digest of its config; it is empty if the image is unusable, and `problem` then gives the reason.
+    `size_bytes` is the unpacked size of the layers and `stored_bytes` their downloaded size. Times are Unix timestamps,
+    0 if unknown.
     """
 
     id: str = ""

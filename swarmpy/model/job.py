@@ -1,4 +1,4 @@
-"""The runs of a job: each time that it is started, all of its tasks run to their end once more. Pure."""
+"""Job runs. Each time a job is started, a new run executes all of its tasks to completion."""
 
 from collections.abc import Sequence
 
@@ -9,11 +9,13 @@ from swarmpy.model.states import RunState
 
 
 class Run(Model, frozen=True):
-    """One run. `iteration` numbers a job's runs from 1 on; `spec_version` is the template that its tasks are made from.
+    """One run of a job. `iteration` numbers the runs from 1; `spec_version` identifies their task template.
 
-    Writers: who starts it (the API for a user, the orchestrator by a schedule), which also says that another took its
-    place; the orchestrator its end. `message` says why it failed, `due_at` when a schedule had it begin. Times are wall
-    seconds. `total` is how many tasks of a replicated job it has; 0, as in older rows: as many as the spec says.
+    `message` explains a failure, and `due_at` is the scheduled start. Times are Unix timestamps. `total` is the task
+    count of a replicated job; 0, as in older rows, means the count in the spec.
+
+    The component that starts a run (the API for a user, the orchestrator for a schedule) creates it and marks the runs
+    that it replaces. The orchestrator records its end.
     """
 
     iteration: int
@@ -31,8 +33,10 @@ class Run(Model, frozen=True):
 
 
 class Timetable(Model, frozen=True):
-    """How a job's schedule stands. `next_at` is when it runs next, in wall seconds; `missed` counts the runs that did
-    not take place since the schedule was set, and `message` says of the last ones why.
+    """The status of a job's schedule.
+
+    `next_at` is the Unix time of the next run. `missed` counts the runs skipped since the schedule was set, and
+    `message` explains the latest ones.
     """
 
     next_at: float = 0.0
@@ -55,13 +59,13 @@ def started(
     due_at: float = 0.0,
     total: int = 0,
 ) -> tuple[Run, ...]:
-    """Return a job's runs with a new one.
+    """Return a job's run history with a new run appended.
 
     Args:
-        kept: how many runs are remembered, the new one counted; below 0: all. Those that go on are always among them.
-        replaces: whether it takes the place of those that are not over.
-        due_at: when the schedule had it begin; 0: somebody asked for it.
-        total: how many tasks of a replicated job it has.
+        kept: how many runs to keep, including the new one; negative keeps all. Active runs are always kept.
+        replaces: whether the new run replaces the active ones.
+        due_at: the scheduled start time, or 0 for a manual run.
+        total: the task count of a replicated job.
     """
     number = runs[-1].iteration + 1 if runs else 1
     before = [

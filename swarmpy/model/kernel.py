@@ -1,4 +1,4 @@
-"""What Linux has that a container's spec may name: capabilities, and settings that each container has of its own."""
+"""Linux names that a container spec may use: capabilities, ulimits and namespaced sysctls."""
 
 from __future__ import annotations
 
@@ -28,27 +28,27 @@ SYSCTLS: Final = frozenset(
         *("kernel.shmall", "kernel.shmmax", "kernel.shmmni", "kernel.shm_rmid_forced"),
     }
 )
-"""Settings of the IPC namespace; every other one that a container may set begins with one of `SYSCTL_PREFIXES`."""
+"""Sysctls of the IPC namespace. Other sysctls that a container may set start with one of `SYSCTL_PREFIXES`."""
 
 SYSCTL_PREFIXES: Final = ("fs.mqueue.", "net.")
 DOMAIN_NAME: Final = "kernel.domainname"
-"""The setting of the UTS namespace; the other one, the host's name, is set by the runtime."""
+"""The only UTS namespace sysctl that may be set; the runtime sets the host name."""
 
 
 def capability_name(text: str) -> str:
-    """Return `CAP_NET_ADMIN` for `net_admin` or `CAP_NET_ADMIN`, `CAP_ALL` for `ALL`; empty if there is none such."""
+    """Normalize a capability name, such as `net_admin` to `CAP_NET_ADMIN` or `ALL` to `CAP_ALL`; "" if unknown."""
     name = text.upper()
     name = name if name.startswith(CAPABILITY_PREFIX) else CAPABILITY_PREFIX + name
     return name if name == ALL or name in CAPABILITIES else ""
 
 
 def is_of_ipc(sysctl: str) -> bool:
-    """Whether a kernel setting belongs to the IPC namespace."""
+    """Return whether a sysctl belongs to the IPC namespace."""
     return sysctl in SYSCTLS or sysctl.startswith("fs.mqueue.")
 
 
 def is_namespaced(sysctl: str) -> bool:
-    """Whether a kernel setting is the container's own; any other one is the whole machine's."""
+    """Return whether a sysctl is namespaced, so that it affects only the container and not the host."""
     return (
         sysctl in SYSCTLS or sysctl == DOMAIN_NAME or (sysctl.startswith(SYSCTL_PREFIXES) and not sysctl.endswith("."))
     )

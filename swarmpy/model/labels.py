@@ -1,4 +1,4 @@
-"""Labels that things are chosen by, and what a clean-up takes of everything that is unused."""
+"""Label filters, and the filters of the prune commands."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from typing import Final
 from swarmpy.model.base import Model
 
 PRUNING: Final = ("label", "label!", "until")
-"""The filters by which clean-ups are narrowed."""
+"""The filter names that prune commands accept."""
 
 
 def label_filter(texts: Iterable[str]) -> dict[str, str]:
-    """Return labels to match, given as `key` or `key=value`."""
+    """Parse label filters of the form `key` or `key=value`."""
     return {key: value for key, _, value in (text.partition("=") for text in texts)}
 
 
 def has_labels(labels: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
-    """Tell whether all the wanted labels are there; an empty value asks for the key alone."""
+    """Return whether all wanted labels are present. An empty wanted value matches any value."""
     return all(key in labels and value in ("", labels[key]) for key, value in wanted.items())
 
 
 class Pruning(Model, frozen=True):
-    """Takes what has all of `labels`, but not what has all of `kept`, and was made before that wall time."""
+    """A prune filter. Selects objects created before `before` that have all of `labels`, but not all of `kept`."""
 
     labels: dict[str, str] = {}
     kept: dict[str, str] = {}
@@ -35,11 +35,11 @@ class Pruning(Model, frozen=True):
 
 
 def asked_pruning(filters: Mapping[str, Sequence[str]], moment: Callable[[str], float]) -> Pruning:
-    """Return what filters leave of a clean-up; of several times the earliest counts.
+    """Build a `Pruning` from prune filters. Of several `until` values, the earliest applies.
 
     Args:
-        filters: the values of `label` and `label!`, and perhaps of `until`.
-        moment: returns the wall time that a text stands for.
+        filters: the values of `label`, `label!` and, optionally, `until`.
+        moment: parses a time string into a Unix timestamp.
     """
     before = min(map(moment, filters.get("until", ())), default=math.inf)
     return Pruning(label_filter(filters["label"]), label_filter(filters["label!"]), before)

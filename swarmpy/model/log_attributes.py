@@ -1,4 +1,4 @@
-"""What log drivers tell of a container with its lines: a tag, and the labels and variables that were chosen. Pure."""
+"""Container metadata that log drivers attach to lines: the tag, selected labels and environment variables."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ _EMPTY_FIELDS: Final[Mapping[str, Value]] = {
     "ContainerLabels": Named(),
     "Config": Named(),
 }
-"""Docker's fields of a tag's template."""
+"""The fields that Docker offers in a tag template, with empty values."""
 CHOOSING: Final = frozenset({"labels", "labels-regex", "env", "env-regex"})
-"""The options that choose what is told."""
+"""The log options that select labels and environment variables."""
 MAX_TAG_CHARACTERS: Final = 4096
 _MAX_TAG_STEPS: Final = 5000
 
@@ -62,10 +62,10 @@ def _any_slice(value: Value, *_bounds: Value) -> Value:
 def chosen_attributes(
     options: Mapping[str, str], labels: Mapping[str, str], variables: Mapping[str, str]
 ) -> dict[str, str]:
-    """Return the labels and variables that `labels`, `labels-regex`, `env` and `env-regex` choose.
+    """Return the labels and environment variables selected by `labels`, `labels-regex`, `env` and `env-regex`.
 
     Raises:
-        ValueError: a pattern cannot be read.
+        ValueError: a regular expression is invalid.
     """
     return _chosen(options, "labels", labels) | _chosen(options, "env", variables)
 

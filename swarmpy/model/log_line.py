@@ -1,4 +1,4 @@
-"""How a task's output is cut into lines, and long lines into parts. Worker and command line agree on it."""
+"""Splitting of long log lines into parts, shared by the worker and the CLI."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ _LONGEST_CHARACTER_BYTES: Final = 4
 
 
 def goes_on(data: bytes) -> bool:
-    """Tell whether `data` is a part of a line that is continued in the stream's next one.
+    """Return whether `data` is a partial line that continues in the stream's next part.
 
-    Such a part is full, but for a character that would lie over its end. A shorter one without a newline is the last
-    word of a program.
+    Such a part is full size, less any UTF-8 character that would cross its end. A shorter part without a newline is a
+    program's final output.
     """
     return not data.endswith(b"\n") and len(data) > PART_BYTES - _LONGEST_CHARACTER_BYTES
 
 
 def parts_of(line: bytes) -> list[bytes]:
-    """Return `line` in parts, with no character cut; the last one is not full, and may be empty."""
+    """Split `line` into parts at UTF-8 character boundaries. The last part is never full and may be empty."""
     parts: list[bytes] = []
     start = 0
     while len(line) - start >= PART_BYTES:
@@ -30,9 +30,9 @@ def parts_of(line: bytes) -> list[bytes]:
 
 
 def _begun_bytes(end: bytes) -> int:
-    """Return how many bytes at the end belong to a character of which more is to come."""
+    """Return the number of trailing bytes that belong to an incomplete UTF-8 character."""
     for count, byte in enumerate(reversed(end), 1):
-        if byte & 0xC0 != 0x80:  # no byte within a character
+        if byte & 0xC0 != 0x80:  # not a continuation byte
             wanted = 4 if byte >= 0xF0 else 3 if byte >= 0xE0 else 2 if byte >= 0xC0 else 1
             return count if wanted > count else 0
     return 0

@@ -1,6 +1,7 @@
-"""The log drivers and the options of each, by Docker's names: checked before they are stored, read by nodes. Pure.
+"""Log drivers and their options, under Docker's names. Validated before storage and parsed on the nodes.
 
-Each reader takes an option's text and returns its value, or raises ValueError with the rest of a sentence about it.
+Each parser takes an option's text and returns its value, or raises ValueError with a message that continues a sentence
+starting with the option's name.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from swarmpy.model.pattern import parse_pattern
 from swarmpy.model.spec import LogDriver
 
 SENDING: Final = ("syslog", "gelf", "fluentd", "loki")
-"""Drivers that send lines to a receiver."""
+"""Drivers that send logs to a remote receiver."""
 PLAIN_OPTIONS: Final = frozenset({"max-size", "max-file"})
 """The options that every release knows."""
 FACILITIES: Final = (
@@ -32,7 +33,7 @@ _SWITCH: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "f
 
 
 def size(text: str) -> int:
-    """Return the bytes of `10m`."""
+    """Parse a size such as `10m` into bytes."""
     if _SIZE.fullmatch(text) is None or (found := units.parse_memory_bytes(text)) <= 0:
         raise ValueError(f"{text!r} is not a size: give one such as 1m")
     return found
@@ -70,7 +71,7 @@ def seconds(text: str) -> float:
 
 
 def facility(text: str) -> int:
-    """Return the number of a facility of syslog, which may be given by that or by name."""
+    """Parse a syslog facility, given by name or number, into its number."""
     if text and text in FACILITIES:
         return FACILITIES.index(text)
     if not text.isdecimal() or int(text) >= len(FACILITIES):
@@ -104,7 +105,7 @@ _IDLE: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
             *("fluentd-async-reconnect-interval", "fluentd-read-timeout", "fluentd-write-timeout", "fluentd-log-level"),
             *("loki-batch-wait", "loki-min-backoff", "loki-max-backoff", "loki-timeout"),
         ),
-        (lambda text: True, ""),  # the pace of sending, which comes out the same
+        (lambda text: True, ""),  # these only tune the timing of delivery
     ),
     **dict.fromkeys(
         ("loki-pipeline-stages", "loki-pipeline-stage-file", "loki-relabel-config"),
@@ -113,11 +114,11 @@ _IDLE: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
     "loki-proxy-url": (lambda text: True, "nodes reach Loki directly"),
     "keep-file": (lambda text: True, "the log goes with its container"),
 }
-"""Options of Docker's drivers that change nothing here: with which values, and why."""
+"""Docker log options without effect here: a predicate for the ignored values, and the reason to show the user."""
 
 
 def without_idle(options: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the options of a driver of Docker's that mean something here, and what there is to say of others."""
+    """Return the log options that take effect, and a warning by option name for those dropped or adjusted."""
     kept, said = {}, {}
     for option, text in options.items():
         is_idle, why = _IDLE.get(option, (None, ""))
@@ -207,13 +208,13 @@ DRIVERS: Final = tuple(_OPTIONS)
 
 
 def keeps_lines(driver: LogDriver) -> bool:
-    """Tell whether a node keeps what is written, so that it can be read back; by a driver without faults."""
+    """Return whether the node keeps a local copy of the logs that can be read back. The driver must be valid."""
     options = driver.options
     return driver.name != "none" and not switch(options.get("cache-disabled") or options.get("no-file") or "false")
 
 
 def faults(driver: LogDriver) -> Iterator[tuple[str, str]]:
-    """Yield what is wrong with a driver that there is: an option's name, empty for all of them, and what it is."""
+    """Yield (option, message) for each problem of a known driver. An empty option refers to the options as a whole."""
     name = driver.name or "json-file"
     readers = _OPTIONS[name]
     if name == "none":
@@ -246,5 +247,5 @@ def _gelf_faults(options: Mapping[str, str]) -> Iterator[tuple[str, str]]:
 
 
 def has_news(driver: LogDriver) -> bool:
-    """Whether nodes of an earlier release would refuse the driver, or one of its options."""
+    """Return whether nodes of an earlier release would reject the driver or one of its options."""
     return driver.name in SENDING or bool(driver.options.keys() - PLAIN_OPTIONS)

@@ -1,4 +1,4 @@
-"""How much of a task's log its reader has had, so that the rest can be asked for. Pure."""
+"""A reader's position in a task's log, used to resume an interrupted stream."""
 
 from __future__ import annotations
 
@@ -6,35 +6,36 @@ from collections.abc import Sequence
 from typing import Final
 
 BEGINNING: Final = 1.0
-"""Before any line, and yet a time."""
+"""A non-zero timestamp that precedes every log line."""
 
 
 class LogPlace:
-    """A place behind lines: many may have the same time. Times are wall seconds."""
+    """A log cursor: a Unix timestamp and a line count, since many lines can share one timestamp."""
 
     __slots__ = ("_at", "_begins_at", "_count", "_repeated")
 
     def __init__(self, begins_at: float = 0.0) -> None:
-        """
+        """Create a cursor.
+
         Args:
-            begins_at: from when on lines are wanted, whatever the reader said of other tasks; 0 for as he said.
+            begins_at: a start time that overrides the one in the reader's request; 0 for no override.
         """
         self._begins_at = begins_at
         self._at = 0.0
-        self._count = 0  # lines of that time that were had
-        self._repeated: int | None = None  # of these, so many are still to come again
+        self._count = 0  # lines already received with timestamp `_at`
+        self._repeated: int | None = None  # how many of those are yet to be sent again
 
     @property
     def since(self) -> float:
-        """The time from which on lines are wanted; 0 if that is for the reader to say."""
+        """The timestamp to resume from, or 0 to use the one in the reader's request."""
         return self._at or self._begins_at
 
     def ask_again(self) -> None:
-        """Take in that lines come anew from `since` on."""
+        """Prepare for the stream to be replayed from `since`."""
         self._repeated = self._count if self._at else None
 
     def known(self, times: Sequence[float]) -> int:
-        """Return how many of the next lines, which have these times, were had before."""
+        """Return how many of the next lines, given by their timestamps, are duplicates."""
         for number, at in enumerate(times):
             if self._repeated is None or at > self._at or (at == self._at and not self._repeated):
                 self._repeated = None
@@ -44,7 +45,7 @@ class LogPlace:
         return len(times)
 
     def move(self, times: Sequence[float]) -> None:
-        """Go behind lines that were had."""
+        """Advance the cursor past the lines with these timestamps."""
         last = times[-1]
         alike = next((number for number, at in enumerate(reversed(times)) if at != last), len(times))
         goes_on = alike == len(times) and last == self._at

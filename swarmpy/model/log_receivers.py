@@ -1,4 +1,4 @@
-"""Where log drivers send lines: the addresses of syslog, GELF and fluentd as Docker's users write them. Pure."""
+"""Parsing of syslog, GELF and fluentd addresses in Docker's log option syntax."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ UNIXGRAM: Final = "unixgram"
 
 @dataclass(frozen=True, slots=True)
 class LogReceiver:
-    """`path` is the socket of one on this machine; it has neither `host` nor `port`."""
+    """The address of a log receiver: either `host` and `port`, or the `path` of a Unix socket."""
 
     protocol: str
     host: str = ""
@@ -31,28 +31,28 @@ class LogReceiver:
 
 
 def syslog_receiver(text: str) -> LogReceiver | None:
-    """Return what `syslog-address` says; None is the machine's own.
+    """Parse `syslog-address`. Return None for an empty value, which means the local syslog.
 
     Raises:
-        ValueError: it is no such address.
+        ValueError: the address is invalid.
     """
     return _receiver(text, (UDP, TCP, TLS, UNIX, UNIXGRAM), "udp://10.0.0.5:514", 514) if text else None
 
 
 def gelf_receiver(text: str) -> LogReceiver:
-    """Return what `gelf-address` says, which has to be given.
+    """Parse `gelf-address`, which is required.
 
     Raises:
-        ValueError: it is no such address.
+        ValueError: the address is invalid.
     """
     return _receiver(text, (UDP, TCP), "udp://10.0.0.5:12201", 0)
 
 
 def fluentd_receiver(text: str) -> LogReceiver:
-    """Return what `fluentd-address` says, or where fluentd listens on this machine.
+    """Parse `fluentd-address`, which defaults to fluentd on localhost.
 
     Raises:
-        ValueError: it is no such address.
+        ValueError: the address is invalid.
     """
     if text and "://" not in text:
         text = f"{TCP}://{text}"
@@ -61,10 +61,7 @@ def fluentd_receiver(text: str) -> LogReceiver:
 
 
 def _receiver(text: str, protocols: Collection[str], example: str, port: int) -> LogReceiver:
-    """
-    Args:
-        port: what is taken where none is written; 0 if it has to be.
-    """
+    """Parse `protocol://address`. `port` is the default port, or 0 if the port is required."""
     protocol, separator, place = text.partition("://")
     refused = f"{text!r} is not an address: give one such as {example}"
     if not separator or protocol not in protocols:

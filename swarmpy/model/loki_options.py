@@ -1,4 +1,4 @@
-"""What the log driver loki is told: where Grafana's Loki takes lines, and by which labels they are found. Pure."""
+"""Parsing of the `loki` log driver's options: the push URL and the stream labels."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from urllib.parse import unquote, urlsplit
 from swarmpy.model.log_attributes import check_tag
 
 LABELS: Final = "container_name={{.Name}}"
-"""What a user who names no labels gets, as with Grafana's driver for Docker."""
+"""The default labels, the same as in Grafana's Docker driver."""
 _EXAMPLE: Final = "http://10.0.0.5:3100/loki/api/v1/push"
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class LokiAddress:
-    """Where lines are posted to; `user` and `password` are empty where Loki asks nobody who he is."""
+    """Loki's push endpoint. `user` and `password` are empty if it needs no authentication."""
 
     is_tls: bool
     host: str
@@ -32,10 +32,10 @@ class LokiAddress:
 
 
 def loki_address(text: str) -> LokiAddress:
-    """Return what `loki-url` says.
+    """Parse `loki-url`.
 
     Raises:
-        ValueError: it is no such address.
+        ValueError: the URL is invalid.
     """
     refused = f"{text!r} is not an address: give one such as {_EXAMPLE}"
     try:
@@ -52,10 +52,10 @@ def loki_address(text: str) -> LokiAddress:
 
 
 def loki_labels(text: str) -> dict[str, str]:
-    """Return the templates of `loki-external-labels` by name.
+    """Parse `loki-external-labels` into templates by label name.
 
     Raises:
-        ValueError: one is no label, or its template names something that is not known.
+        ValueError: a label is malformed, or its template is invalid.
     """
     found = {}
     for pair in text.split(","):

@@ -36,7 +36,7 @@ def local_mounts(task: TaskSpec) -> list[Mount]:
 
 
 def is_per_slot(mount: Mount) -> bool:
-    """Return whether the mount is a volume of which each slot has its own."""
+    """Return whether the mount is a per-slot volume, one whose name contains `.Task.Slot`."""
     return mount.type is MountType.VOLUME and ".Task.Slot" in mount.source
 
 

@@ -1,4 +1,4 @@
-"""What a task asks of a node, in the words that nodes use of themselves. Pure."""
+"""The node capabilities that a task requires, and the messages for missing ones."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ from swarmpy.model.spec import DEFAULT_ISOLATION, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode, Runtime
 
 _NAMED: Final = {VOLUME_DRIVER_PREFIX: "volume driver", RUNTIME_PREFIX: "runtime"}
-"""What capabilities with a name in them are called, by what they begin with."""
+"""Display names of the capabilities that carry a name, by prefix."""
 
 
 class Permission(NamedTuple):
-    """What only a node's administrator gives: a thing in words, and the line below [containers] in node.toml."""
+    """A permission that a node's administrator grants: a description, and its line in node.toml's [containers]."""
 
     thing: str
     setting: str
 
 
 def needed_for(network: NetworkSpec) -> str:
-    """Return what a node must be able to do to put tasks on a network, beside what all take; empty for nothing."""
+    """Return the extra node capability that a network requires, or "" if it requires none."""
     if network.is_encrypted:
         return Capability.ENCRYPTION
     return Capability.MACVLAN if network.is_lan else ""
 
 
 def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingProxyType({})) -> tuple[str, ...]:
-    """Return what a node must be able to do to run and limit this task, and must allow: see `provides`.
+    """Return the capabilities and permissions that a node needs to run this task and enforce its limits.
 
     Args:
-        networks: what networks need (`needed_for`), by id; those that need nothing are left out.
+        networks: the result of `needed_for` by network id; networks that need nothing are omitted.
     """
     needed: list[str] = [Capability.PROCESS if task.runtime is Runtime.PROCESS else Capability.CONTAINER]
     if task.limits.memory_bytes:
@@ -62,10 +62,10 @@ def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingPro
 
 
 def needed_permissions(isolation: Isolation) -> tuple[str, ...]:
-    """Return what a node's administrator must have allowed: nothing of it follows from what the node can do.
+    """Return the permissions that the node's administrator must grant explicitly for these isolation settings.
 
-    Seccomp and AppArmor profiles, and having none, are not among it: what a container can reach is limited by its
-    capabilities, namespaces and device rules, which hold without a profile.
+    Custom or disabled seccomp and AppArmor profiles need none: a container is still confined by its capabilities,
+    namespaces and device rules.
     """
     shared = (isolation.pid, isolation.ipc, isolation.uts, isolation.cgroup)
     if isolation.privileged or isolation.device_rules or NamespaceMode.HOST in shared:
@@ -74,9 +74,9 @@ def needed_permissions(isolation: Isolation) -> tuple[str, ...]:
 
 
 def provides(capabilities: Collection[str], needed: str) -> bool:
-    """Tell whether a node of these capabilities has a needed one.
+    """Return whether a node's capabilities satisfy the needed one.
 
-    Who allows privileged containers allows all devices; a directory stands for what is below it.
+    Allowing privileged containers allows all devices, and allowing a directory allows the devices below it.
     """
     if needed in capabilities:
         return True
@@ -90,7 +90,7 @@ def provides(capabilities: Collection[str], needed: str) -> bool:
 
 
 def permission(needed: str) -> Permission | None:
-    """Return what a needed capability asks a node's administrator for; None if nobody has to allow it."""
+    """Return the administrator's permission that a capability depends on, or None if it needs none."""
     if needed == Capability.PRIVILEGED:
         return Permission("privileged containers and host namespaces", "allow-privileged = true")
     if needed.startswith(DEVICE_PREFIX):
@@ -100,8 +100,8 @@ def permission(needed: str) -> Permission | None:
 
 
 def lack(needed: Iterable[str], capabilities: Collection[str]) -> str:
-    """Return why a node of these capabilities cannot run what has these needs; empty if it can."""
-    absent = [need for need in needed if need not in capabilities]  # nothing, for most nodes: and there are many
+    """Return why a node with these capabilities cannot meet the needs, or "" if it can."""
+    absent = [need for need in needed if need not in capabilities]  # fast path: usually empty
     if not absent:
         return ""
     lacking = [need for need in absent if not provides(capabilities, need)]
@@ -113,7 +113,7 @@ def lack(needed: Iterable[str], capabilities: Collection[str]) -> str:
 
 
 def warning(needed: str) -> str:
-    """Return what is said to who asks for something that no node has."""
+    """Return the warning for a user whose service needs a capability that no node has."""
     if called := _called(needed):
         return f"no node has the {called}: the tasks will wait until one does"
     asked = permission(needed)
@@ -126,11 +126,11 @@ def warning(needed: str) -> str:
 
 
 def _called(needed: str) -> str:
-    """Return what a capability with a name in it is called, such as `runtime nvidia`; empty for others."""
+    """Return the display name of a named capability, such as `runtime nvidia`, or "" for other capabilities."""
     return next((f"{noun} {needed.removeprefix(p)}" for p, noun in _NAMED.items() if needed.startswith(p)), "")
 
 
 def _joins(task: TaskSpec) -> bool:
-    """Tell whether the node must attach the task to something: a container runtime has the predefined networks."""
+    """Return whether the task needs the network capability. The container runtime provides predefined networks."""
     given = (HOST,) if task.runtime is Runtime.PROCESS else PREDEFINED
     return any(joined.target not in given for joined in task.networks)

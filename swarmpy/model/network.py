@@ -1,4 +1,4 @@
-"""A network of the cluster: what tasks share to reach each other, with a range of addresses and a number of its own."""
+"""Cluster networks, which connect tasks. Each has a subnet and, for an overlay, a VXLAN id."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
@@ -17,43 +17,42 @@ BRIDGE: Final = "bridge"
 INGRESS: Final = "ingress"
 
 PREDEFINED: Final = (BRIDGE, HOST, NONE)
-"""Every node has these, under these names and with no row: its gateway bridge, its own network, and no network."""
+"""Networks that exist on every node and are not stored: the gateway bridge, the host network, and no network."""
 CONTAINER: Final = "container:"
-"""Begins what stands for the network of another container: its id follows."""
+"""Prefix of a network target that joins another container's network namespace; that container's id follows."""
 HOST_GATEWAY: Final = "host-gateway"
-"""Stands for the node's address, as a container reaches it, in lines of its hosts file."""
+"""Placeholder in extra hosts entries for the node's address as seen from the container."""
 
 MTU: Final = "mtu"
 DOCKER_MTU: Final = "com.docker.network.driver.mtu"
 ENCRYPTED: Final = "encrypted"
-"""Has nodes encrypt what tasks on an overlay say to each other. Docker writes it without a value, or with `true`."""
+"""The option that encrypts overlay traffic between nodes. Docker gives it no value, or `true`."""
 NO: Final = ("false", "no", "0", "off")
-"""What an option says that is not wanted."""
+"""Option values that mean false."""
 PARENT: Final = "parent"
-"""The link of each node by which a macvlan is on the LAN, such as `eth0`; `eth0.50` is VLAN 50 there."""
+"""The option that names a macvlan's parent interface on each node, such as `eth0`, or `eth0.50` for VLAN 50."""
 MACVLAN_MODE: Final = "macvlan_mode"
 MACVLAN_MODES: Final = ("bridge", "private", "vepa", "passthru")
-"""How containers on one parent reach each other; the first one is meant where none is named."""
+"""Macvlan modes, which control traffic between containers on one parent interface. The first is the default."""
 OF_MACVLAN: Final = (PARENT, MACVLAN_MODE)
 OPTIONS: Final = (MTU, DOCKER_MTU, ENCRYPTED, *OF_MACVLAN)
 _DOCKERS: Final = "com.docker.network."
 _LETS_IN: Final = {f"{_DOCKERS}bridge.enable_icc": "true", f"{_DOCKERS}bridge.host_binding_ipv4": "0.0.0.0"}
-"""Options that keep somebody out with any other value than this one, which is how it is here, too."""
+"""Docker options that restrict access unless they have these values, which match the behavior here."""
 
 RANGES: Final = ("subnet", "gateway", "ip_range", "aux_addresses")
-"""The fields of a network's spec that say which addresses it has."""
+"""The fields of `NetworkSpec` that define its addresses."""
 
 
 class NetworkSpec(Model, frozen=True):
-    """What the user decides about a network. An empty `subnet` is picked by the allocator, so is the `gateway`.
+    """The user-defined part of a network. The allocator picks `subnet` and `gateway` if they are empty.
 
-    `ip_range` is the part of the subnet that addresses are given from; `aux_addresses`, by name, are somebody else's
-    there. An overlay spans the nodes; a bridge is one on each node, and its tasks reach those of the same node only; a
-    macvlan is the LAN that the nodes are on. An `internal` one has no way out.
+    Addresses are allocated from `ip_range`, a part of the subnet; `aux_addresses` are reserved for other hosts. An
+    overlay spans the nodes, a bridge connects only tasks on the same node, and a macvlan attaches tasks to the nodes'
+    LAN. An `internal` network has no egress.
 
-    One that is `config_only` is no network, but what one node has to say of others, which name it by `config_from`.
-
-    `given` is JSON of what a client of the Docker Engine API asked for and means nothing here.
+    A `config_only` network only holds one node's settings for the networks that name it in `config_from`. `given` is
+    the JSON of Docker Engine API request fields that have no effect here.
     """
 
     name: str = ""
@@ -76,15 +75,15 @@ class NetworkSpec(Model, frozen=True):
 
     @property
     def is_lan(self) -> bool:
-        """Whether others than tasks are on it, too: machines, a router, whoever has a cable."""
+        """Whether this is a macvlan network, which tasks share with other hosts on the physical LAN."""
         return self.driver is NetworkDriver.MACVLAN
 
 
 def without_dockers(options: Mapping[str, str]) -> tuple[dict[str, str], tuple[str, ...]]:
-    """Return options without those that are about how Docker's drivers do it, and the names of these.
+    """Remove the options that only Docker's drivers use. Return the remaining options and the removed names.
 
-    So are ranges of addresses, which many files have there: no driver of Docker's reads them. One that keeps somebody
-    out stays, to be refused: nobody is to rely on it.
+    Address ranges given as options are removed too: many Compose files have them, and no Docker driver reads them. An
+    option that restricts access is kept, so that validation rejects it and no one relies on it.
     """
     left_out = tuple(
         name
@@ -95,11 +94,11 @@ def without_dockers(options: Mapping[str, str]) -> tuple[dict[str, str], tuple[s
 
 
 class Network(Model, frozen=True):
-    """Writers: `spec` the API; the rest the allocator.
+    """A stored network. The API writes `spec`; the allocator writes the rest.
 
-    `subnet` (CIDR), `gateway` and `vni` (0 with the driver bridge) never change once they are there; `problem` says why
-    they are not. `cursor` counts, in addresses of the range and without ever starting over, how far the search for free
-    ones has come: a new leader gives none again that was given a moment before.
+    `subnet` (CIDR), `gateway` and `vni` (0 for a bridge) never change once allocated; `problem` explains why allocation
+    failed. `cursor` is the position of the search for free addresses. It only increases, so that a new leader does not
+    reuse a recently assigned address.
     """
 
     id: str
@@ -119,18 +118,18 @@ class Network(Model, frozen=True):
 
 
 class NetworkAddress(Model, frozen=True):
-    """An IPv4 address on a network: of a task, or the virtual one of a service."""
+    """An IPv4 address on a network: a task's address or a service's VIP."""
 
     network_id: str
     address: str
 
 
 class NetworkRow(Model, frozen=True):
-    """What nodes are told of a network. `mtu` 0 leaves it to the node.
+    """A network as sent to nodes. `mtu` 0 lets the node choose.
 
-    With `local` each node has a network of its own: its tasks reach those of the same node only. One with a
-    `macvlan_mode` is the LAN that a node is on by its link `parent`, or by the one that its own configuration
-    `config_from` names; `gateway` is a router there, if anybody knows of one.
+    A `local` network exists separately on each node and connects only that node's tasks. A network with a
+    `macvlan_mode` attaches to the LAN through the interface `parent`, or the one named in the node's `config_from`
+    network; `gateway` is then the LAN's router, if known.
     """
 
     id: str
@@ -152,17 +151,17 @@ class NetworkRow(Model, frozen=True):
 
 
 def is_mode(target: str) -> bool:
-    """Tell whether a target says how a container is joined to its node, and is no network that others create."""
+    """Return whether a target is a network mode (predefined or `container:`) rather than a user-created network."""
     return target in PREDEFINED or target.startswith(CONTAINER)
 
 
 def excludes_others(target: str) -> bool:
-    """Tell whether who has this for a network can be on no other."""
+    """Return whether a container with this network target cannot join any other network."""
     return target in (HOST, NONE) or target.startswith(CONTAINER)
 
 
 def mac_of(address: "IPv4Address") -> str:
-    """Return the link-layer address that goes with an address: locally administered, the same on every node."""
+    """Derive a locally administered MAC address from an IP address. Every node computes the same one."""
     return ":".join(f"{byte:02x}" for byte in b"\x02\x42" + address.packed)
 
 
@@ -172,13 +171,13 @@ def mtu_of(spec: NetworkSpec) -> int:
 
 
 def network_row(network: Network) -> NetworkRow:
-    """Return what nodes are told of an allocated network."""
+    """Convert an allocated network to the form that is sent to nodes."""
     spec = network.spec
     return NetworkRow(
         id=network.id,
         name=network.name,
         subnet=network.subnet,
-        # Where nobody has said what the LAN's addresses are, nobody is a router at one of ours.
+        # If the user gave no LAN subnet, there is no router at the allocated gateway address.
         gateway="" if spec.is_lan and not spec.subnet else network.gateway,
         vni=network.vni,
         mtu=mtu_of(spec),
@@ -192,7 +191,7 @@ def network_row(network: Network) -> NetworkRow:
 
 
 def configured(spec: NetworkSpec, configuration: NetworkSpec) -> NetworkSpec:
-    """Return a network's spec with what a configuration says where it says nothing itself."""
+    """Return `spec` with its unset fields filled in from a config-only network."""
     ranges = {} if spec.subnet else {name: getattr(configuration, name) for name in RANGES}
     options = {**configuration.options, **spec.options}
     internal = spec.internal or configuration.internal

@@ -1,8 +1,8 @@
-"""The keys by which nodes encrypt what tasks on encrypted networks say to each other. Pure.
+"""Key rotation for encrypted overlay networks.
 
-There are three at a time, a ring in the order in which they were made. Everybody understands all of them and speaks by
-the second. A step makes a new third one and drops the first: so a node that is a step behind the others, or ahead of
-them, understands them and is understood, and nobody has to wait for anybody.
+The key ring holds three keys, oldest first. Nodes decrypt with all three and encrypt with the second. A rotation
+appends a new key and drops the first. Nodes that are one rotation apart can therefore still communicate, and rotation
+needs no coordination.
 """
 
 from __future__ import annotations
@@ -14,34 +14,34 @@ from swarmpy.model.base import Model
 
 SECRET_BYTES: Final = 32
 STEP_S: Final = 12 * 3600.0
-"""How long a ring stays. Who is two steps behind is not understood any more."""
+"""The rotation interval. A node that is two rotations behind can no longer communicate."""
 _KEYS: Final = 3
 _SPOKEN: Final = 1
 
 
 class NetworkKey(Model, frozen=True):
-    """One key of the cluster, from which nodes derive those for each pair of them. Numbers rise by one."""
+    """A cluster-wide key from which a key for each pair of nodes is derived. Numbers are consecutive."""
 
     number: int
     secret: bytes
     made_at: float = 0.0
 
     def __repr__(self) -> str:
-        return f"NetworkKey(number={self.number})"  # what is logged or raised holds no secret
+        return f"NetworkKey(number={self.number})"  # keep the secret out of logs and errors
 
 
 Ring = tuple[NetworkKey, ...]
 
 
 def spoken(ring: Ring) -> NetworkKey:
-    """Return the key by which packets are sent now."""
+    """Return the key that currently encrypts outgoing packets."""
     return ring[_SPOKEN]
 
 
 def next_ring(ring: Ring, now_s: float, random_bytes: Callable[[int], bytes]) -> Ring | None:
-    """Return the ring that follows; None if the present one is to stay.
+    """Return the rotated key ring, or None if no rotation is due.
 
-    Time that went backwards, as another leader's clock may be late, ends a ring no sooner.
+    A small backward clock jump, as after a leader change, does not trigger a rotation.
     """
     if ring and abs(now_s - ring[-1].made_at) < STEP_S:
         return None

@@ -1,4 +1,4 @@
-"""A node as stored: what the user says of it, what it says of itself, and whether it is there."""
+"""The stored node object: the user's spec, the node's self-description and its status."""
 
 import enum
 from typing import Final
@@ -11,30 +11,31 @@ from swarmpy.model.spec import NO_RESOURCES, Resources
 from swarmpy.model.states import Availability, NodeRole, NodeState
 
 DEVICE_PREFIX: Final = "device:"
-"""Begins the capability to give containers the device, or all devices below the directory, whose path follows."""
+"""Prefix of the capability to give containers a device, or all devices in a directory. The path follows."""
 
 VOLUME_DRIVER_PREFIX: Final = "volume-driver:"
-"""Begins the capability to mount volumes of the driver whose name follows; `local` needs none."""
+"""Prefix of the capability to mount volumes of the named driver. `local` needs none."""
 
 RUNC: Final = "runc"
 RUNTIME_PREFIX: Final = "runtime:"
-"""Begins the capability to run containers by the runtime whose name follows; `runc` needs none."""
+"""Prefix of the capability to run containers with the named runtime. `runc` needs none."""
 
 RESOURCE_PREFIX: Final = "resource:"
-"""Begins what a node has by name for services to reserve, such as `resource:gpu=GPU-1a`; its resources say how many."""
+"""Prefix of a named generic resource, such as `resource:gpu=GPU-1a`. The count is in the node's `Resources`."""
 
 LATEST: Final = ":latest"
-"""What a driver's name may end with, and means nothing."""
+"""An optional suffix of a driver name, which is ignored."""
 
 
 class Capability(enum.StrEnum):
-    """What a node is able to enforce or run; services that need more than a node has do not go there.
+    """A feature that a node supports. Tasks are scheduled only on nodes with all the capabilities they need.
 
-    PRIVILEGED is what the node's administrator allows: containers that are not kept from the node. ISOLATION is to
-    honour security options, shared memory's size, namespaces and options of volumes: earlier releases would pass over
-    them. FILES is to give tasks secrets, configs and parts of volumes, LOGS to send their output to receivers, and to
-    tag it. ENCRYPTION is to encrypt what tasks on encrypted networks say to other nodes. MACVLAN is to put tasks on the
-    LAN; earlier releases would take that for an overlay.
+    PRIVILEGED: the administrator allows containers that are not isolated from the host.
+    ISOLATION: security options, shm size, namespace modes and volume options, which earlier releases would ignore.
+    FILES: secrets, configs and volume subpaths.
+    LOGS: remote log drivers and log tags.
+    ENCRYPTION: encrypted overlay networks.
+    MACVLAN: macvlan networks, which earlier releases would treat as overlays.
     """
 
     PROCESS = "process"
@@ -60,7 +61,7 @@ class Platform(Model, frozen=True):
 
 
 class NodeSpec(Model, frozen=True):
-    """What the user decides about a node."""
+    """The user-defined settings of a node."""
 
     name: str = ""
     labels: dict[str, str] = {}
@@ -69,11 +70,10 @@ class NodeSpec(Model, frozen=True):
 
 
 class NodeDescription(Model, frozen=True):
-    """What the node says about itself in its hello.
+    """The description that a node sends when it opens a session.
 
-    `container_runtime` is such as `containerd 1.6.20`, and `storage_driver` what keeps its containers' files; both are
-    empty where there is none, or where it does not answer. `subnets` (CIDR) are what the machine has routes to:
-    networks of the cluster keep clear of them.
+    `container_runtime` (such as `containerd 1.6.20`) and `storage_driver` are empty if the runtime is missing or
+    unresponsive. `subnets` (CIDR) are the host's routed subnets, which cluster networks avoid.
     """
 
     hostname: str = ""
@@ -88,9 +88,9 @@ class NodeDescription(Model, frozen=True):
 
 
 class ManagerStatus(Model, frozen=True):
-    """A manager's place in the group that agrees. Writer: the leader's `members` loop, and joining.
+    """A manager's Raft membership, written by the leader's `members` loop and the join handler.
 
-    `raft_id` is its member id in Raft, never used twice; a `learner` has no vote until it has caught up.
+    `raft_id` is its Raft member id and is never reused. A `learner` has no vote until it has caught up.
     """
 
     raft_id: int = 0
@@ -102,7 +102,7 @@ class ManagerStatus(Model, frozen=True):
 
 
 class UnservedPort(Model, frozen=True):
-    """A published port that a node does not serve, and why, in words. `address` is where it was to listen."""
+    """A published port that a node cannot serve, with the reason. `address` is the intended bind address."""
 
     port: int
     transport: Transport = Transport.TCP
@@ -111,11 +111,11 @@ class UnservedPort(Model, frozen=True):
 
 
 class NodeSecurity(Model, frozen=True):
-    """What a node says of its certificate and keys.
+    """The certificate and key status that a node reports.
 
-    `issuer` is the digest of the root that its certificate is of, `trusted` that of the one which it trusts, and
-    `expires_at` the end of the certificate, wall seconds. `unlock_key` is the id of the key that locks what its manager
-    has on disk, empty if none does.
+    `issuer` is the digest of the root CA that issued its certificate, and `trusted` that of the root it trusts.
+    `expires_at` is the certificate's expiry as a Unix timestamp. `unlock_key` is the id of the key that locks its
+    manager's data on disk, or empty.
     """
 
     issuer: str = ""
@@ -125,12 +125,14 @@ class NodeSecurity(Model, frozen=True):
 
 
 class Node(Model, frozen=True):
-    """Writers: `spec` the API; `description`, `state`, `message`, addresses, `boot_id`, `unserved_ports` and
-    `security` the dispatcher.
+    """A stored node.
 
-    `spec.role` says what the node is to be; `manager` says whether it is one. `version` is the store revision of the
-    last change, `spec_revision` that of the last change of the spec: an update built on anything at or after it is in
-    sequence.
+    `spec.role` is the desired role; `manager` is set if the node actually is a manager. `version` is the store revision
+    of the last change and `spec_revision` that of the last spec change. An update based on `spec_revision` or later
+    does not conflict.
+
+    The API writes `spec`. The dispatcher writes `description`, `state`, `message`, the addresses, `boot_id`,
+    `unserved_ports` and `security`.
     """
 
     id: str
@@ -151,15 +153,15 @@ class Node(Model, frozen=True):
 
     @property
     def role(self) -> NodeRole:
-        """What the node is told, and certified, to be: a manager until the others have let it go."""
+        """The effective role, as in the node's certificate. A demoted node stays a manager until it has left Raft."""
         return NodeRole.MANAGER if self.manager is not None else self.spec.role
 
     @property
     def name(self) -> str:
-        """What people call the node: its given name, else its host name."""
+        """The display name: the name in the spec, or else the host name."""
         return self.spec.name or self.description.hostname
 
 
 def with_spec(node: Node, spec: NodeSpec, *, revision: int, now_s: float) -> Node:
-    """Return the node with another spec, as decided in the transaction of `revision`."""
+    """Return the node with a new spec, written by the transaction at `revision`."""
     return msgspec.structs.replace(node, spec=spec, spec_revision=revision, updated_at=now_s)

@@ -25,7 +25,7 @@ def object_event(one: object, before: object, at: float, *, removed: bool = Fals
         return None
     is_new = before is None and one.created_at == one.updated_at
     if isinstance(one, Network) and not is_new and not removed:
-        return None  # which addresses it gives next
+        return None  # only the allocation cursor changed
     action = "remove" if removed else "create" if is_new else "update"
     attributes = {"name": one.name}
     if isinstance(one, Service):

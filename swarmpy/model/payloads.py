@@ -1,4 +1,4 @@
-"""Secrets and configs as tasks see them: where each is a file, and which version of its data that holds. Pure."""
+"""Data versions of secrets and configs, and the paths at which tasks see them."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from swarmpy.model.spec import ContainerSpec, FileReference
 
 SECRETS: Final = "/run/secrets"
 CONFIGS: Final = "/"
-"""The directories in which targets begin that are no absolute paths."""
+"""The base directories of relative secret and config targets."""
 
 
 class Payload(Model, frozen=True):
-    """A former version of what a secret or config holds, kept while services need it or may go back to it.
+    """An earlier version of a secret's or config's data, kept while a service uses it or may roll back to it.
 
-    Writers: the API, and the reaper, which deletes it.
+    The API writes it and the reaper deletes it.
     """
 
     id: str
@@ -30,8 +30,8 @@ def payload_id(object_id: str, number: int) -> str:
 
 
 def path_of(reference: FileReference, directory: str) -> str:
-    """Return where a task sees a secret or config; `directory` is one of the two above."""
-    # A path that begins with two slashes would keep them.
+    """Return the absolute path of a secret or config in a task. `directory` is `SECRETS` or `CONFIGS`."""
+    # normpath preserves two leading slashes.
     return "/" + posixpath.normpath(posixpath.join(directory, reference.target or reference.source)).lstrip("/")
 
 

@@ -1,4 +1,4 @@
-"""What a task holds for its service: a place that one task at a time is to fill, whatever the service's mode."""
+"""`Place`, which generalizes a replica slot to all service modes. One task at a time fills each place."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 
 class Place(NamedTuple):
-    """A place among those of one service: a slot by its number, from 1 on, or (with slot 0) a node by its id.
+    """A task's position in its service: a slot number from 1 or, for global modes, slot 0 and a node id.
 
-    Each run of a job has places of its own: `iteration` is the run's number, and 0 in services that are no jobs.
+    Each job run has its own places. `iteration` is the run's number, and 0 for services that are not jobs.
     """
 
     slot: int = 0
@@ -16,5 +16,5 @@ class Place(NamedTuple):
     iteration: int = 0
 
     def __str__(self) -> str:
-        """Return what stands for the place in names: `3`, or the node's id."""
+        """Return the form used in task names: the slot number or the node id."""
         return str(self.slot) if self.slot else self.node_id

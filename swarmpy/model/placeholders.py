@@ -1,6 +1,6 @@
-"""What a spec may have tasks fill in: `{{.Task.Slot}}` and its like, and Go's templates of these. Pure.
+"""Expansion of placeholders such as `{{.Task.Slot}}`, and of Go templates, in service specs.
 
-Managers check texts with it, workers fill them in.
+Managers use it for validation; workers use it to fill in each task's values.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _FUNCTIONS: Final[Mapping[str, Callable[..., Any]]] = {
     "ne": lambda value, other: text_of(value) != text_of(other),
     "join": lambda by, *texts: join(texts, by),
 }
-"""Those of Go, and Docker's `join`. A slot is text, and people compare it with a number."""
+"""Go's template functions and Docker's `join`. `eq` and `ne` compare as text, so a slot can equal a number."""
 
 Functions = Mapping[str, Callable[[str], str]]
 NO_FUNCTIONS: Final[Functions] = MappingProxyType({})
@@ -63,7 +63,7 @@ class UnknownPlaceholderError(SwarmError):
 
 
 class _Labels(Named):
-    """Labels, of which one that is not set is empty."""
+    """Service labels for templates; a missing label reads as an empty string."""
 
     def __contains__(self, name: object) -> bool:
         return True
@@ -83,7 +83,7 @@ def placeholder_values(
     task_name: str,
     place: Place,
 ) -> dict[str, str]:
-    """Return what a task has for each of `NAMES`."""
+    """Return a task's value for each placeholder in `NAMES`."""
     node = (node_id, hostname, platform.os, platform.arch)
     return dict(zip(NAMES, (service_id, service_name, *node, task_id, task_name, str(place)), strict=True))
 

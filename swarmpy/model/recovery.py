@@ -1,4 +1,4 @@
-"""What a node's worker leaves for its manager that is to begin anew, and what the manager answers; files on disk."""
+"""Files that a node's worker and manager exchange during disaster recovery: the order and its report."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import Final
 from swarmpy.model.base import Model
 
 ORDER_FILE: Final = "recover.msgpack"  # in the manager's directory
-STATE_FILE: Final = "restore.snapshot"  # there, too: the snapshot that a restoring order is about
-REPORT_FILE: Final = "recovered.msgpack"  # in the new log's directory, so that both come into force at once
+STATE_FILE: Final = "restore.snapshot"  # in the same directory: the snapshot to restore
+REPORT_FILE: Final = "recovered.msgpack"  # in the new log's directory, so both take effect atomically
 
 
 class RecoveryKind(enum.StrEnum):
-    """Where the state comes from. The value is on disk."""
+    """The source of the recovered state. The values are stored on disk."""
 
     FORCE = "force"  # the manager's own log and snapshot
     RESTORE = "restore"  # a snapshot file
 
 
 class RecoveryOrder(Model, frozen=True):
-    """Begin a group of managers that has this one only. `hostname` names a node that is new to the cluster."""
+    """An order to start a new Raft group with only this manager. `hostname` names a node new to the cluster."""
 
     id: str
     kind: RecoveryKind
@@ -28,7 +28,7 @@ class RecoveryOrder(Model, frozen=True):
 
 
 class RecoveryReport(Model, frozen=True):
-    """What came of the order: the member that the manager is now, and sentences on what is kept and what is not."""
+    """The result of a recovery: the manager's new Raft member id, and messages on what was and was not kept."""
 
     order_id: str
     member_id: int

@@ -94,7 +94,7 @@ def _task(task: TaskSpec) -> Iterator[Requirement]:
 
 
 def _is_new_port(port: PortSpec) -> bool:
-    """Return whether earlier releases refused such a port, and so would misread it."""
+    """Return whether earlier releases rejected this kind of port, and so would misread it."""
     plain = msgspec.structs.replace(port, transport=Transport.TCP, mode=PublishMode.INGRESS, address="")
     return port != plain or port.proxy_protocol != 0
 

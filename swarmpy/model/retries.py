@@ -1,4 +1,4 @@
-"""Slots whose restart policy has given up, and which a repeated deploy starts again. Pure."""
+"""Detection of slots whose restart policy has given up, and which a repeated deploy starts again."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarmpy.model.task import Task
 
 
 def has_given_up(latest: Task, policy: RestartPolicy) -> bool:
-    """Return whether the latest task of a slot ended without doing its work, and gets no successor."""
+    """Return whether a slot's latest task stopped without doing its work and will not be replaced."""
     if latest.desired_state is not TaskState.SHUTDOWN:
         return False
     if latest.state is TaskState.COMPLETE:

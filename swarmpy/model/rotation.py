@@ -1,4 +1,4 @@
-"""How far the nodes have followed when the root certificate, or the managers' unlock key, is replaced. Pure."""
+"""Progress of the nodes through a rotation of the root CA or the managers' unlock key."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from swarmpy.model.states import NodeRole, NodeState
 
 
 def issuing_digest(root_ca: RootCA) -> str:
-    """Return the digest of the root that nodes get certificates of."""
+    """Return the digest of the root CA that currently issues node certificates."""
     return root_ca.next.digest if root_ca.next is not None else root_ca.digest
 
 
 def without_certificate(root_ca: RootCA, nodes: Iterable[Node], now_s: float) -> list[Node]:
-    """Return the nodes whose certificate is of another root than it is to be, by name; `now_s` is wall seconds."""
+    """Return the nodes that still need a certificate from the issuing root, sorted by name. `now_s` is Unix time."""
     wanted = issuing_digest(root_ca)
     return _by_name(one for one in nodes if _issuer(one) != wanted and not _is_shut_out(one, now_s))
 
 
 def without_trust(root_ca: RootCA, nodes: Iterable[Node], now_s: float) -> list[Node]:
-    """Return the nodes that trust another root than the cluster's."""
+    """Return the nodes that do not yet trust the cluster's current root CA."""
     wanted = root_ca.digest
     return _by_name(
         one for one in nodes if one.security and one.security.trusted != wanted and not _is_shut_out(one, now_s)
@@ -29,12 +29,12 @@ def without_trust(root_ca: RootCA, nodes: Iterable[Node], now_s: float) -> list[
 
 
 def locked_by(key_id: str, nodes: Iterable[Node]) -> list[Node]:
-    """Return the managers that say that their keys on disk are locked by the unlock key with this id."""
+    """Return the managers that report being locked with the unlock key of this id."""
     return _by_name(one for one in nodes if one.role is NodeRole.MANAGER and _lock(one) == key_id)
 
 
 def all_locked_by(key_id: str, nodes: Iterable[Node]) -> bool:
-    """Tell whether all managers say so; an empty id is no lock."""
+    """Return whether all managers report being locked with this unlock key. An empty id means unlocked."""
     return all(_lock(one) == key_id for one in nodes if one.role is NodeRole.MANAGER)
 
 
@@ -47,9 +47,9 @@ def _issuer(node: Node) -> str:
 
 
 def _is_shut_out(node: Node, now_s: float) -> bool:
-    """Tell whether a node's certificate has ended while it was away: no manager lets it in with that.
+    """Return whether a worker's certificate expired while it was down, so that it cannot reconnect.
 
-    A manager that comes back makes itself a new one, by what it has stored.
+    A returning manager is not affected: it issues itself a new certificate from its stored state.
     """
     is_away = node.state is NodeState.DOWN and node.role is NodeRole.WORKER
     return is_away and node.security is not None and node.security.expires_at <= now_s

@@ -1,4 +1,4 @@
-"""When a schedule is due. Pure: whoever asks says what time it is."""
+"""Evaluation of cron schedules. The current time is always an argument."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.errors import invalid
 from swarmpy.model.spec import Schedule
 
 MAX_COUNTED: Final = 100
-"""Up to so many due times that have passed are counted."""
+"""The maximum number of elapsed run times that are counted."""
 
 _NAMES: Final = {
     "@hourly": "0 * * * *",
@@ -26,7 +26,7 @@ _FORM: Final = "write minute, hour, day of the month, month and day of the week,
 
 
 class Due(NamedTuple):
-    """What has come due: the last such time, how many there were (at most `MAX_COUNTED`), and the next one to come."""
+    """Elapsed run times of a schedule: the latest, their count (at most `MAX_COUNTED`), and the next future one."""
 
     last_at: float
     passed: int
@@ -34,12 +34,12 @@ class Due(NamedTuple):
 
 
 def first_after(schedule: Schedule, now_s: float) -> float:
-    """Return the first time after `now_s` at which a schedule is due; both in wall seconds.
+    """Return the first run time of a schedule after `now_s`. Both are Unix timestamps.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is no schedule, names no time zone, or is never due.
+        SwarmError: INVALID_ARGUMENT if the cron expression or time zone is invalid, or the schedule never fires.
     """
-    from cronsim import CronSim, CronSimError  # for who has schedules only
+    from cronsim import CronSim, CronSimError  # only needed for scheduled jobs
 
     text = _NAMES.get(schedule.cron, schedule.cron)
     if len(text.split()) != 5:
@@ -56,13 +56,13 @@ def first_after(schedule: Schedule, now_s: float) -> float:
 
 
 def due(schedule: Schedule, next_at: float, now_s: float) -> Due | None:
-    """Return what of a schedule has come due since `next_at` was the next time; None if that is still ahead."""
+    """Return the run times that have elapsed from `next_at` on, or None if `next_at` is still in the future."""
     from cronsim import CronSim
 
     if now_s < next_at:
         return None
     text, here = _NAMES.get(schedule.cron, schedule.cron), zone(schedule.timezone)
-    # Both ways the time that the search begins at is left out.
+    # CronSim excludes its start time in both directions.
     later = (at.timestamp() for at in CronSim(text, datetime.fromtimestamp(next_at, here)))
     count = 1 + sum(1 for _ in islice(takewhile(lambda at: at <= now_s, later), MAX_COUNTED - 1))
     last = next(CronSim(text, datetime.fromtimestamp(now_s + 1, here), reverse=True)).timestamp()
@@ -70,19 +70,19 @@ def due(schedule: Schedule, next_at: float, now_s: float) -> Due | None:
 
 
 def is_misplaced(schedule: Schedule, next_at: float, now_s: float) -> bool:
-    """Tell whether the next time lies beyond the one after it: who stored it had a clock that was far ahead.
+    """Return whether `next_at` is later than the next two run times, so was stored by a clock far ahead.
 
-    Clocks of managers differ a little. So one that has just led may have stored the time after the next, rightly.
+    Managers' clocks differ slightly, so the previous leader may legitimately have stored the second run time.
     """
     return next_at > first_after(schedule, first_after(schedule, now_s))
 
 
 @lru_cache(256)
 def zone(name: str) -> tzinfo:
-    """Return a time zone; empty is UTC.
+    """Return the named time zone, or UTC for an empty name.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, there is none of that name.
+        SwarmError: INVALID_ARGUMENT if the name is unknown.
     """
     from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -93,7 +93,7 @@ def zone(name: str) -> tzinfo:
 
 
 def _has_each_field(text: str) -> bool:
-    """Tell whether the fields are right one by one: then a day is named that its months do not have."""
+    """Return whether each cron field is valid by itself. If so, the error is an impossible date such as 30 February."""
     from cronsim import CronSim, CronSimError
 
     minute, hour, day, _, weekday = text.split()

@@ -1,4 +1,4 @@
-"""Seccomp profiles that users bring along: Docker's JSON format, a superset of what runtimes read. Pure."""
+"""Custom seccomp profiles in Docker's JSON format, a superset of the format that runtimes read."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Comparison = Literal[
 
 
 class _Part(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """A part of a profile. A key that is not known is refused: it would have allowed or forbidden something."""
+    """Base of the profile structs. Unknown keys are rejected, because ignoring one could change what is allowed."""
 
 
 class Argument(_Part, frozen=True):
@@ -45,7 +45,7 @@ class Argument(_Part, frozen=True):
 
 
 class Condition(_Part, frozen=True):
-    """When a rule counts. `arches` are Docker's words, such as `amd64`; `min_kernel` is such as `4.8`."""
+    """A condition for applying a rule. `arches` use Docker's names, such as `amd64`; `min_kernel` is like `4.8`."""
 
     caps: tuple[str, ...] | None = None
     arches: tuple[str, ...] | None = None
@@ -53,7 +53,7 @@ class Condition(_Part, frozen=True):
 
 
 class Rule(_Part, frozen=True):
-    """What happens to system calls; `name` is the old form of `names`, for one."""
+    """The action for a set of system calls. `name` is the legacy, single-call form of `names`."""
 
     action: Action
     names: tuple[str, ...] | None = None
@@ -71,7 +71,7 @@ class Architecture(_Part, frozen=True):
 
 
 class Profile(_Part, frozen=True):
-    """A profile. `architectures` holds on every machine, `arch_map` has an entry for each kind of them."""
+    """A seccomp profile. `architectures` applies to every host; `arch_map` has an entry per host architecture."""
 
     default_action: Action
     default_errno_ret: int | None = None
@@ -82,10 +82,10 @@ class Profile(_Part, frozen=True):
 
 
 def parse_profile(text: str) -> Profile:
-    """Return what a profile's JSON says.
+    """Parse and validate a profile's JSON.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, with the place in it.
+        SwarmError: INVALID_ARGUMENT, with the location of the error.
     """
     size_bytes = len(text.encode("utf-8", "surrogatepass"))
     if size_bytes > MOST_BYTES:
@@ -106,10 +106,10 @@ def parse_profile(text: str) -> Profile:
 
 
 def kernel_version(text: str) -> tuple[int, int]:
-    """Return major and minor number of a kernel's release, such as `6.1.0-18-amd64`.
+    """Return the major and minor version of a kernel release such as `6.1.0-18-amd64`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it does not begin with them.
+        SwarmError: INVALID_ARGUMENT if the text does not start with them.
     """
     major, _, rest = text.partition(".")
     minor = rest.split(".")[0].split("-")[0].split("+")[0]

@@ -1,4 +1,4 @@
-"""A secret: as a config, but its data is told to nobody but the nodes whose tasks see it."""
+"""Secrets. They work like configs, but their data is sent only to nodes whose tasks use it."""
 
 from typing import Final
 
@@ -9,9 +9,9 @@ MAX_SECRET_BYTES: Final = 500 * 1024
 
 
 class SecretSpec(Model, frozen=True):
-    """What the user decides about a secret; `data` is any bytes, at most `MAX_SECRET_BYTES`. They are not printed.
+    """The user-defined part of a secret. `data` is arbitrary bytes, at most `MAX_SECRET_BYTES`.
 
-    Stored they are sealed with the cluster's `data_key`.
+    The data is omitted from `repr`, and is encrypted with the cluster's `data_key` when stored.
     """
 
     name: str = ""
@@ -27,7 +27,7 @@ class SecretSpec(Model, frozen=True):
 
 
 class Secret(Model, frozen=True):
-    """As a config has them."""
+    """A stored secret. Its fields are the same as those of `Config`."""
 
     id: str
     spec: SecretSpec = SecretSpec()
@@ -42,5 +42,5 @@ class Secret(Model, frozen=True):
 
     @property
     def payload(self) -> str:
-        """The id of the present version of its data."""
+        """The id of the current version of its data."""
         return payload_id(self.id, self.number)

@@ -1,4 +1,4 @@
-"""What `swarm init` leaves for the manager that it starts: the first rows of the new cluster."""
+"""The seed file, in which `swarm init` passes a new cluster's initial objects to the first manager."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SEED_FILE: Final = "seed.msgpack"
 
 
 class ClusterSeed(Model, frozen=True):
-    """The rows that the first manager stores once it leads for the first time. It then deletes the file."""
+    """The objects that the first manager stores when it first becomes leader. It then deletes the seed file."""
 
     cluster: Cluster
     node: Node

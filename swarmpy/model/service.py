@@ -1,4 +1,4 @@
-"""A service as stored: its spec, what was allocated to it, and how its update stands."""
+"""The stored service object: its spec, allocated endpoint and update status."""
 
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import ServicePort
@@ -9,9 +9,7 @@ from swarmpy.model.states import UpdateState
 
 
 class Endpoint(Model, frozen=True):
-    """What the allocator gave: the VIP's index (0: none yet), the ports with their published numbers, and a virtual
-    address on each of the service's networks.
-    """
+    """A service's allocations: the VIP index (0 until allocated), the published ports, and a VIP on each network."""
 
     vip_index: int = 0
     ports: tuple[ServicePort, ...] = ()
@@ -19,9 +17,10 @@ class Endpoint(Model, frozen=True):
 
 
 class UpdateStatus(Model, frozen=True):
-    """How the last rolling update stands; times are wall seconds, 0 before they are known.
+    """The status of the latest rolling update. Times are Unix timestamps, 0 until known.
 
-    `completed_at` is when it was seen through. It may be under way still then, for tasks alone that have no node.
+    `completed_at` is when the rollout finished. The state may remain in progress after that, but only for tasks that
+    have no node.
     """
 
     state: UpdateState = UpdateState.NONE
@@ -31,12 +30,12 @@ class UpdateStatus(Model, frozen=True):
 
     @property
     def ended_at(self) -> float:
-        """When nothing was left to do."""
+        """When the update ended, or 0 while it is in progress."""
         return 0.0 if self.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED) else self.completed_at
 
 
 class Move(Model, frozen=True):
-    """A task that is to go to another node, with its slot and the node that has room for its successor."""
+    """A planned move of a task to another node. `node_id` is the node with capacity for its replacement."""
 
     task_id: str
     slot: int
@@ -57,17 +56,22 @@ class DataLeftBehind(Model, frozen=True):
 
 
 class Service(Model, frozen=True):
-    """Writers: the specs and `spec_version` the API, and the orchestrator where it rolls an update back; `endpoint` the
-    allocator; `update_status` the orchestrator, and the API where it starts anew: empty for an update, ROLLBACK_STARTED
-    for a rollback; `moves` (what is still to go to other nodes, and the update status with it) the API and the leader's
-    `rebalancer`, and the orchestrator where that is over; `data_left_behind` (the latest case, which becomes an event)
-    the dispatcher.
+    """A stored service.
 
-    `version` is the store revision of the last change, `spec_revision` that of the last change of the spec: an
-    update built on anything at or after it is in sequence. `spec_version` counts task templates from 1.
-    `allocated_for` is the EndpointSpec that `endpoint` answers: the allocator sees by it what is left to do. `runs` are
-    those of a job that are remembered, in order: see `swarmpy.model.job`. Slots that gave up before
-    `retry_revision`, which the API writes, start again: see `swarmpy.model.retries`.
+    `version` is the store revision of the last change and `spec_revision` that of the last spec change. An update based
+    on `spec_revision` or later does not conflict. `spec_version` numbers the task templates from 1. `allocated_for` is
+    the `EndpointSpec` that `endpoint` was allocated for, which shows the allocator what remains to do. `runs` is a
+    job's run history, oldest first (see `swarmpy.model.job`). Slots that gave up before `retry_revision` start again
+    (see `swarmpy.model.retries`).
+
+    Writers:
+        specs, `spec_version`: the API, and the orchestrator on an automatic rollback.
+        `endpoint`: the allocator.
+        `update_status`: the orchestrator. The API resets it: empty for an update, ROLLBACK_STARTED for a rollback.
+        `moves` (pending task moves), with the update status: the API and the leader's `rebalancer`; the orchestrator
+            when they are done.
+        `data_left_behind` (the latest case, which becomes an event): the dispatcher.
+        `retry_revision`: the API.
     """
 
     id: str
@@ -94,7 +98,7 @@ class Service(Model, frozen=True):
         return self.runs[-1].iteration if self.runs else 0
 
     def run(self, iteration: int) -> Run | None:
-        """Return the job's run of that number, if it is remembered."""
+        """Return the job run with this number, if it is still in the history."""
         return next((run for run in self.runs if run.iteration == iteration), None)
 
     @property
@@ -108,9 +112,9 @@ class Service(Model, frozen=True):
 
 
 class RegistryAuth(Model, frozen=True):
-    """Who a user is to a registry, `host[:port]`: a name and a password, an identity token, or a bearer token.
+    """Credentials for a registry, `host[:port]`: a user name and password, an identity token, or a bearer token.
 
-    Secrets are not printed.
+    Secrets are omitted from `repr`.
     """
 
     registry: str
@@ -127,11 +131,11 @@ class RegistryAuth(Model, frozen=True):
 
 
 class ServiceVersion(Model, frozen=True):
-    """One immutable task template of a service: what a task with this `(service_id, spec_version)` runs.
+    """An immutable task template, run by the tasks with this `(service_id, spec_version)`.
 
-    Kept while the service exists or a task refers to it. Sent once to each worker that needs it. `pull_auth` is what
-    the image is pulled with; it may be renewed, and no user is ever answered with it. `labels` follow the service's
-    while this is its current version.
+    It is kept while the service exists or a task refers to it, and is sent once to each worker that needs it.
+    `pull_auth` holds the image pull credentials; they may be renewed and are never returned to users. `labels` track
+    the service's labels while this is its current version.
     """
 
     id: str

@@ -1,4 +1,4 @@
-"""What a user asks for: the spec of a service, in the shape of the Docker Engine API's ServiceSpec."""
+"""The service spec, which is the user's desired state, modeled on the Docker Engine API's ServiceSpec."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -24,15 +24,16 @@ from swarmpy.model.states import (
 
 STACK_LABEL: Final = "com.docker.stack.namespace"
 TESTS: Final = ("CMD", "CMD-SHELL", "NONE", "HTTP", "TCP")
-"""Words that the test of a health check begins with; Docker checks nothing with another one."""
+"""Valid first elements of a health check's `test`. With any other, Docker runs no check."""
 
 
 class Healthcheck(Model, frozen=True):
-    """How a task is asked whether it is well.
+    """A health or readiness check.
 
-    `test` is `("NONE",)`, `("CMD", argv...)`, `("CMD-SHELL", line)`, `("HTTP", ":<target port>/<path>")` or
-    `("TCP", ":<target port>")`. HTTP is healthy from 200 to 399. A probe passes in `timeout_s`; `retries` failures in a
-    row after `start_period_s` make the task unhealthy. What is empty or 0 is as the image has it, or else usual.
+    `test` is `("NONE",)`, `("CMD", argv...)`, `("CMD-SHELL", line)`, `("HTTP", ":<target port>/<path>")` or `("TCP",
+    ":<target port>")`. HTTP statuses 200 to 399 are healthy. A probe must pass within `timeout_s`; `retries`
+    consecutive failures after `start_period_s` make the task unhealthy. Empty or 0 fields use the image's value, or
+    else the default.
     """
 
     test: tuple[str, ...] = ()
@@ -45,13 +46,14 @@ class Healthcheck(Model, frozen=True):
 
 TMPFS_NUMBERS: Final = ("uid", "gid", "nr_inodes")
 TMPFS_SWITCHES: Final = ("exec", "suid", "dev")
-"""What a file system in memory does without unless its option is `true`."""
+"""Boolean tmpfs options, which are off unless set to `true`."""
 
 
 class Mount(Model, frozen=True):
-    """`driver` (empty is `local`), its options and `labels` are for a volume that a node has not yet.
+    """A bind, volume or tmpfs mount.
 
-    See `swarmpy.model.volume`.
+    `driver` (default `local`), `driver_options` and `labels` apply only when the node has to create the volume. See
+    `swarmpy.model.volume`.
     """
 
     type: MountType = MountType.BIND
@@ -65,12 +67,12 @@ class Mount(Model, frozen=True):
 
 
 class FileReference(Model, frozen=True):
-    """A secret or config that a task sees as a file.
+    """A secret or config that is mounted into a task as a file.
 
-    `source` is its name, `target` the path in the task, empty or relative for a place that its kind has (see
-    `swarmpy.model.payloads`). `payload` is which version of its data tasks get; left empty it is the newest, and the
-    managers fill it in. The data of `is_template`, which they fill in, too, has placeholders. Of `mode` the last nine
-    bits count, the permissions.
+    `source` is its name. `target` is the path in the task; an empty or relative one is resolved against the default
+    directory (see `swarmpy.model.payloads`). `payload` selects the data version; if it is empty, the managers fill in
+    the latest. They also set `is_template` if the data has placeholders. Only the nine permission bits of `mode` are
+    used.
     """
 
     source: str
@@ -91,9 +93,9 @@ class Ulimit(Model, frozen=True):
 
 
 class DeviceMapping(Model, frozen=True):
-    """A device of the node, or a directory of them, that a container may use.
+    """A host device, or a directory of devices, that a container may use.
 
-    `target` is its path in the container, empty for the same one; `access` is some of `rwm`: read, write, make nodes.
+    `target` is the path in the container and defaults to `source`. `access` is a subset of `rwm`: read, write, mknod.
     """
 
     source: str
@@ -102,11 +104,11 @@ class DeviceMapping(Model, frozen=True):
 
 
 class Isolation(Model, frozen=True):
-    """What sets a container apart from its node, and what it is given of it.
+    """A container's privileges, devices, security options and namespace modes.
 
-    `device_rules` are lines of the devices control group, such as `c 10:229 rwm`. `seccomp` is a profile's JSON, or
-    `unconfined`; `apparmor` the name of a profile, or `unconfined`; empty is the default of both. `shm_bytes` is the
-    size of /dev/shm, 0 for `SHM_BYTES`. `runtime` is the name of what runs it, empty for the node's usual one.
+    `device_rules` are device cgroup rules, such as `c 10:229 rwm`. `seccomp` is a profile's JSON and `apparmor` a
+    profile's name; either may be `unconfined`, or empty for the default. `shm_bytes` is the size of /dev/shm, 0 for
+    `SHM_BYTES`. `runtime` names the OCI runtime, empty for the node's default.
     """
 
     privileged: bool = False
@@ -128,13 +130,14 @@ SHM_BYTES: Final = 64 * 1024 * 1024
 
 
 class ContainerSpec(Model, frozen=True):
-    """What runs, for containers and plain processes alike.
+    """The program to run and its environment, for both containers and plain processes.
 
-    A process takes its argv from `command` + `args`; with a container `command` replaces the image's entrypoint
-    and `args` its arguments. There `("",)` as `command` means no entrypoint, and the image's arguments go with it.
-    `env` holds `KEY=value`: a process gets exactly that and what swarmpy adds. `KEY` alone is a variable of the image
-    that the container does without. With `open_stdin` a service's containers
-    have a standard input that nobody writes to and that never ends; what a single one has stands beside its task.
+    A process's argv is `command` + `args`. For a container, `command` replaces the image's entrypoint and `args` its
+    arguments; a `command` of `("",)` clears both of the image's.
+
+    `env` holds `KEY=value` entries; a process gets only these and the ones that swarmpy adds. A bare `KEY` unsets an
+    environment variable of the image. With `open_stdin`, a service's containers get a stdin that stays open and
+    receives no data. Standalone containers use `ContainerConfig.open_stdin` instead.
     """
 
     image: str = ""
@@ -183,9 +186,10 @@ NO_RESOURCES: Final = Resources()
 
 
 class RestartPolicy(Model, frozen=True):
-    """When a stopped task is replaced. `delay_s` None backs off from 0 to 30 s; a given delay is kept, 0 too.
+    """When to replace a stopped task. If `delay_s` is None, the delay backs off from 0 to 30 s; otherwise it is fixed.
 
-    `max_attempts` 0 is no limit; attempts are counted over `window_s`, 0 over the service version's life.
+    `max_attempts` 0 is unlimited. Attempts are counted over `window_s`, or over the service version's lifetime if that
+    is 0.
     """
 
     condition: RestartCondition = RestartCondition.ANY
@@ -213,10 +217,9 @@ class LogDriver(Model, frozen=True):
 class NetworkAttachment(Model, frozen=True):
     """A network that tasks join. `target` is its id once stored, or a predefined name (`host`, `none`, `bridge`).
 
-    `aliases` are further names of the service on this network. `driver_options` are kept, and have no effect.
-
-    The rest is for single containers: the `address` that their user chose, and on networks of their own node a
-    `mac_address` and `links`, names that other containers have for this one alone, each as `CONTAINER:NAME`.
+    `aliases` are additional DNS names of the service on this network. `driver_options` are stored but have no effect.
+    The other fields are for standalone containers: a static `address` and, on node-local networks, a `mac_address` and
+    `links`. A link, `CONTAINER:NAME`, is a name for another container that only this one can resolve.
     """
 
     target: str
@@ -228,12 +231,12 @@ class NetworkAttachment(Model, frozen=True):
 
     @property
     def is_choosy(self) -> bool:
-        """Whether it asks for what only single containers can have."""
+        """Whether it sets an address, MAC address or links, which only standalone containers support."""
         return bool(self.address or self.links or self.mac_address)
 
 
 def targets(joined: Iterable[NetworkAttachment]) -> list[str]:
-    """Return the ids of the cluster's networks among what a task joins: not those that every node has."""
+    """Return the ids of the cluster networks among the attachments, omitting the predefined networks."""
     return [one.target for one in joined if one.target not in PREDEFINED]
 
 
@@ -252,15 +255,13 @@ class TaskSpec(Model, frozen=True):
 
     @property
     def neighbour(self) -> str:
-        """The container whose network a single one shares, as `container:` names it; empty for none."""
+        """The container whose network namespace is shared through `container:`, or "" if there is none."""
         targets = (joined.target for joined in self.networks if joined.target.startswith(CONTAINER))
         return next(targets, "").removeprefix(CONTAINER)
 
 
 class Schedule(Model, frozen=True):
-    """When a job runs by itself: `cron` has five fields, read in `timezone` (empty: UTC). So many runs are remembered
-    as `history` says.
-    """
+    """A job's schedule. `cron` has five fields in `timezone` (default UTC); `history` is the number of runs to keep."""
 
     cron: str
     timezone: str = ""
@@ -269,9 +270,9 @@ class Schedule(Model, frozen=True):
 
 
 class ServiceMode(Model, frozen=True):
-    """How many tasks there are: `replicas` of a replicated service, `total_completions` of a replicated job.
+    """A service's mode and task count: `replicas` if it is replicated, `total_completions` for a replicated job.
 
-    `max_concurrent` is how many of a replicated job run at a time, 0 for all.
+    `max_concurrent` limits how many tasks of a replicated job run at once; 0 is unlimited.
     """
 
     kind: ModeKind = ModeKind.REPLICATED
@@ -282,16 +283,16 @@ class ServiceMode(Model, frozen=True):
 
 
 def with_replicas(mode: ServiceMode, replicas: int) -> ServiceMode:
-    """Return the mode with another number of tasks: those that run, or those that a job is to complete."""
+    """Return the mode with a new task count: the replicas of a service, or the total completions of a job."""
     if mode.kind is ModeKind.REPLICATED_JOB:
         return msgspec.structs.replace(mode, total_completions=replicas)
     return msgspec.structs.replace(mode, replicas=replicas)
 
 
 class UpdateConfig(Model, frozen=True):
-    """How a change is rolled out. `parallelism` 0 is all at once; `max_failure_ratio` is 0..1.
+    """Rolling update settings. `parallelism` 0 updates all tasks at once; `max_failure_ratio` is 0..1.
 
-    `is_said` tells one that somebody has written down, though all of it is as usual, from one that nobody speaks of.
+    `is_said` distinguishes a config that was given explicitly, even with default values, from an omitted one.
     """
 
     parallelism: int = 1
@@ -304,7 +305,7 @@ class UpdateConfig(Model, frozen=True):
 
 
 class PortSpec(ServicePort, frozen=True):
-    """A port as asked for. `publish` False makes it reachable through the service's name only."""
+    """A requested port. With `publish` False it is reachable only through the service's name."""
 
     publish: bool = True
 
@@ -329,7 +330,7 @@ class ServiceSpec(Model, frozen=True):
 
     @property
     def restart(self) -> RestartPolicy:
-        """The restart policy in force: what a job has completed is not done again."""
+        """The effective restart policy. Jobs never restart tasks that completed successfully."""
         policy = self.task.restart
         if self.mode.kind.is_job and policy.condition is RestartCondition.ANY:
             return msgspec.structs.replace(policy, condition=RestartCondition.ON_FAILURE)

@@ -8,7 +8,7 @@ from typing import Final
 
 
 class TaskState(enum.IntEnum):
-    """Where a task is on its one way from created to gone. States only ever increase."""
+    """A task's lifecycle state. States only ever increase."""
 
     NEW = 0
     PENDING = 64
@@ -27,12 +27,12 @@ class TaskState(enum.IntEnum):
 
     @property
     def is_stopped(self) -> bool:
-        """Whether the task runs no more and never will."""
+        """Whether the task has stopped for good."""
         return self > TaskState.RUNNING
 
 
 class NodeState(enum.IntEnum):
-    """What the dispatcher knows of a node. UNKNOWN: not heard of since this leader took over."""
+    """A node's status in the dispatcher. UNKNOWN means no contact since the current leader was elected."""
 
     UNKNOWN = 0
     DOWN = 1
@@ -40,7 +40,7 @@ class NodeState(enum.IntEnum):
 
 
 class Availability(enum.IntEnum):
-    """What the user allows on a node: new tasks, only the present ones, or none."""
+    """Whether a node accepts new tasks (ACTIVE), only keeps its current ones (PAUSE), or runs none (DRAIN)."""
 
     ACTIVE = 0
     PAUSE = 1
@@ -53,7 +53,7 @@ class NodeRole(enum.IntEnum):
 
 
 class Runtime(enum.IntEnum):
-    """What a task is: a container from an image, or a plain process of the node."""
+    """Whether a task runs as a container or as a plain host process."""
 
     CONTAINER = 0
     PROCESS = 1
@@ -67,17 +67,17 @@ class ModeKind(enum.IntEnum):
 
     @property
     def is_job(self) -> bool:
-        """Whether tasks run to their end, and are not started again once they have succeeded."""
+        """Whether tasks run to completion and are not restarted after they succeed."""
         return self in (ModeKind.REPLICATED_JOB, ModeKind.GLOBAL_JOB)
 
     @property
     def is_global(self) -> bool:
-        """Whether there is one task on each node that fits."""
+        """Whether the mode runs one task on each eligible node."""
         return self in (ModeKind.GLOBAL, ModeKind.GLOBAL_JOB)
 
 
 class RunState(enum.IntEnum):
-    """How a run of a job stands. FAILED: a task gave up; REPLACED: it was stopped for another run."""
+    """The state of a job run. FAILED means that a task gave up; REPLACED that a newer run stopped it."""
 
     ACTIVE = 0
     COMPLETE = 1
@@ -86,7 +86,7 @@ class RunState(enum.IntEnum):
 
 
 class ConcurrencyPolicy(enum.IntEnum):
-    """What becomes of a scheduled run while an earlier one goes on: it is left out, runs beside it, or replaces it."""
+    """The policy for a scheduled run while an earlier one is active: skip it, run both, or replace the earlier one."""
 
     FORBID = 0
     ALLOW = 1
@@ -111,17 +111,17 @@ class UpdateOrder(enum.IntEnum):
 
 
 class PlacementStrategy(enum.IntEnum):
-    """Which of the nodes that would take a task gets it: that with the fewest tasks, or the fullest."""
+    """The choice among eligible nodes: the one with the fewest tasks (SPREAD) or the fullest one (BINPACK)."""
 
     SPREAD = 0
     BINPACK = 1
 
 
 class VolumeAffinity(enum.IntEnum):
-    """What a task does when the node with its slot's local volumes cannot take it.
+    """The policy for a task that cannot be scheduled on the node with its slot's local volumes.
 
-    PREFER starts it on another node and REQUIRE makes it wait. With NONE volumes play no part in placement. DEFAULT is
-    REQUIRE for volumes of which each slot has its own, and PREFER for others.
+    PREFER starts it on another node and REQUIRE makes it wait. NONE ignores volumes in placement. DEFAULT is REQUIRE
+    for per-slot volumes and PREFER for others.
     """
 
     DEFAULT = 0
@@ -146,7 +146,7 @@ class EndpointMode(enum.IntEnum):
 
 
 class NetworkDriver(enum.IntEnum):
-    """How far a network reaches: over all nodes, within each, or as far as the LAN that each node is on."""
+    """A network's scope: all nodes (OVERLAY), a single node (BRIDGE), or each node's LAN (MACVLAN)."""
 
     OVERLAY = 0
     BRIDGE = 1
@@ -160,7 +160,7 @@ class MountType(enum.IntEnum):
 
 
 class NamespaceMode(enum.IntEnum):
-    """Whose namespace a container is in: by default its own, else that of its node. NONE is IPC without /dev/shm."""
+    """Whether a container has its own namespace (the default) or the host's. NONE is IPC without /dev/shm."""
 
     DEFAULT = 0
     PRIVATE = 1
@@ -195,11 +195,11 @@ OWNER: Final[Mapping[tuple[TaskState, TaskState], str]] = {
     },
     **{(before, _T.SHUTDOWN): "orchestrator" for before in (_T.NEW, _T.PENDING)},
 }
-"""Who may move a task along each edge. A task that never reached a node is shut down by the orchestrator."""
+"""The component that performs each state transition. The orchestrator shuts down tasks that were never assigned."""
 
 assert all(old < new for old, new in OWNER), "task state never moves back"
 
 
 def word(value: enum.IntEnum) -> str:
-    """Return a member's name as people write it: `start-first`, `running`, `on-failure`."""
+    """Return an enum member's user-facing name, such as `start-first`, `running` or `on-failure`."""
     return value.name.lower().replace("_", "-")

@@ -1,4 +1,4 @@
-"""Ranges of IPv4 addresses, compared as numbers: a cluster may have thousands of networks and nodes."""
+"""IPv4 ranges as integer pairs, which compare quickly: a cluster may have thousands of networks and nodes."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ Span = tuple[int, int]
 """The first and the last address of a range."""
 
 CLOUD_BITS: Final = 16
-"""So large is the network that a cloud gives as a rule. A machine is on a part of it, without routes to the others."""
+"""The typical prefix length of a cloud VPC. A host has a route only for its own part of it."""
 
 
 def spans(texts: Iterable[str]) -> list[Span]:
-    """Return what subnets and addresses span; names and IPv6 are left out."""
+    """Return the ranges of the given subnets and addresses, skipping host names and IPv6."""
     return [found for found in map(span, texts) if found is not None]
 
 
 @lru_cache(maxsize=1 << 16)
 def span(text: str) -> Span | None:
-    """Return what a subnet or an address spans; None of a name or IPv6. Each text is read once."""
+    """Return the range of a subnet or address, or None for a host name or IPv6."""
     try:
         subnet = IPv4Network(text)
     except ValueError:
@@ -33,7 +33,7 @@ def span(text: str) -> Span | None:
 
 
 def whole_range(text: str) -> str:
-    """Return the subnet that a text such as `10.0.1.5/16` is in, as Docker Swarm takes it; any other text as it is."""
+    """Clear the host bits of a CIDR such as `10.0.1.5/16`, as Docker Swarm does. Other text is unchanged."""
     try:
         return str(IPv4Network(text, strict=False)) if "/" in text else text
     except ValueError:
@@ -41,26 +41,26 @@ def whole_range(text: str) -> str:
 
 
 def around(address: str, bits: int) -> Span | None:
-    """Return what the network of so many bits spans that an address is in; None of a name or IPv6."""
+    """Return the range of the /`bits` network that contains an address, or None for a host name or IPv6."""
     found, rest = span(address), 2 ** (32 - bits) - 1
     return None if found is None else (found[0] & ~rest, found[1] | rest)
 
 
 def holds(outer: Span, inner: Span | None) -> bool:
-    """Tell whether the whole of a range lies in another one."""
+    """Return whether `outer` fully contains `inner`."""
     return inner is not None and outer[0] <= inner[0] and inner[1] <= outer[1]
 
 
 def overlap(one: Span, other: Span | None) -> bool:
-    """Tell whether two ranges have an address in common."""
+    """Return whether two ranges overlap."""
     return other is not None and one[0] <= other[1] and other[0] <= one[1]
 
 
 def check_address(text: str, network: Network) -> None:
-    """Check an address that a user has chosen for a container.
+    """Validate a static address for a container.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, no container can have it there.
+        SwarmError: INVALID_ARGUMENT if the address is outside the network or reserved.
     """
     subnet, address = IPv4Network(network.subnet), IPv4Address(text)
     if address not in subnet or address in (subnet.network_address, subnet.broadcast_address):

@@ -1,4 +1,4 @@
-"""A task: one try at running one replica. Flat, because there may be a million of them."""
+"""Tasks. A task is one attempt to run one replica. The struct is flat because there may be a million of them."""
 
 import re
 from typing import Final, Self
@@ -13,20 +13,20 @@ from swarmpy.model.service import version_id
 from swarmpy.model.states import TaskState
 
 LONGEST_TEXT: Final = 2000
-"""Characters of each text of a status."""
+"""The maximum length of each status text, in characters."""
 
 _ROW_BYTES: Final = 500
 _MAX_PORTS_SHOWN: Final = 5
 _STEERING: Final = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[@-Z\\^_])")
-"""Sequences that begin with an escape: colours and the like, titles and links, single letters."""
+"""Terminal escape sequences: CSI (such as colors), OSC (titles and links) and single-character ones."""
 
 
 class TaskStatus(Model, frozen=True):
-    """What a worker reports of a task. Times are wall seconds; `exit_code` is None until it is known.
+    """A task's status as reported by its worker. Times are Unix timestamps.
 
-    `at` is when the task came into its state. An exit code below zero is `-signal`. `ready` says that the task may be
-    given connections; `not_ready_reason` says in words why not: what a check said, or what its node is trying again. A
-    REJECTED task has one if that was given up, though it may pass.
+    `at` is when the task entered its state. `exit_code` is None until known, and `-signal` after a signal. `ready`
+    means that the task may receive connections. Otherwise `not_ready_reason` holds a check's output or the error that
+    the node is retrying. A REJECTED task has one if the node gave up on an error that may be transient.
 
     `closed_ports` are the target ports on which the task has not listened yet. Only a task without a health or
     readiness check has any.
@@ -45,9 +45,9 @@ class TaskStatus(Model, frozen=True):
     closed_ports: tuple[TargetPort, ...] = ()
 
     def in_short(self) -> Self:
-        """Return it with texts that can stand in a table: one line each, of words alone, and cut where they are long.
+        """Return the status with each text reduced to one printable line and truncated.
 
-        There is one for each task, in memory, in messages and in the log.
+        The limit matters because every task's status is held in memory, in messages and in the Raft log.
         """
         texts = self.message + self.error + self.not_ready_reason
         if len(texts) <= LONGEST_TEXT and texts.isprintable():
@@ -61,12 +61,12 @@ class TaskStatus(Model, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        """What it takes in memory and in a message, about."""
+        """The approximate size in memory and in a message."""
         return _ROW_BYTES + len(self.message) + len(self.error) + len(self.not_ready_reason)
 
 
 def _in_short(text: str) -> str:
-    """Return what a program may have said without what steers a terminal."""
+    """Strip escape sequences and control characters from program output, and truncate it."""
     if not text.isprintable():
         words = _STEERING.sub("", text)
         text = " ".join("".join(one if one.isprintable() else " " for one in words).split())
@@ -74,19 +74,16 @@ def _in_short(text: str) -> str:
 
 
 class Task(Model, frozen=True):
-    """One task. A stopped task never runs again: a new one takes its place.
+    """A stored task. A stopped task never runs again; a new task replaces it.
 
-    Writers: creation, `desired_state`, `desired_reason` and the restart fields the orchestrator; NEW to PENDING and
-    `networks` (the task's addresses) the allocator; `node_id`, ASSIGNED and `pending_reason` (why it waits, in words)
-    the scheduler; the status from ACCEPTED on the worker, through the dispatcher.
+    A task either has a `slot`, numbered from 1, or is `pinned_to` a node. `iteration` is its job run. `hold_until` is
+    the Unix time until which a restart delay keeps its desired state at READY. `restarts` counts consecutive restarts,
+    for the backoff; `attempts` counts those since `attempts_since`, for the restart policy's window.
 
-    A task has a `slot`, numbered from 1 on, or is `pinned_to` the one node that it is for. `iteration` is the run
-    of a job that it belongs to.
-
-    `volume_warning` is written by the scheduler when the slot has data on another node than the task's.
-
-    `hold_until` is the wall time before which a restart delay keeps the task at desired READY. `restarts` counts
-    restarts in a row, for the back-off; `attempts` those since `attempts_since`, for the policy's window.
+    The orchestrator creates the task and writes `desired_state`, `desired_reason` and the restart fields. The allocator
+    moves it to PENDING and writes its addresses, `networks`. The scheduler moves it to ASSIGNED and writes `node_id`,
+    `pending_reason` and, if the slot has data on another node, `volume_warning`. From ACCEPTED on, the worker writes
+    the status through the dispatcher.
     """
 
     id: str
@@ -159,32 +156,32 @@ class Task(Model, frozen=True):
 
     @property
     def place(self) -> Place:
-        """What the task holds for its service."""
+        """The slot or node that the task fills in its service."""
         return Place(self.slot, self.pinned_to, self.iteration)
 
     @property
     def place_key(self) -> str:
-        """What the store finds all tasks of its place by, of whichever run."""
+        """The store's index key for all tasks of the same slot or node, across job runs."""
         return f"{self.service_id}/{self.slot or self.pinned_to}"
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the task is to run (or to wait for its start) and has not stopped: it holds its place."""
+        """Whether the task is desired to run (or to wait for its start) and has not stopped."""
         return self.desired_state <= TaskState.RUNNING and self.state <= TaskState.RUNNING
 
     @property
     def is_settled(self) -> bool:
-        """Whether the task ended by itself and that was dealt with: if it has no successor, it will have none."""
+        """Whether the task exited by itself and the orchestrator has already decided whether to replace it."""
         return self.desired_state > TaskState.RUNNING and not self.desired_reason
 
     @property
     def gave_way(self) -> bool:
-        """Whether its node could not prepare it for now: it never ran, and may be tried on another one."""
+        """Whether the task was rejected for a possibly transient error, so that another node may be tried."""
         return self.state is TaskState.REJECTED and bool(self.not_ready_reason)
 
     @property
     def is_endpoint(self) -> bool:
-        """Whether connections may be given to the task."""
+        """Whether the task may receive connections."""
         return self.ready and self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING
 
     @property

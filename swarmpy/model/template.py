@@ -1,4 +1,4 @@
-"""What a service's tasks are made of, wherever they are placed: where that is the same, an update leaves them. Pure."""
+"""Task template comparison, which decides whether an update must replace a service's tasks."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ def template_of(task: TaskSpec, ports: Iterable[ServicePort]) -> Template:
 
 
 def target_ports(spec: ServiceSpec) -> tuple[ServicePort, ...]:
-    """Return the ports that each task has on its node: all that are published there, and one for each other target.
+    """Return the host ports that each task needs: all host-mode ports, and one for each remaining target port.
 
-    A target that is published on its node needs no more: by that port the balancers reach it, too.
+    A target published in host mode needs no second port, because the load balancers use that one too.
     """
     on_host = {
         ServicePort(

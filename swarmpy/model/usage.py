@@ -1,4 +1,4 @@
-"""What containers use of their node, and what runs in them."""
+"""Resource usage stats and process lists of containers."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from swarmpy.model.base import Model
 
 
 class ContainerFigures(Model, frozen=True):
-    """What a container uses. `cpu_ratio` 1 is one core; the rest are counts since its start. A limit of 0 is none.
+    """A container's resource usage. `cpu_ratio` 1 is one core; counters are cumulative. A limit of 0 is unlimited.
 
-    `memory_cache_bytes` are files that can be dropped at once, and no part of `memory_bytes`.
+    `memory_cache_bytes` is reclaimable page cache and is not included in `memory_bytes`.
     """
 
     id: str = ""
@@ -39,7 +39,7 @@ class ContainerFigures(Model, frozen=True):
 
 
 class ContainerProcess(Model, frozen=True):
-    """A process in a container, by its numbers on the node. `started_at` is wall seconds."""
+    """A process in a container, with PIDs as seen on the host. `started_at` is a Unix timestamp."""
 
     pid: int = 0
     parent_pid: int = 0

@@ -1,4 +1,4 @@
-"""What the scheduler says of a node for the next task of a service."""
+"""The scheduler's evaluation of a node for a service's next task."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from swarmpy.model.base import Model
 
 
 class NodeVerdict(Model, frozen=True):
-    """`obstacles` say why the node cannot take a task, one for each of the scheduler's filters; none if it can.
+    """Whether a node can take a task. `obstacles` has a reason for each scheduler filter that rejects it.
 
-    Of those that can, `is_next` is the one that would get it. What that goes by is counted: the service's tasks on the
-    node, all tasks there, and how often this version of the service has failed there lately.
+    `is_next` marks the eligible node that would be chosen. The counts are the ranking inputs: the service's tasks on
+    the node, all tasks on it, and recent failures of this service version on it.
     """
 
     node_id: str = ""

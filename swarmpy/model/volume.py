@@ -1,4 +1,4 @@
-"""A volume that a node has, as its users see it, and the options that have one mounted instead of kept on the node."""
+"""The user-facing description of a node's volumes, and validation of the `local` driver's mount options."""
 
 from __future__ import annotations
 
@@ -8,25 +8,23 @@ from typing import Final
 from swarmpy.model.base import Model
 
 LOCAL: Final = "local"
-"""The node's own volume driver; others are plugins."""
+"""The built-in volume driver; all others are plugins."""
 
 ANONYMOUS: Final = "com.docker.volume.anonymous"
-"""The label by which Docker's clients know volumes that nobody has named."""
+"""The label by which Docker clients recognize anonymous volumes."""
 
 OPTIONS: Final = ("type", "device", "o")
-"""What `mount -t type -o o device` takes; the first two are given together."""
+"""The `local` driver's options, as in `mount -t type -o o device`. `type` and `device` must be given together."""
 
 
 class LocalVolume(Model, frozen=True):
-    """A directory that outlives containers.
+    """A volume: a directory that outlives containers.
 
-    `task_id` is the task or container that an anonymous one belongs to and goes with. `used_by` are the ids of the
-    containers that mount it, running or not. One with `options` is a file system that is mounted while they run.
-
-    Of another `driver`, a plugin, the node knows what that says: name, place, and whether it `is_global`, so that all
-    nodes with this driver see the same volumes.
-
-    `size_bytes` is None unless it was asked for, and of what is not on the node's disk.
+    `task_id` is the task or container that owns an anonymous volume, which is removed with it. `used_by` are the ids of
+    the containers that mount it, running or not. A volume with `options` is a file system that is mounted while they
+    run. For a plugin `driver`, the node knows only what the plugin reports: the name, the mount point and `is_global`,
+    which means that all nodes with the driver see the same volumes. `size_bytes` is None unless it was requested and
+    the data is on the node's disk.
     """
 
     name: str
@@ -42,7 +40,7 @@ class LocalVolume(Model, frozen=True):
 
 
 def option_fault(options: Mapping[str, str]) -> str:
-    """Return a sentence about what is wrong with a volume's options; empty if nothing is."""
+    """Return an error message for invalid `local` driver options, or "" if they are valid."""
     for name in sorted(options):
         if name not in OPTIONS:
             return f"{name!r} is not an option of the driver {LOCAL}: there are {', '.join(OPTIONS)}"

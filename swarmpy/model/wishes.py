@@ -1,4 +1,4 @@
-"""What a service wants of its places, and of a node where it is to have a task on each. Pure."""
+"""The desired state of a service's slots, and of each node for a global service."""
 
 from __future__ import annotations
 
@@ -12,12 +12,16 @@ from swarmpy.model.spec import Placement
 from swarmpy.model.states import Availability, NodeState
 
 RUNNING: Final = frozenset({Capability.PROCESS, Capability.CONTAINER})
-"""What a node has at least one of as long as it runs tasks."""
+"""A node that can run tasks has at least one of these capabilities."""
 
 
 class Want(enum.Enum):
-    """HELD: a task, at any time. LEFT: what is there stays, and nothing new comes. EMPTY: no task; what has been there
-    is history. GONE: no task and no history, as nobody will ever ask for the place again, or as another begins there.
+    """The desired state of a slot or, for a global service, a node.
+
+    HELD: always have a task.
+    LEFT: keep the existing task, but start no new one.
+    EMPTY: have no task, but keep the task history.
+    GONE: have no task and no history, because the slot will never be used again or is starting over.
     """
 
     HELD = 0
@@ -27,7 +31,7 @@ class Want(enum.Enum):
 
 
 class Wish(NamedTuple):
-    """What is wanted of one place, and where that is no task, why."""
+    """The desired state of a slot or node, with the reason if it should have no task."""
 
     want: Want
     why: str = ""
@@ -38,13 +42,13 @@ LEFT = Wish(Want.LEFT)
 
 
 def wish_for_node(placement: Placement, node: Node | None, node_id: str) -> Wish:
-    """Return what a service with a task on each fitting node wants of this one; `node` None: it was removed."""
+    """Return a global service's desired state for one node. `node` is None if it was removed."""
     if node is None:
         return Wish(Want.GONE, f"node {node_id} was removed")
     if node.spec.availability is Availability.DRAIN:
         return Wish(Want.EMPTY, f"node {node.name} is drained")
     if node.state is NodeState.DOWN:
-        return LEFT  # it may only be busy, and nobody else gets its task
+        return LEFT  # it may only be overloaded, and no other node can take its task
     if is_going(node):
         return Wish(Want.EMPTY, f"node {node.name} goes down")
     problem = misfit(placement, node)
@@ -54,17 +58,17 @@ def wish_for_node(placement: Placement, node: Node | None, node_id: str) -> Wish
 
 
 def wanted_nodes(placement: Placement, nodes: Iterable[Node]) -> set[str]:
-    """Return the ids of the nodes that a service with a task on each fitting one wants a task on."""
+    """Return the ids of the nodes on which a global service should have a task."""
     return {node.id for node in nodes if wish_for_node(placement, node, node.id).want is Want.HELD}
 
 
 def is_going(node: Node) -> bool:
-    """Tell whether a node has said that it can run nothing any more: it leaves, or its machine goes down."""
+    """Return whether a node reports that it can no longer run tasks, because it is leaving or shutting down."""
     return bool(node.description.hostname) and not RUNNING.intersection(node.description.capabilities)
 
 
 def misfit(placement: Placement, node: Node) -> str | None:
-    """Say in words why a node does not fit a placement's constraints or platforms; None if it does."""
+    """Return why a node fails a placement's constraints or platforms, or None if it meets them."""
     for text in placement.constraints:
         if not matches(parse(text), node):
             return f"node {node.name} no longer meets the constraint {text}"

@@ -1,6 +1,6 @@
-"""The rules that a spec must keep: pure functions that return every problem at once, each with its field's path.
+"""Spec validation: pure functions that return all problems at once, each with its field path.
 
-What is known but has no effect in this release is refused ("not supported yet"), never ignored.
+A known field that has no effect in this release is rejected ("not supported yet"), never ignored.
 """
 
 from __future__ import annotations

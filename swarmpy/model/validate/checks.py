@@ -1,4 +1,4 @@
-"""Small checks that several rules share."""
+"""Small checks that several validators share."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ MIN_MEMORY_BYTES: Final = 4 * 1024 * 1024
 
 
 def unsupported(path: str, what: str) -> Problem:
-    """Return the problem of a field that is known and has no effect yet."""
+    """Return the problem for a field that is known but not supported yet."""
     return Problem(path, f"{what} not supported yet: leave it out")
 
 
 def duration(path: str, seconds: float, *, above_zero: bool = False) -> Iterator[Problem]:
-    """A duration is finite and not negative; with `above_zero` it is not 0 either."""
+    """Check that a duration is finite and not negative; with `above_zero`, also that it is not 0."""
     if not math.isfinite(seconds) or seconds < 0:
         yield Problem(path, f"{seconds:g}s is not a duration: give 0s or more")
     elif above_zero and seconds == 0:
@@ -26,13 +26,13 @@ def duration(path: str, seconds: float, *, above_zero: bool = False) -> Iterator
 
 
 def at_least(path: str, number: int, least: int, hint: str = "") -> Iterator[Problem]:
-    """A count is not below `least`."""
+    """Check that a number is at least `least`."""
     if number < least:
         yield Problem(path, f"{number} is too small: give {least} or more{hint and f' ({hint})'}")
 
 
 def labels(path: str, held: Mapping[str, str]) -> Iterator[Problem]:
-    """Labels have keys, and neither keys nor values hold control characters that would spoil a terminal."""
+    """Check that label keys are not empty, and that keys and values contain no control characters."""
     for key, value in sorted(held.items()):
         if not key.strip():
             yield Problem(path, f"the label key {key!r} is empty: give it a name")
@@ -41,6 +41,6 @@ def labels(path: str, held: Mapping[str, str]) -> Iterator[Problem]:
 
 
 def text(path: str, value: str) -> Iterator[Problem]:
-    """Text that goes to the operating system holds no NUL."""
+    """Check that text passed to the operating system contains no NUL."""
     if "\0" in value:
         yield Problem(path, "holds a NUL character, which no program can be given: remove it")

@@ -1,4 +1,4 @@
-"""The rules for the cluster's settings."""
+"""Validation of the cluster's settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules for a config, and for a secret."""
+"""Validation of config and secret specs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules for what runs: command, environment, user, stopping, and fields that a process cannot have."""
+"""Validation of a container spec: command, environment, user, stop settings and container-only fields."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from swarmpy.model.validate.privileges import check_privileges
 from swarmpy.signals import number_of
 
 MAX_ENTRY_BYTES: Final = 131_071
-"""The kernel's limit for one argument or one variable of the environment."""
+"""The kernel's size limit for one argument or one environment variable."""
 
 _CONTAINERS_ONLY: Final = (
     ("hostname", "a host name of its own is"),
@@ -43,7 +43,7 @@ _USER: Final = re.compile(r"(?:[a-zA-Z_][a-zA-Z0-9_.-]*\$?|\d{1,10})", re.ASCII)
 def check_container(
     path: str, container: ContainerSpec, runtime: Runtime, ports: tuple[PortSpec, ...]
 ) -> Iterator[Problem]:
-    """Check everything but the resources."""
+    """Check a container spec. Resource limits and reservations are checked separately."""
     yield from _program(path, container, runtime)
     yield from _environment(path, container)
     yield from labels(f"{path}.labels", container.labels)
@@ -102,7 +102,7 @@ def _entry(path: str, entry: str) -> Iterator[Problem]:
 
 
 def _user(path: str, container: ContainerSpec) -> Iterator[Problem]:
-    # Either part may be empty, as in `$UID:$GID` with a variable unset: root, and the user's own group.
+    # Either part may be empty, as in `$UID:$GID` with a variable unset. The defaults are root and the user's group.
     if any(part and _USER.fullmatch(part) is None for part in container.user.split(":", 1)):
         yield Problem(f"{path}.user", f"{container.user!r} is not a user: write name, uid, name:group or uid:gid")
     for number, group in enumerate(container.groups):

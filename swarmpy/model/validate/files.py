@@ -1,4 +1,4 @@
-"""The rules for secrets and configs that a task sees as files."""
+"""Validation of a task's secret and config mounts."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from swarmpy.model.validate.checks import text
 from swarmpy.units import is_whole_number
 
 MOST_ID: Final = 2**32 - 2
-"""The largest number of a user or group; the next one stands for none."""
+"""The largest valid uid or gid; 2**32 - 1 means none."""
 
 MOST_MODE: Final = 2**32 - 1
-"""Programs that write 600 and mean 0600 are many, and compare what they wrote with what is stored."""
+"""Any 32-bit mode is accepted: many clients send 600 for 0600, then compare it with the stored value."""
 
 
 def check_files(path: str, container: ContainerSpec) -> Iterator[Problem]:
-    """Check where files are, whose they are, and that none is in the way of another."""
+    """Check the paths, owners and modes of secret and config files, and that their paths do not conflict."""
     for field in ("secrets", "configs"):
         for number, reference in enumerate(getattr(container, field)):
             yield from _reference(f"{path}.{field}[{number}]", reference)

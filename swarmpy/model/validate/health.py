@@ -1,4 +1,4 @@
-"""The rules for health and readiness checks."""
+"""Validation of health and readiness checks."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def check_health(
     any_port: bool = False,
     may_be_the_images: bool = False,
 ) -> Iterator[Problem]:
-    """Check a test's form, that the port it asks for is one of `ports` (unless `any_port`), and its pace."""
+    """Check the test's syntax and timing, and that its port is one of `ports` (unless `any_port`)."""
     match check.test:
         case ("NONE",):
             return

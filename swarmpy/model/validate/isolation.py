@@ -1,4 +1,4 @@
-"""The rules for what only a container has: a host name, mounts, name servers, capabilities, kernel settings."""
+"""Validation of container-only fields: host name, mounts, DNS, capabilities and sysctls."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _SHARE: Final = re.compile(r"[1-9]\d?%|100%", re.ASCII)
 _MODE: Final = re.compile(r"0?[0-7]{1,4}", re.ASCII)
 _PROPAGATIONS: Final = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 _RECURSIVE: Final = {"disabled": False, "writable": True, "readonly": True}
-"""What becomes of mounts below a directory, and whether that goes with a read-only mount alone."""
+"""Values of a bind mount's `recursive` option, and whether each requires a read-only mount."""
 _OPTIONS: Final = {
     MountType.BIND: ("propagation", "recursive"),
     MountType.VOLUME: ("nocopy", "subpath"),
@@ -54,7 +54,7 @@ def check_isolation(path: str, container: ContainerSpec) -> Iterator[Problem]:
 
 
 def is_hostname(text: str) -> bool:
-    """Tell whether a container can have a name, or one that its placeholders make of it."""
+    """Return whether the text is a valid host name, or a template that may expand to one."""
     return "{{" in text or _HOSTNAME.fullmatch(text) is not None
 
 
@@ -87,7 +87,7 @@ def _words(path: str, words: Iterable[str]) -> Iterator[Problem]:
 
 
 def _is_host(entry: str) -> bool:
-    """Whether it is `name:address` or `address name...`, which the API of Docker has."""
+    """Return whether a hosts entry has the form `name:address` or, as in Docker's API, `address name...`."""
     address, *names = entry.split() or [""]
     if names:
         return _is_address(address) and all(_WORD.fullmatch(name) for name in names)
@@ -129,7 +129,7 @@ def _source(path: str, mount: Mount) -> Iterator[Problem]:
         case MountType.BIND if not mount.source.startswith(("/", "{{")):
             yield Problem(f"{path}.source", f"{mount.source!r} is not an absolute path on the node: begin it with /")
         case MountType.VOLUME if mount.driver:
-            return  # a plugin has names of its own, such as paths
+            return  # plugins have their own naming rules, and may use paths
         case MountType.VOLUME if mount.source and "{{" not in mount.source and not _VOLUME.fullmatch(mount.source):
             yield Problem(
                 f"{path}.source",
@@ -173,7 +173,7 @@ def _recursive(path: str, value: str, mount: Mount) -> Iterator[Problem]:
 
 
 def _subpath(path: str, value: str, mount: Mount) -> Iterator[Problem]:
-    """Check which part of a volume a task sees."""
+    """Check a volume mount's `subpath` option."""
     if not mount.source:
         yield Problem(path, "is for a volume with a name: one without begins empty")
     if not value or value.startswith("/") or ".." in value.split("/"):

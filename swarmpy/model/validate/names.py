@@ -1,4 +1,4 @@
-"""Names of services, nodes, configs, secrets and networks."""
+"""Validation of the names of services, nodes, configs, secrets and networks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _RESERVED: Final = "tasks"
 
 
 def service_name(path: str, name: str) -> Iterator[Problem]:
-    """A service's name is a DNS label; a stack's prefix (`stack_`) is part of it."""
+    """Check that a service name, including any `stack_` prefix, is usable as a DNS label."""
     if not name:
         yield Problem(path, "is missing: give the service a name")
     elif len(name) > MAX_NAME:
@@ -38,7 +38,7 @@ def service_name(path: str, name: str) -> Iterator[Problem]:
 
 
 def alias(path: str, name: str) -> Iterator[Problem]:
-    """A further name of a service is one like its own, or several with dots between them."""
+    """Check that a network alias is a valid service name or a dotted host name."""
     if len(name) > MAX_ALIAS:
         yield Problem(path, f"{name!r} has {len(name)} characters: {MAX_ALIAS} is the most")
     elif "." not in name:
@@ -48,7 +48,7 @@ def alias(path: str, name: str) -> Iterator[Problem]:
 
 
 def data_name(path: str, name: str, noun: str) -> Iterator[Problem]:
-    """The name of a config or secret (`noun`) may hold dots, so that a file's name can serve."""
+    """Check the name of a config or secret (`noun`). Dots are allowed, so that file names are valid."""
     if not name:
         yield Problem(path, f"is missing: give the {noun} a name")
     elif len(name) > MAX_DATA_NAME or _NODE.fullmatch(name) is None:
@@ -60,9 +60,9 @@ def data_name(path: str, name: str, noun: str) -> Iterator[Problem]:
 
 
 def network_name(path: str, name: str, *, local: bool = False) -> Iterator[Problem]:
-    """A network's name is none of those that every node has.
+    """Check that a network name is valid and not predefined.
 
-    As in Docker, one of a single node (`local`) is nearly free text: CI runners build it from job names.
+    As in Docker, a node-local network (`local`) may have almost any name, because CI runners derive it from job names.
     """
     if not name.strip():
         yield Problem(path, "is missing: give the network a name")
@@ -83,7 +83,7 @@ def network_name(path: str, name: str, *, local: bool = False) -> Iterator[Probl
 
 
 def node_name(path: str, name: str) -> Iterator[Problem]:
-    """A node's own name may be empty (its host name serves then); else it looks like a host name."""
+    """Check that a node name looks like a host name. It may be empty, in which case the host name is used."""
     if name and (len(name) > MAX_NAME or _NODE.fullmatch(name) is None):
         yield Problem(
             path, f"{name!r} is not a node name: use at most {MAX_NAME} letters, digits, -, _ and ., not at the ends"

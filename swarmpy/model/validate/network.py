@@ -1,4 +1,4 @@
-"""The rules for networks: their names and ranges, and how tasks join them."""
+"""Validation of network specs and network attachments."""
 
 from __future__ import annotations
 
@@ -40,23 +40,23 @@ NARROWEST: Final = 29
 MIN_MTU: Final = 576
 MAX_MTU: Final = 65_535
 _MAC: Final = re.compile(r"[0-9a-f][02468ace](:[0-9a-f]{2}){5}", re.IGNORECASE)
-"""The lowest bit of the first byte is that of many hosts' at once."""
+"""A unicast MAC address: the multicast bit, the lowest of the first byte, must be 0."""
 _YES: Final = ("", "true", "1")
 _LINK: Final = re.compile(r"[^\s/:]{1,15}")
-"""What the kernel takes for the name of a link."""
+"""A network interface name that the kernel accepts."""
 
 
 def validate_network_spec(spec: NetworkSpec) -> list[Problem]:
-    """Return every problem of the spec of a cluster's network."""
+    """Return all problems of a cluster network's spec."""
     if spec.config_only:
         return [Problem("config_only", "is for networks of one node: create it there, and name it by --config-from")]
     return check_sizes(spec) or [*network_name("name", spec.name), *_problems(spec)]
 
 
 def validate_local_network(spec: NetworkSpec) -> list[Problem]:
-    """Return every problem of a network that one node keeps by itself.
+    """Return all problems of a node-local network's spec.
 
-    Options that other engines' drivers know are kept and do nothing, as with Docker: files for these name them.
+    As in Docker, unknown driver options are kept and ignored, because Compose files for other engines use them.
     """
     if problems := check_sizes(spec):
         return problems
@@ -68,7 +68,7 @@ def validate_local_network(spec: NetworkSpec) -> list[Problem]:
 def check_networks(
     networks: tuple[NetworkAttachment, ...], ports: Sequence[PortSpec | PortBinding]
 ) -> Iterator[Problem]:
-    """Check which networks a task joins: those that exclude others, and aliases."""
+    """Check a task's network attachments: their targets, exclusive network modes and aliases."""
     targets = [joined.target for joined in networks]
     for number, joined in enumerate(networks):
         path = f"task.networks[{number}]"
@@ -89,7 +89,7 @@ def check_networks(
 
 
 def check_local_choices(networks: tuple[NetworkAttachment, ...]) -> Iterator[Problem]:
-    """Check what only a single container can choose: its addresses, and names of others."""
+    """Check the attachment options of a standalone container: static addresses and links."""
     for number, joined in enumerate(networks):
         path = f"task.networks[{number}]"
         is_linked = joined.target == BRIDGE and not (joined.address or joined.mac_address)
@@ -107,7 +107,7 @@ def check_local_choices(networks: tuple[NetworkAttachment, ...]) -> Iterator[Pro
 
 
 def refuse_local_choices(networks: tuple[NetworkAttachment, ...]) -> Iterator[Problem]:
-    """A service's tasks are several, and on whichever node."""
+    """Reject attachment options that only standalone containers support; a service has many tasks on any nodes."""
     for number, joined in enumerate(networks):
         if joined.target.startswith(CONTAINER):
             yield Problem(f"task.networks[{number}]", "the network of a container is for single containers only")
@@ -117,7 +117,6 @@ def refuse_local_choices(networks: tuple[NetworkAttachment, ...]) -> Iterator[Pr
 
 
 def is_ipv4(text: str) -> bool:
-    """Tell whether a text is an IPv4 address."""
     try:
         IPv4Address(text)
     except ValueError:
@@ -126,7 +125,7 @@ def is_ipv4(text: str) -> bool:
 
 
 def check_subnet(path: str, text: str) -> Iterator[Problem]:
-    """A range that addresses can be given from is IPv4, begins where its mask says, and is of a sensible size."""
+    """Check that a subnet is a usable IPv4 CIDR with no host bits set and a supported prefix length."""
     parsed = _network(text)
     if isinstance(parsed, str):
         yield Problem(path, parsed)
@@ -203,7 +202,7 @@ def _encryption(driver: NetworkDriver, value: str) -> Iterator[Problem]:
 
 
 def _network(text: str) -> IPv4Network | str:
-    """Return the range that `text` says, or what is wrong with it."""
+    """Parse an IPv4 CIDR. Return an error message if it is invalid."""
     if ":" in text:
         return f"{text} is IPv6, which is not supported yet: give an IPv4 subnet"
     try:

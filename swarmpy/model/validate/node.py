@@ -1,4 +1,4 @@
-"""The rules for what a user decides about a node."""
+"""Validation of node specs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules for how a service is reached."""
+"""Validation of a service's ports and endpoint mode."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ def check_endpoint(endpoint: EndpointSpec) -> Iterator[Problem]:
 
 
 def check_listening(task: TaskSpec, ports: Sequence[PortSpec]) -> Iterator[Problem]:
-    """Refuse a second port of its node for a target of a plain process, which listens on the port itself.
+    """Reject a second host-mode port for one target of a plain process, which binds the host port itself.
 
-    To containers, and to processes on networks, the node leads from as many ports as one likes.
+    Containers and processes on networks are reached by port forwarding, so they may have any number.
     """
     if task.runtime is not Runtime.PROCESS or any(joined.target != HOST for joined in task.networks):
         return
@@ -54,7 +54,7 @@ def check_listening(task: TaskSpec, ports: Sequence[PortSpec]) -> Iterator[Probl
 
 
 def _against(path: str, port: PortSpec, others: Sequence[PortSpec]) -> Iterator[Problem]:
-    """A published port leads to one target; a target may have several of them, but one that is picked."""
+    """Check that a published port has only one target, and a target at most one dynamically assigned port per mode."""
     transport = word(port.transport)
     for other in others:
         if other.transport is not port.transport:

@@ -1,4 +1,4 @@
-"""The rules for what sets a container apart from its node: devices, privileges, security options, namespaces."""
+"""Validation of a container's devices, privileges, security options and namespace modes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from swarmpy.model.validate.checks import at_least
 
 _PATH: Final = re.compile(r"/[^/].*")
 _ACCESS: Final = frozenset("rwm")
-# What is not of a kind counts as everything, whatever numbers follow: only that may be said of it.
+# Type `a` matches all devices whatever follows it, so only `a *:* rwm` is accepted.
 _RULE: Final = re.compile(r"[bc] (?:\d+|\*):(?:\d+|\*) [rwm]{1,3}|a \*:\* rwm", re.ASCII)
 _PROFILE_NAME: Final = re.compile(r"[!-~]+", re.ASCII)
 _RUNTIME_NAME: Final = re.compile(r"[A-Za-z0-9][\w.-]*", re.ASCII)
@@ -24,7 +24,7 @@ _NAMESPACES: Final = ("pid", "ipc", "uts", "cgroup")
 
 
 def check_privileges(path: str, container: ContainerSpec) -> Iterator[Problem]:
-    """Check a container's `isolation`, and what must fit to it."""
+    """Check a container's `isolation` and its consistency with the other fields."""
     isolation = container.isolation
     path = f"{path}.isolation"
     yield from _devices(f"{path}.devices", isolation)
@@ -61,7 +61,9 @@ def _devices(path: str, isolation: Isolation) -> Iterator[Problem]:
 
 
 def _is_path(text: str) -> bool:
-    """Tell whether a path is absolute and plain: what a node allows is compared with it as text."""
+    """Return whether a path is absolute and normalized, since it is compared as text with the
+    node's allowed devices.
+    """
     return (
         text.startswith("/")
         and not text.startswith("//")

@@ -1,4 +1,4 @@
-"""The rules for a service: its name, mode, rollout, and the whole."""
+"""Validation of a service spec as a whole, including its name, mode and update settings."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MAX_REPLICAS: Final = 1_000_000
 
 
 def validate_service(spec: ServiceSpec) -> list[Problem]:
-    """Return every problem of a service's spec; [] means that it can be stored and run as it stands."""
+    """Return all problems of a service spec. An empty list means that it is valid."""
     return check_sizes(spec) or list(_problems(spec))
 
 
@@ -40,12 +40,12 @@ def _problems(spec: ServiceSpec) -> Iterator[Problem]:
 
 
 def _neighbours(spec: ServiceSpec) -> Iterator[Problem]:
-    """Refuse constraints on tasks of services that no task could ever meet."""
+    """Reject `service` constraints that no task could ever satisfy."""
     for number, text in enumerate(spec.task.placement.constraints):
         try:
             found = parse(text)
         except SwarmError:
-            continue  # said of the task
+            continue  # already reported by `check_task`
         at = f"task.placement.constraints[{number}]"
         if found.key == SERVICE and spec.mode.kind.is_global:
             yield Problem(at, "is for services that need not be on each node: leave it out of a global one")
@@ -54,7 +54,7 @@ def _neighbours(spec: ServiceSpec) -> Iterator[Problem]:
 
 
 def _mode(spec: ServiceSpec) -> Iterator[Problem]:
-    """Refuse what the service's mode has no use for."""
+    """Reject settings that do not apply to the service's mode."""
     mode, kind = spec.mode, word(spec.mode.kind)
     if not 0 <= mode.replicas <= MAX_REPLICAS:
         yield Problem("mode.replicas", f"{mode.replicas} is not a number of replicas: give 0 to {MAX_REPLICAS}")

@@ -1,4 +1,4 @@
-"""The rules for a container that a user starts on one node."""
+"""Validation of a standalone container's config."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_task
 
 MAX_CONTAINER_BYTES: Final = 2 * 1024 * 1024
-"""What Linux allows for the arguments and the environment of a process by default."""
+"""Linux's default limit for the total size of a process's arguments and environment."""
 
 
 def validate_container(config: ContainerConfig) -> list[Problem]:
-    """Return every problem of what a container is to be; [] means that it can be made as it stands."""
+    """Return all problems of a container config. An empty list means that it is valid."""
     return check_sizes(config, MAX_CONTAINER_BYTES) or list(_problems(config))
 
 
@@ -38,7 +38,7 @@ def _problems(config: ContainerConfig) -> Iterator[Problem]:
     if not math.isfinite(container.stop_grace_period_s):
         yield Problem("", "the stop timeout is not a number")
         return
-    # Below 0 a container may take for ever to stop, which no service may.
+    # A negative stop timeout means no timeout, which is valid for containers but not for services.
     patient = msgspec.structs.replace(container, stop_grace_period_s=max(0.0, container.stop_grace_period_s))
     for problem in check_task(msgspec.structs.replace(config.task, container=patient, networks=()), ()):
         yield Problem(problem.path.removeprefix("task.").removeprefix("container."), problem.message)

@@ -16,7 +16,7 @@ MAX_ENTRIES: Final = 10_000
 """The limit of every list or map in a spec that has no lower one."""
 
 MAX_BINDINGS: Final = 65_535
-"""The published ports of a single container; services have a lower limit of their own."""
+"""The limit on a standalone container's published ports; services have a lower one."""
 
 _MAX_ENTRIES_BY_FIELD: Final = {
     "aliases": 1000,
@@ -30,7 +30,7 @@ _MAX_ENTRIES_BY_FIELD: Final = {
     "secrets": 1000,
 }
 _MAX_CHARACTERS_BY_FIELD: Final = {"constraints": 8192, "cron": 1000, "options": 65_536}
-"""For texts that managers parse again and again. The limit of a list or map applies to all its values together."""
+"""Length limits for text that managers parse repeatedly. For a list or map, the limit applies to the total."""
 
 
 def check_sizes(spec: msgspec.Struct, max_bytes: int = MAX_SPEC_BYTES) -> list[Problem]:

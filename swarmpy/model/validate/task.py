@@ -1,4 +1,4 @@
-"""The rules for a task template: runtime, resources, restarts, placement, logs."""
+"""Validation of a task template: runtime, resources, restart policy, placement and logging."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _PLATFORM: Final = re.compile(r"[a-z0-9]+(?:/[a-z0-9_]+)?")
 
 
 def check_task(task: TaskSpec, ports: tuple[PortSpec, ...]) -> Iterator[Problem]:
-    """Check a template; health checks may ask for the target ports among `ports`."""
+    """Check a task template. Health checks may probe the target ports in `ports`."""
     yield from check_container("task.container", task.container, task.runtime, ports)
     yield from _amounts("task.limits", task.limits)
     yield from _amounts("task.reservations", task.reservations)
