@@ -1,15 +1,15 @@
-"""The client of a node: typed calls to its managers and to the node itself.
+"""The Python client: typed calls to a node and to its cluster's managers.
 
-Owns how a call is made: request ids, deadlines, retries, pages, and the sentence that a person reads when nobody
-answers. Reads the state directory's sockets (`run/control.sock`, `run/node.sock`); writes nothing on disk. Takes
-and returns structs of `swarmpy.model`; protobuf messages do not leave this room.
+The client handles request ids, deadlines, retries, pagination and the error messages for an unreachable node. It
+connects to the sockets in the state directory (`run/control.sock`, `run/node.sock`) and writes nothing to disk. It
+takes and returns `swarmpy.model` structs; protobuf messages stay inside this package.
 
     async with Client.connect() as client:
         written = await client.services.create(spec)
         await client.converge(written.service)
 
-`BlockingClient` runs the same coroutines for programs without an event loop. What other people's programs may use is in
-`__all__` here, and in docs/client.md.
+`BlockingClient` runs the same coroutines for programs without an event loop. The public API is listed in `__all__` and
+documented in docs/client.md.
 """
 
 from __future__ import annotations
@@ -149,10 +149,10 @@ _PLACES: Final = {
 }
 
 
-if not TYPE_CHECKING:  # where types are checked each name is known
+if not TYPE_CHECKING:  # type checkers use the imports above
 
     def __getattr__(name: str) -> object:
-        """Load what is asked for: most programs, and all commands, use a few of these names."""
+        """Import a public name on first use; most programs and all commands need only a few of them."""
         for place, names in _PLACES.items():
             if name in names.split():
                 found = globals()[name] = getattr(importlib.import_module(place), name)

@@ -1,4 +1,4 @@
-"""The client for programs without an event loop: the same coroutines on a private one."""
+"""A synchronous client that runs the async client's coroutines on a private event loop."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ T = TypeVar("T")
 
 
 class BlockingClient:
-    """Runs calls of an asynchronous client to their end. One thread at a time.
+    """A synchronous wrapper around `Client`. Use it from one thread at a time.
 
-    with BlockingClient(state_dir=path) as swarm:
-        for listed in swarm.run(swarm.client.services.list()):
-            print(listed.service.name)
+    Example:
+        with BlockingClient(state_dir=path) as swarm:
+            for listed in swarm.run(swarm.client.services.list()):
+                print(listed.service.name)
     """
 
     def __init__(
@@ -29,13 +30,13 @@ class BlockingClient:
         self.client = self._runner.run(_connect(state_dir, timeout_s, stale=stale))
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
-        """Return what `call` returns, or raise what it raises."""
+        """Run a coroutine to completion and return its result."""
         results: list[T] = []
         self._runner.run(_into(results, call))
         return results[0]
 
     def iterate(self, items: AsyncIterator[T]) -> Iterator[T]:
-        """Yield the items of a list or stream as they come; leaving the loop ends the stream."""
+        """Iterate synchronously over an async list or stream. Leaving the loop closes the stream."""
         try:
             while True:
                 yield self._runner.run(_next(items))
@@ -59,7 +60,7 @@ class BlockingClient:
 
 
 async def _into(results: list[T], call: Coroutine[Any, Any, T]) -> None:
-    """Keep what a call returns. The runner writes a task with its result out at the end, which may take long."""
+    """Store the result instead of returning it: the runner takes the finished task's `repr`, which can be slow."""
     results.append(await call)
 
 

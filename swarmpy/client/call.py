@@ -1,4 +1,4 @@
-"""How one call is made: with a deadline, repeated while that can help, its errors in the project's own type."""
+"""RPC plumbing: deadlines, retries, and translation of gRPC errors to `SwarmError`."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def _nothing() -> None:
 
 
 class Caller:
-    """Makes calls to one socket."""
+    """Makes RPCs to one socket, with deadlines and retries."""
 
     def __init__(
         self,
@@ -44,12 +44,13 @@ class Caller:
         random_bytes: RandomBytes = os.urandom,
         explain: Callable[[], Awaitable[None]] = _nothing,
     ) -> None:
-        """
+        """Create a caller.
+
         Args:
-            check: raises the SwarmError that says why the socket cannot be reached; called before each attempt.
-            timeout_s: deadline of a call that names none, in seconds.
-            clock: None takes the machine's.
-            explain: raises a better reason, if it knows one, why a call failed however often it was repeated.
+            check: called before each attempt; raises a SwarmError if the socket is unreachable.
+            timeout_s: the default timeout of a call.
+            clock: defaults to the system clock.
+            explain: called when the retries are exhausted; may raise a more specific error.
         """
         self.check = check
         self.timeout_s = timeout_s
@@ -58,14 +59,14 @@ class Caller:
         self.explain = explain
 
     def request_id(self) -> str:
-        """Return the id of a new mutation; its retries carry the same one."""
+        """Return a request id for a new mutation. Its retries reuse the id."""
         return new_id(self.random_bytes)
 
     async def __call__(self, method: Method[Req, Res], request: Req, timeout_s: float | None = None) -> Res:
-        """Return the answer to `request`.
+        """Call a unary method and return its response, retrying transient errors until the deadline.
 
         Raises:
-            SwarmError: the manager refused, or did not answer by the deadline.
+            SwarmError: the server rejected the request or did not respond by the deadline.
         """
         limit_s = self.timeout_s if timeout_s is None else timeout_s
         deadline_s = self.clock.monotonic() + limit_s
@@ -83,17 +84,17 @@ class Caller:
         try:
             return await self._persist(attempt, limit_s)
         except SwarmError as error:
-            # The last try may have had but a moment: an answer before it says why there is none.
+            # The last attempt may have had almost no time left, so an earlier error is more informative.
             reasons = [refusal for refusal in refusals if refusal.code is not Code.DEADLINE_EXCEEDED]
             if error.code is Code.DEADLINE_EXCEEDED and reasons:
                 raise reasons[-1] from error
             raise
 
     async def upload(self, method: Callable[..., Awaitable[T]], requests: AsyncIterator[Any], limit_s: float) -> T:
-        """Return the answer to a stream of requests. It is sent once: what was taken from it cannot be had again.
+        """Call a client-streaming method and return its response. It is not retried, since `requests` is consumed.
 
         Raises:
-            SwarmError: as of a call.
+            SwarmError: the server rejected the request or did not respond by the deadline.
         """
         await self._persist(self.check, limit_s)
         try:
@@ -104,9 +105,9 @@ class Caller:
     async def stream(
         self, open_call: Callable[[], Any], convert: Callable[[Any], T], timeout_s: float | None = None
     ) -> AsyncGenerator[T, None]:
-        """Yield the converted answers of a streaming call, and end the call when the reader leaves.
+        """Yield the converted responses of a server-streaming call, and cancel it when the generator is closed.
 
-        A stream has no deadline, but its first answer (or the headers before it) must come in `timeout_s`.
+        A stream has no deadline, but its response headers must arrive within `timeout_s`.
         """
         limit_s = self.timeout_s if timeout_s is None else timeout_s
 
@@ -125,7 +126,7 @@ class Caller:
             call.cancel()
 
     async def read(self, open_call: Callable[[], Any], convert: Callable[[Any], T]) -> AsyncGenerator[T, None]:
-        """Like `stream`, for a call that changes nothing: repeated until its first answer, while that can help."""
+        """Like `stream`, for read-only calls: retry transient errors until the first response arrives."""
 
         async def begin() -> tuple[AsyncGenerator[T, None], list[T]]:
             answers = self.stream(open_call, convert)
@@ -142,7 +143,7 @@ class Caller:
                 yield answer
 
     async def _persist(self, attempt: Callable[[], Awaitable[T]], limit_s: float) -> T:
-        """Return what `attempt` returns, repeated for `limit_s` seconds while that can help."""
+        """Run `attempt`, retrying transient errors for up to `limit_s` seconds."""
         try:
             return await self._repeated(attempt, limit_s)
         except SwarmError as error:
@@ -159,10 +160,10 @@ class Caller:
             if not error.retryable or left_s <= 0:
                 raise
 
-        async def again() -> T:  # tenacity awaits only what is a coroutine function itself
+        async def again() -> T:  # tenacity awaits only real coroutine functions
             return await attempt()
 
-        import tenacity  # here, as a command whose call is answered at once need not pay for the import
+        import tenacity  # imported lazily, since most calls succeed on the first attempt
 
         await self.clock.sleep(FIRST_PAUSE_S)
         retrying = tenacity.AsyncRetrying(
@@ -176,7 +177,7 @@ class Caller:
 
 
 def may_retry(error: BaseException) -> bool:
-    """Tell whether the same call may succeed later."""
+    """Return whether the error is transient, so that the call may be retried."""
     return isinstance(error, SwarmError) and error.retryable
 
 

@@ -1,4 +1,4 @@
-"""What is asked of a container that is there already."""
+"""Construction of container update requests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from swarmpy.wire.convert import fill
 
 
 def update_request(ref: str, restart: RestartRule | None, config: ContainerConfig | None) -> pb.UpdateContainerRequest:
-    """Return the request for another restart rule, and for the limits and `given` of `config`; None keeps them."""
+    """Build a request that sets the restart policy and the limits and `given` of `config`. None
+    leaves them unchanged.
+    """
     request = pb.UpdateContainerRequest(ref=ref)
     if restart is not None:
         request.restart.SetInParent()

@@ -18,7 +18,7 @@ from swarmpy.client.transport import GrpcTransport, Transport
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import SwarmError, node_removed
 
-# What the calls about each kind of object need is loaded when they are asked for first: a command is about one or two.
+# Each object type's module is imported on first use, because a command needs only one or two.
 if TYPE_CHECKING:
     from swarmpy.client.cluster import ClusterCalls
     from swarmpy.client.configs import Configs
@@ -40,10 +40,10 @@ if TYPE_CHECKING:
 
 
 class Client:
-    """Typed calls to a node and to its managers; `async with Client.connect(...) as client`.
+    """The async client of a node and its managers. Use `async with Client.connect(...) as client`.
 
-    Calls raise `SwarmError` only. Each has a deadline, and is repeated until then where that can help; a mutation
-    keeps its request id, so a repeated one takes effect once.
+    Calls raise only `SwarmError`. Each has a deadline, and transient errors are retried until then. A retried mutation
+    keeps its request id, so it takes effect only once.
     """
 
     def __init__(
@@ -55,12 +55,12 @@ class Client:
         stale: bool = False,
         transport: Callable[..., Transport] = GrpcTransport,
     ) -> None:
-        """Make a client of the node with these sockets; needs a running event loop.
+        """Create a client for the node with these sockets. Needs a running event loop.
 
         Args:
-            timeout_s: deadline of a call that names none, in seconds.
-            stale: read what this node's manager has, current or not; that needs no quorum.
-            transport: by what the calls go.
+            timeout_s: the default timeout of a call.
+            stale: read from this node's manager even if it is out of date; this needs no quorum.
+            transport: the factory for the `Transport`.
         """
         clock = clock or SystemClock()
         self._at = at
@@ -80,12 +80,12 @@ class Client:
         stale: bool = False,
         transport: Callable[..., Transport] = GrpcTransport,
     ) -> Self:
-        """Return the client of a node; nothing is connected before the first call.
+        """Return a client for a node. It connects on the first call.
 
         Args:
-            state_dir: the node's state directory; None takes `SWARMPY_STATE_DIR`, else the user's own.
-            environ: the environment to look in; None takes the process's.
-            timeout_s, clock, stale, transport: as above.
+            state_dir: the node's state directory; defaults to `SWARMPY_STATE_DIR`, then to the user's own.
+            environ: the environment variables; defaults to `os.environ`.
+            timeout_s, clock, stale, transport: see `__init__`.
         """
         at = sockets(find_state_dir(state_dir, os.environ if environ is None else environ))
         return cls(at, timeout_s=timeout_s, clock=clock, stale=stale, transport=transport)
@@ -93,21 +93,21 @@ class Client:
     def watch(
         self, *, kinds: Sequence[ObjectKind] = (), since: int = 0, service_id: str = ""
     ) -> AsyncGenerator[Changes]:
-        """Yield changes after store revision `since` (0: from now on); the first answer comes at once.
+        """Yield store changes after revision `since` (0: from now on). The first response arrives immediately.
 
         Args:
-            kinds: only these; empty is all.
-            service_id: only this service and its tasks; and nodes, if `kinds` names them.
+            kinds: the object kinds to watch; empty for all.
+            service_id: watch only this service and its tasks, plus nodes if `kinds` includes them.
         """
         from swarmpy.client import streams
 
         return streams.watch(self._control, self._call, kinds=kinds, since=since, service_id=service_id)
 
     async def recent_events(self, *, since: float, until: float = 0.0) -> tuple[list[NodeEvent], int]:
-        """Return the events of the swarm's objects that this node's manager remembers, and the revision reached.
+        """Return the swarm events in this manager's history, and the store revision that they extend to.
 
         Args:
-            since, until: wall seconds; 0 is no limit.
+            since, until: Unix timestamps; 0 is no limit.
         """
         from swarmpy.api.v1 import events_pb2
         from swarmpy.model.event import NodeEvent
@@ -126,11 +126,11 @@ class Client:
         since: float = 0.0,
         until: float = 0.0,
     ) -> AsyncGenerator[LogBatch]:
-        """Yield the output of a service or a task.
+        """Yield the logs of a service or a task.
 
         Args:
-            tail: last lines of each task; None is all.
-            since, until: wall seconds; 0 is no limit.
+            tail: how many of each task's last lines to return; None for all.
+            since, until: Unix timestamps; 0 is no limit.
         """
         from swarmpy.client import streams
 
@@ -139,16 +139,16 @@ class Client:
     async def converge(
         self, service: Service, *, rollback: bool = False, show: Callable[[Progress], None] = lambda progress: None
     ) -> None:
-        """Return once a service's tasks run as it asks for, and have been stable for its update's monitor time.
+        """Wait until a service's tasks match its spec and have been stable for the update's monitor period.
 
         Args:
-            service: as `create`, `update` or `rollback` answered.
-            rollback: whether that was a rollback.
-            show: called with each new state of things.
+            service: as returned by `create`, `update` or `rollback`.
+            rollback: whether that call was a rollback.
+            show: a callback for each change in progress.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the update has paused or was rolled back, or no more tasks will be started;
-                DEADLINE_EXCEEDED, the service has not got any further for ten minutes.
+            SwarmError: FAILED_PRECONDITION if the update paused or was rolled back, or no more tasks will be started;
+                DEADLINE_EXCEEDED if the service made no progress for ten minutes.
         """
         from swarmpy.client.waiting import converge
 
@@ -199,7 +199,7 @@ class Client:
 
     @cached_property
     def node(self) -> LocalNode:
-        """This node, in a cluster or not."""
+        """Calls about this node, which work whether or not it is in a cluster."""
         from swarmpy.api.v1 import node_pb2
         from swarmpy.client.local import LocalNode
 
@@ -223,7 +223,7 @@ class Client:
 
     @cached_property
     def local_networks(self) -> LocalNetworks:
-        """The networks that this node keeps by itself."""
+        """This node's local networks."""
         from swarmpy.api.v1 import local_networks_pb2
         from swarmpy.client.local_networks import LocalNetworks
 
@@ -238,16 +238,18 @@ class Client:
         return Volumes(self._transport.node(volumes_pb2, "Volumes"), self._local)
 
     async def _check_control(self) -> None:
-        """Raise why no manager can be reached; one that we are connected to need not be asked."""
+        """Raise an explanatory error if the manager is unreachable. The check is skipped while connected."""
         if not self._transport.is_connected:
             await reach.check_control(self._at, self._info)
 
     async def _check_member(self) -> None:
-        """Raise if the swarm has removed this node: its manager does not hear of that, as nobody speaks to it."""
+        """Raise if this node was removed from the swarm. Its manager cannot know, because its peers
+        stop contacting it.
+        """
         try:
             node = await self.node.info(timeout_s=1.0)
         except SwarmError:
-            return  # what failed before says more
+            return  # the original error is more informative
         if node.error == node_removed().message:
             raise node_removed()
 

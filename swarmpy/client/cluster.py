@@ -1,4 +1,4 @@
-"""Calls about the cluster itself."""
+"""Client calls for cluster settings, join tokens, certificates and unlock keys."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from swarmpy.model.states import NodeRole
 from swarmpy.wire.convert import fill, from_proto
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
 
 
 class ClusterCalls:
-    """`client.cluster`."""
+    """Cluster operations, available as `client.cluster`."""
 
     def __init__(self, stub: ControlAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -45,10 +45,10 @@ class ClusterCalls:
         return ClusterInfo(cluster=from_proto(answer.cluster, Cluster), leader_addr=answer.leader_addr, roots=roots)
 
     async def update(self, cluster: Cluster, spec: ClusterSpec, *, timeout_s: float | None = None) -> Cluster:
-        """Replace the settings of `cluster`, as it was read.
+        """Replace the cluster's settings. `cluster` is the object as last read.
 
         Raises:
-            SwarmError: OUT_OF_SEQUENCE if they changed since they were read.
+            SwarmError: OUT_OF_SEQUENCE if the settings have changed since then.
         """
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), version=cluster.version)
         fill(request.spec, spec)
@@ -56,13 +56,13 @@ class ClusterCalls:
         return from_proto(answer.cluster, Cluster)
 
     async def consensus(self, *, timeout_s: float | None = None) -> Consensus:
-        """Return how the managers agree, as this node's manager sees it; needs no quorum."""
+        """Return the Raft status as seen by this node's manager. Needs no quorum."""
         answer = await self._call(self._stub.GetConsensus, pb.GetConsensusRequest(), timeout_s)
         members = tuple(ConsensusMember(**_plain(member, ConsensusMember)) for member in answer.members)
         return Consensus(**_plain(answer, Consensus), members=members)
 
     def save_snapshot(self) -> AsyncGenerator[bytes]:
-        """Yield the bytes of a snapshot file with the state of this moment; it holds the cluster's keys."""
+        """Yield a snapshot file of the current state in chunks. It contains the cluster's keys."""
         return self._call.stream(lambda: self._stub.SaveSnapshot(pb.SaveSnapshotRequest()), lambda piece: piece.chunk)
 
     async def join_tokens(self, *, timeout_s: float | None = None) -> Tokens:
@@ -71,7 +71,7 @@ class ClusterCalls:
         return _tokens(answer)
 
     async def rotate_join_token(self, role: NodeRole, *, timeout_s: float | None = None) -> Tokens:
-        """Replace the token of `role`: the old one admits nobody any more."""
+        """Replace the join token for `role`. The old token stops working."""
         request = pb.RotateJoinTokenRequest(request_id=self._call.request_id(), role=types_pb2.NodeRole.ValueType(role))
         return _tokens(await self._call(self._stub.RotateJoinToken, request, timeout_s))
 
@@ -84,12 +84,13 @@ class ClusterCalls:
         rotations: int = 0,
         timeout_s: float | None = None,
     ) -> str:
-        """Begin to replace the root certificate; nodes follow by themselves. Return the new one's digest.
+        """Start a root CA rotation and return the new root's digest. Nodes follow automatically.
 
         Args:
-            cert_pem, key_pem: a root of your own; empty has the cluster make one.
-            node_cert_expiry_s: how long nodes' certificates are valid from now on; 0 leaves that as it is.
-            rotations: what their number is to be then, by which clients tell that theirs was done; 0 counts on.
+            cert_pem, key_pem: a custom root CA; if empty, the cluster generates one.
+            node_cert_expiry_s: the new validity period of node certificates; 0 leaves it unchanged.
+            rotations: the new value of the rotation counter, by which a client recognizes its rotation; 0 increments
+                it.
         """
         request = pb.RotateRootRequest(
             request_id=self._call.request_id(),
@@ -102,11 +103,11 @@ class ClusterCalls:
         return answer.digest
 
     async def unlock_keys(self, *, timeout_s: float | None = None) -> UnlockKeys:
-        """Return what unlocks managers that are started anew."""
+        """Return the keys that unlock restarted managers."""
         return _unlock_keys(await self._call(self._stub.GetUnlockKey, pb.GetUnlockKeyRequest(), timeout_s))
 
     async def rotate_unlock_key(self, *, timeout_s: float | None = None) -> UnlockKeys:
-        """Replace the unlock key. Managers that are away keep to the former one until they have come back."""
+        """Replace the unlock key. Offline managers keep the previous key until they return."""
         request = pb.RotateUnlockKeyRequest(request_id=self._call.request_id())
         return _unlock_keys(await self._call(self._stub.RotateUnlockKey, request, timeout_s))
 
@@ -117,7 +118,7 @@ def _unlock_keys(answer: pb.GetUnlockKeyResponse) -> UnlockKeys:
 
 
 def _plain(message: Any, wanted: type[Model]) -> dict[str, Any]:
-    """Return the fields of a message that the struct has, but for nested ones; None where one is absent."""
+    """Return the message's values for the struct's fields, except `members`. Unset optional fields are None."""
     names = [field.name for field in msgspec.structs.fields(wanted) if field.name != "members"]
     absent = {f.name for f in message.DESCRIPTOR.fields if f.has_presence and not message.HasField(f.name)}
     return {name: None if name in absent else getattr(message, name) for name in names}

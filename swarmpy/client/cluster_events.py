@@ -1,4 +1,4 @@
-"""What changes in the swarm, for who listens to events, whatever becomes of the managers meanwhile."""
+"""The event stream of a node and its swarm, which survives manager failures."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ async def follow_events(
     pause_s: float,
     on_interruption: Callable[[str], None],
 ) -> None:
-    """Emit the events of this node and, on a manager, of the swarm: past ones in order of time, then new ones.
+    """Emit this node's events and, on a manager, the swarm's: past events in time order, then live ones.
 
     Args:
-        since, until: wall seconds; 0 is from now on, and without end.
+        since, until: Unix timestamps; 0 means from now and forever, respectively.
         now, pause_s, on_interruption: see `follow_cluster`.
     """
     started_at, position, local = now(), _FROM_NOW, list[NodeEvent]()
@@ -53,7 +53,7 @@ async def follow_events(
     with ungrouped():
         async with asyncio.TaskGroup() as group:
             swarm = group.create_task(follow_swarm())
-            # From `since` again, so that nothing falls between the two calls.
+            # Start from `since` again so that no event is lost between the two calls.
             async for event in client.containers.events(since=since, until=until):
                 if (event.at, event.id, event.action) not in emitted:
                     await emit(node_event(event))
@@ -63,7 +63,7 @@ async def follow_events(
 async def _history(
     client: Client, since: float, until: float, on_interruption: Callable[[str], None]
 ) -> tuple[list[NodeEvent], tuple[str, int]]:
-    """Return the swarm's past events, none unless this node is a manager, and the position at which they end."""
+    """Return the swarm's past events (none unless this node is a manager) and the position to resume from."""
     try:
         node = await client.node.info()
         if not node.cluster_id or node.role is not NodeRole.MANAGER:
@@ -82,12 +82,12 @@ async def follow_cluster(
     on_interruption: Callable[[str], None],
     position: tuple[str, int] = _FROM_NOW,
 ) -> AsyncGenerator[dict[str, Any], None]:
-    """Yield events whenever this node is a manager of a swarm: now, later, or again after a failure.
+    """Yield swarm events whenever this node is a manager, reconnecting after failures.
 
     Args:
-        now: returns wall seconds.
-        pause_s: how long to wait before looking again where there is no manager.
-        on_interruption: told why none come, once until they do again.
+        now: returns the Unix time.
+        pause_s: the delay between attempts while no manager is available.
+        on_interruption: called with the error message, once per outage.
         position: the cluster id and the store revision after which to start.
     """
     cluster_id, reached = position
@@ -115,7 +115,7 @@ async def follow_cluster(
 
 
 async def _known(client: Client) -> dict[str, Any]:
-    """Return the services and networks that there are, by id; none where no manager answers."""
+    """Return the existing services and networks by id, or nothing if no manager responds."""
     try:
         services = {one.service.id: one.service for one in await client.services.list()}
         return {**services, **{network.id: network for network in await client.networks.list()}}

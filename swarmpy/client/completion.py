@@ -1,4 +1,4 @@
-"""How far a run of a job has come. Pure."""
+"""Progress computation for job runs."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from swarmpy.model.wishes import wanted_nodes
 
 
 def begun(service: Service) -> int:
-    """Return the run that is to be waited for after a change of a job; 0 if it only waits for its schedule now."""
+    """Return the number of the run to wait for after a job was changed, or 0 if it just waits for its schedule."""
     is_forced = any(run.is_active and run.started_at == service.updated_at for run in service.runs[-1:])
     return service.iteration if service.spec.mode.schedule is None or is_forced else 0
 
 
 def run_progress(service: Service, iteration: int, tasks: Iterable[Task], nodes: Iterable[Node]) -> Progress:
-    """Return how far a job's run of that number has come; its outcome is what the manager says.
+    """Return the progress of one run of a job. The outcome is the one that the manager recorded.
 
     Args:
         tasks: all tasks of the service.
-        nodes: all nodes; those of a global job's tasks are enough once the run is over.
+        nodes: all nodes; once the run is over, those with a global job's tasks suffice.
     """
     places: defaultdict[Place, list[Task]] = defaultdict(list)
     for task in tasks:

@@ -1,4 +1,4 @@
-"""Calls about configs."""
+"""Client calls for configs."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.wire.convert import fill, from_proto
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
 
 EVERY_CONFIG: Final = ConfigFilter()
 
 
 class Configs:
-    """`client.configs`. A `ref` is a full id, a name, or a unique prefix of an id, in this order."""
+    """Config operations (`client.configs`). A `ref` is tried as a full id, a name, then a unique id prefix."""
 
     def __init__(self, stub: ControlAsyncStub, call: Caller) -> None:
         self._stub = stub
         self._call = call
 
     async def create(self, spec: ConfigSpec, *, timeout_s: float | None = None) -> Config:
-        """Store a new config and return it, without its data.
+        """Create a config and return it without its data.
 
         Raises:
-            SwarmError: ALREADY_EXISTS if there is one of that name.
+            SwarmError: ALREADY_EXISTS if the name is taken.
         """
         request = pb.CreateConfigRequest(request_id=self._call.request_id())
         fill(request.spec, spec)
@@ -66,14 +66,14 @@ class Configs:
         labels_only: bool = False,
         timeout_s: float | None = None,
     ) -> UpdatedConfig:
-        """Change labels and data. Other data is a new version, and the services that use the config take it.
+        """Update labels and data. Changed data creates a new version, which is rolled out to the services that use it.
 
         Args:
-            version: that of the row that the change was built on; 0 for whatever it is.
-            again: have services with an older version take the present one even if the data is the same.
-            excluded: names of services that the caller updates himself.
-            dry_run: change nothing, and return what would be.
-            labels_only: leave the data as it is; `spec` has the same or none.
+            version: the object version that the change is based on; 0 skips the check.
+            again: update services that use an older data version even if the data is unchanged.
+            excluded: names of services that the caller will update itself.
+            dry_run: return the result without changing anything.
+            labels_only: leave the data unchanged; `spec` must have the same data or none.
         """
         request = pb.UpdateConfigRequest(request_id=self._call.request_id(), ref=ref, version=version)
         fill(request.spec, spec)

@@ -1,4 +1,4 @@
-"""Calls about the containers of this node."""
+"""Client calls for this node's containers."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from swarmpy.model.usage import ContainerFigures, ContainerProcess
 from swarmpy.wire.convert import fill, from_proto
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.containers_pb2_grpc import ContainersAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.containers_pb2_grpc import ContainersAsyncStub  # exists only in the type stubs
     from swarmpy.client.sessions import ContainerSession
 
 PULL_TIMEOUT_S: Final = 24 * 3600.0
 STOP_TIMEOUT_S: Final = 24 * 3600.0
-"""How long a container may take to stop is its own business."""
+"""Effectively unlimited: the container's own stop timeout applies."""
 FILES_TIMEOUT_S: Final = 3600.0
-"""For what looks at all files of a container."""
+"""The timeout of calls that read all of a container's files."""
 COMMIT_TIMEOUT_S: Final = FILES_TIMEOUT_S
 START_TIMEOUT_S: Final = 90.0
 COPY_BYTES: Final = 256 * 1024
@@ -34,7 +34,7 @@ M = TypeVar("M", bound=Model)
 
 
 class Pull(enum.IntEnum):
-    """When an image is asked for at its registry."""
+    """The image pull policy."""
 
     MISSING = 0
     ALWAYS = 1
@@ -48,7 +48,7 @@ class WaitFor(enum.IntEnum):
 
 
 class PullStep(Model, frozen=True):
-    """How far a part of a pull is; `digest` is empty for the image as a whole."""
+    """The progress of one part of a pull. `digest` is empty for the image as a whole."""
 
     reference: str = ""
     digest: str = ""
@@ -58,7 +58,7 @@ class PullStep(Model, frozen=True):
 
 
 class FileStat(Model, frozen=True):
-    """A file in a container; `mode` has its kind, too. `link_target` is where a link leads at last."""
+    """Metadata of a file in a container. `mode` includes the file type; `link_target` is the fully resolved symlink."""
 
     name: str = ""
     size_bytes: int = 0
@@ -69,14 +69,14 @@ class FileStat(Model, frozen=True):
 
 
 class FileChange(Model, frozen=True):
-    """`kind` is A (added), C (changed) or D (deleted)."""
+    """A change to a container's file system. `kind` is A (added), C (changed) or D (deleted)."""
 
     kind: str = ""
     path: str = ""
 
 
 class Containers:
-    """`client.containers`. A `ref` is an id, a name, or a unique prefix of an id."""
+    """Container operations (`client.containers`). A `ref` is an id, a name, or a unique id prefix."""
 
     def __init__(self, stub: ContainersAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -92,11 +92,11 @@ class Containers:
         credentials: tuple[str, str, str] = ("", "", ""),
         watch: Callable[[PullStep], None] | None = None,
     ) -> Container:
-        """Make a container without starting it; its image is pulled if that is needed.
+        """Create a container without starting it, pulling its image if necessary.
 
         Args:
             credentials: user name, password and identity token for the registry.
-            watch: told how the pull goes on.
+            watch: a callback for pull progress.
         """
         username, password, token = credentials
         request = pb.CreateContainerRequest(
@@ -125,7 +125,9 @@ class Containers:
         return await self._change(self._stub.Start, pb.ContainerRequest(ref=ref), START_TIMEOUT_S)
 
     async def stop(self, ref: str, *, timeout_s: float | None = None, signal: str = "") -> Container:
-        """Stop a container and wait until it has ended; `timeout_s` None is its own, below zero without end."""
+        """Stop a container and wait for it to exit. `timeout_s` None uses its stop timeout; a negative one is
+        unlimited.
+        """
         return await self._change(self._stub.Stop, _stopping(ref, timeout_s, signal), STOP_TIMEOUT_S)
 
     async def restart(self, ref: str, *, timeout_s: float | None = None, signal: str = "") -> Container:
@@ -147,7 +149,7 @@ class Containers:
     async def update(
         self, ref: str, restart: RestartRule | None = None, *, config: ContainerConfig | None = None
     ) -> Container:
-        """Give a container another restart rule, or the limits and `given` of `config`; the rest is ignored."""
+        """Update a container's restart policy, or its limits and `given` from `config`. Other fields are ignored."""
         return await self._change(self._stub.Update, update_request(ref, restart, config), START_TIMEOUT_S)
 
     async def connect(
@@ -160,11 +162,11 @@ class Containers:
         links: Sequence[str] = (),
         mac_address: str = "",
     ) -> Container:
-        """Have a container join a network, at once if it runs; on it `aliases` are names of it like its own.
+        """Connect a container to a network, immediately if it is running. `aliases` are extra DNS names there.
 
         Args:
-            address, mac_address: those that it is to have, on a network of this node.
-            links: names that it alone has for others there, as `CONTAINER:NAME`.
+            address, mac_address: static addresses, on a node-local network.
+            links: names for other containers that only this one can resolve, as `CONTAINER:NAME`.
         """
         request = pb.ConnectContainerRequest(
             ref=ref, network=network, aliases=aliases, address=address, links=links, mac_address=mac_address
@@ -172,20 +174,20 @@ class Containers:
         return await self._change(self._stub.Connect, request, START_TIMEOUT_S)
 
     async def disconnect(self, ref: str, network: str) -> Container:
-        """Have a container leave a network, at once if it runs."""
+        """Disconnect a container from a network, immediately if it is running."""
         request = pb.ConnectContainerRequest(ref=ref, network=network)
         return await self._change(self._stub.Disconnect, request, START_TIMEOUT_S)
 
     async def remove(self, ref: str, *, force: bool = False, volumes: bool = False) -> str:
-        """Delete a container and return its id; one that runs with `force` only."""
+        """Remove a container and return its id. A running container needs `force`."""
         request = pb.RemoveContainerRequest(ref=ref, force=force, volumes=volumes)
         return (await self._call(self._stub.Remove, request, START_TIMEOUT_S)).id
 
     async def list(self, *, every: bool = False, sizes: bool = False) -> list[Container]:
-        """Return the containers that run, or all, the newest first."""
+        """Return the running containers, or all with `every`, newest first."""
         request = pb.ListContainersRequest(all=every, sizes=sizes)
         answer = await self._call(self._stub.List, request, FILES_TIMEOUT_S if sizes else None)
-        # Most are as they were: to compare bytes takes a tenth of what a new struct does.
+        # Most containers are unchanged since the last call, and comparing bytes is ten times faster than decoding.
         rows = [(one.SerializeToString(deterministic=True), one) for one in answer.containers]
         self._listed = {data: self._listed.get(data) or from_proto(one, Container) for data, one in rows}
         return [self._listed[data] for data, _ in rows]
@@ -195,7 +197,7 @@ class Containers:
         return await self._change(self._stub.Get, request, FILES_TIMEOUT_S if size else None)
 
     async def wait(self, ref: str, condition: WaitFor = WaitFor.NOT_RUNNING) -> int:
-        """Wait for a container's end, or its removal, and return its exit code."""
+        """Wait for a container to exit or be removed, and return its exit code."""
         return await exit_code(self._stub, self._call, ref, pb.WaitCondition.ValueType(condition))
 
     async def top(self, ref: str) -> Sequence[ContainerProcess]:
@@ -205,7 +207,7 @@ class Containers:
     async def stats(
         self, refs: Sequence[str] = (), *, interval_s: float = 0.0
     ) -> AsyncGenerator[Sequence[ContainerFigures]]:
-        """Yield figures of containers (none named: of those that run), once or every `interval_s` seconds."""
+        """Yield stats of containers (by default all running ones), once or every `interval_s` seconds."""
         request = pb.ContainerStatsRequest(refs=refs, interval_s=interval_s)
         async with aclosing(self._call.stream(lambda: self._stub.Stats(request), _same)) as answers:
             async for answer in answers:
@@ -214,7 +216,7 @@ class Containers:
     async def logs(
         self, ref: str, *, follow: bool = False, tail: int | None = None, since: float = 0.0, until: float = 0.0
     ) -> AsyncGenerator[Sequence[LogLine]]:
-        """Yield the lines of a container's log; `since` and `until` are wall seconds, 0 for no limit."""
+        """Yield a container's log lines. `since` and `until` are Unix timestamps, 0 for no limit."""
         request = pb.ContainerLogsRequest(ref=ref, follow=follow, since=since, until=until)
         if tail is not None:
             request.tail = tail
@@ -243,10 +245,10 @@ class Containers:
         stderr: bool | None = None,
         size: tuple[int, int] | None = None,
     ) -> ContainerSession:
-        """Attach to a container, starting it once its output is listened to if `start` says so.
+        """Attach to a container. With `start`, start it once its output is being captured.
 
         Args:
-            awaits: be there for the next run of one that does not run, which another call begins.
+            awaits: if the container is stopped, wait for another call to start it.
         """
         errors = output if stderr is None else stderr
         begin = pb.AttachBegin(
@@ -270,9 +272,9 @@ class Containers:
         lend_pipes: bool = False,
         privileged: bool = False,
     ) -> ContainerSession:
-        """Run a command in a container that runs; `exec_id` names it in events.
+        """Run a command in a running container. `exec_id` identifies it in events.
 
-        `lend_pipes` is for processes of the node: the command's pipes are theirs, without the worker in between.
+        With `lend_pipes`, a client on the same host uses the command's pipes directly, bypassing the worker.
         """
         begin = pb.ExecBegin(
             ref=ref, command=command, env=env, workdir=workdir, user=user, tty=tty, id=exec_id, size=_size(size)
@@ -281,14 +283,14 @@ class Containers:
         return await self._session(pb.StreamRequest(exec=begin))
 
     async def events(self, *, since: float = 0.0, until: float = 0.0) -> AsyncGenerator[NodeEvent]:
-        """Yield what happens on the node: since a time in wall seconds, 0 for now, until another, 0 for without end."""
+        """Yield the node's events between two Unix timestamps. `since` 0 means now; `until` 0 means forever."""
         request = pb.EventsRequest(since=since, until=until)
         async with aclosing(self._call.stream(lambda: self._stub.Events(request), _same)) as answers:
             async for answer in answers:
                 yield from_proto(answer.event, NodeEvent)
 
     async def stat(self, ref: str, path: str, *, follow: bool = False) -> FileStat:
-        """Return what a path in a container is."""
+        """Return the metadata of a path in a container."""
         request = pb.CopyOutRequest(ref=ref, path=path, follow_link=follow, stat_only=True)
         async with aclosing(self._call.stream(lambda: self._stub.CopyOut(request), _same)) as answers:
             async for answer in answers:
@@ -296,7 +298,7 @@ class Containers:
         raise AssertionError("the first answer has it")
 
     async def copy_out(self, ref: str, path: str, *, follow: bool = False) -> AsyncGenerator[bytes]:
-        """Yield a tar archive with a file of a container, or a directory with all in it; of no path, all its files."""
+        """Yield a tar archive of a file or directory in a container. An empty path exports the whole file system."""
         request = pb.CopyOutRequest(ref=ref, path=path, follow_link=follow)
         async with aclosing(self._call.stream(lambda: self._stub.CopyOut(request), _same)) as answers:
             async for answer in answers:
@@ -313,11 +315,11 @@ class Containers:
         replace: bool = False,
         as_user: bool = False,
     ) -> None:
-        """Unpack a tar archive in a directory of a container.
+        """Extract a tar archive into a directory of a container.
 
         Args:
-            owners: whether owners are as in the archive, not root.
-            replace: whether a file may take the place of a directory, and a directory that of a file.
+            owners: keep the archive's file owners instead of using root.
+            replace: allow a file to replace a directory, and vice versa.
             as_user: with `owners`, give all files to the container's user instead, if it has one.
         """
 
@@ -331,7 +333,7 @@ class Containers:
         await self._call.upload(self._stub.CopyIn, requests(), STOP_TIMEOUT_S)
 
     async def diff(self, ref: str) -> Sequence[FileChange]:
-        """Return what a container has changed in its image's files."""
+        """Return the container's file system changes relative to its image."""
         answer = await self._call(self._stub.Diff, pb.ContainerRequest(ref=ref), FILES_TIMEOUT_S)
         return [_plain(one, FileChange) for one in answer.changes]
 
@@ -345,11 +347,11 @@ class Containers:
         changes: Sequence[str] = (),
         running: bool = False,
     ) -> str:
-        """Make an image of what a container has become, and return its id.
+        """Create an image from a container's current state and return its id.
 
         Args:
-            changes: instructions of a Dockerfile that say how the image runs.
-            running: do not hold the container's processes meanwhile.
+            changes: Dockerfile instructions to apply to the image config.
+            running: do not pause the container during the commit.
         """
         request = pb.CommitContainerRequest(
             ref=ref, name=name, author=author, message=message, changes=changes, running=running
@@ -385,5 +387,5 @@ def _same(answer: Any) -> Any:
 
 
 def _plain(message: Any, kind: type[M]) -> M:
-    """Return the struct with a message's fields, all of them plain."""
+    """Copy a message with only scalar fields into a struct."""
     return kind(**{name: getattr(message, name) for name in kind.__struct_fields__})

@@ -1,4 +1,4 @@
-"""How far a service is from what its spec asks for: changes are folded in, and the answer is computed. No I/O."""
+"""Tracking of a service's convergence to its spec, computed from store changes without I/O."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ _FINISHED: Final = frozenset({UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLE
 
 
 class Convergence:
-    """One service on its way to its spec.
+    """Tracks one service's progress toward its spec after a mutation.
 
     Args:
-        service: as the mutation answered; the update status that it had then says nothing about this mutation.
-        rollback: whether the mutation itself is a rollback, so that one is no failure.
+        service: as returned by the mutation. Its update status at that time predates the mutation.
+        rollback: whether the mutation is itself a rollback, which then does not count as a failure.
     """
 
     def __init__(self, service: Service, *, rollback: bool = False) -> None:
         self._service = service
         self._before: UpdateStatus = service.update_status
-        # A rollback that had begun before is not caused by this mutation.
+        # A rollback already in progress was not caused by this mutation.
         self._rollback = rollback or service.update_status.state in _ROLLED_BACK
         self._run = begun(service)
         self._removed = False
@@ -47,13 +47,13 @@ class Convergence:
         self._templates: dict[int, ServiceVersion] = {}
 
     def reset(self, service: Service, tasks: Iterable[Task], nodes: Iterable[Node] = ()) -> None:
-        """Take a new state in place of everything known; `nodes` are needed where the mode goes by them."""
+        """Replace the tracked state. `nodes` are needed for global modes."""
         self._nodes = {node.id: node for node in nodes}
         self._service = service
         self._tasks = {task.id: task for task in tasks if task.service_id == service.id}
 
     def unknown_versions(self) -> dict[int, Task]:
-        """Return one live task of each older version whose template is not known: see `learn`."""
+        """Return one live task for each older version whose template has not been passed to `learn`."""
         return {
             task.spec_version: task
             for task in self._tasks.values()
@@ -63,11 +63,11 @@ class Convergence:
         }
 
     def learn(self, version: ServiceVersion) -> None:
-        """Take note of an older template: tasks of one that differs in its placement only are left alone."""
+        """Record an older template, to recognize tasks that the update keeps because only their placement changed."""
         self._templates[version.number] = version
 
     def apply(self, changes: Iterable[Change]) -> None:
-        """Fold changes in; those of other services, or older than what is known, change nothing."""
+        """Apply store changes, ignoring stale ones and those of other services."""
         for change in changes:
             changed = change.object
             if isinstance(changed, Service) and changed.id == self._service.id:
@@ -89,7 +89,7 @@ class Convergence:
             self._tasks[task.id] = task
 
     def progress(self) -> Progress:
-        """Return how far the service has come; a job's run, the one that this mutation has started."""
+        """Return the service's progress. For a job, it is that of the run that this mutation started."""
         if self._service.spec.mode.kind.is_job and not self._removed:
             return run_progress(self._service, self._run, self._tasks.values(), self._nodes.values())
         places, wanted = self._places()
@@ -112,25 +112,25 @@ class Convergence:
         )
 
     def _places(self) -> tuple[dict[Place, list[Task]], int]:
-        """Return the service's tasks by what they hold for it, and how many places there are to be."""
+        """Return the service's tasks grouped by slot or node, and the desired number of groups."""
         places: defaultdict[Place, list[Task]] = defaultdict(list)
         for task in self._tasks.values():
             places[task.place].append(task)
         if goes_by_nodes(self._service):
-            # Those on other nodes are stopped, or left as they are.
+            # Tasks on other nodes are either being stopped or left alone.
             wanted = wanted_nodes(self._service.spec.task.placement, self._nodes.values())
             return {place: tasks for place, tasks in places.items() if place.node_id in wanted}, len(wanted)
         return dict(places), self._service.spec.mode.replicas
 
     @property
     def _status(self) -> UpdateStatus:
-        """The status of this mutation's update, empty before it started; it is stamped with the update's time."""
+        """The status of this mutation's update, identified by its start time. Empty until the update has started."""
         now = self._service.update_status
         is_own = now.started_at == self._service.updated_at or now.state in _ROLLED_BACK
         return now if is_own and now != self._before else UpdateStatus()
 
     def _is_held(self, tasks: list[Task]) -> bool:
-        """Whether a slot is one of the service: it has a live task, is between two tries, or has done its work."""
+        """Return whether a slot is in use: it has a live task, is between restarts, or has finished."""
         if any(task.is_wanted for task in tasks):
             return True
         newest = max(tasks, key=_age)
@@ -140,7 +140,7 @@ class Convergence:
         )
 
     def _is_over(self, newest: Task) -> bool:
-        """Whether no other task will follow the newest one of a slot until somebody changes the service."""
+        """Return whether a slot's newest task will not be replaced until the service is changed."""
         if newest.is_wanted or newest.desired_state <= TaskState.RUNNING or not self._is_current(newest):
             return False
         if is_retried(newest, self._service):
@@ -178,7 +178,7 @@ class Convergence:
         )
 
     def _is_current(self, task: Task) -> bool:
-        """Whether a task runs what the spec asks for, and is where it is to be."""
+        """Return whether a task matches the current spec and is not due to move to another node."""
         if any(move.task_id == task.id for move in self._service.moves):
             return False
         if task.spec_version == self._service.spec_version:
@@ -197,7 +197,7 @@ class Convergence:
         return ""
 
     def _given_up(self, slots: Iterable[SlotProgress]) -> str:
-        """Return what is wrong with a service that will start no more tasks, by its first one; or an empty string."""
+        """Return the failure message for the first slot whose restart policy has given up, or "" if none has."""
         lost = next((slot for slot in slots if slot.given_up), None)
         if lost is None:
             return ""
@@ -208,12 +208,12 @@ class Convergence:
 
 
 def goes_by_nodes(service: Service) -> bool:
-    """Tell whether the service has a task on each node that fits."""
+    """Return whether the service is global, with one task on each eligible node."""
     return service.spec.mode.kind.is_global
 
 
 def _interchangeable(version: ServiceVersion, spec: ServiceSpec) -> bool:
-    """Whether tasks of the version may stay: nothing but where they are placed has changed."""
+    """Return whether tasks of this version can stay, because only their placement rules have changed."""
     return template_of(version.task, version.ports) == template_of(spec.task, target_ports(spec))
 
 

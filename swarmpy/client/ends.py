@@ -1,4 +1,4 @@
-"""Waiting for the end of a container, also past a worker that dies meanwhile."""
+"""Waiting for a container to exit, across worker restarts."""
 
 from __future__ import annotations
 
@@ -8,15 +8,16 @@ from swarmpy.api.v1 import containers_pb2 as pb
 from swarmpy.client.call import Caller
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.containers_pb2_grpc import ContainersAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.containers_pb2_grpc import ContainersAsyncStub  # exists only in the type stubs
 
 WITHOUT_END_S: Final = 24 * 3600.0
 
 
 async def exit_code(stub: ContainersAsyncStub, call: Caller, ref: str, condition: pb.WaitCondition.ValueType) -> int:
-    """Wait until a container has ended as `condition` says, and return its exit code.
+    """Wait until a container meets `condition`, and return its exit code.
 
-    The next end may come while nobody hears of it. Who then asks again means that one, not the one after it.
+    The awaited exit may happen while the client is disconnected. A retry must then report that exit instead of waiting
+    for another one.
     """
     began_at, is_first = call.clock.now(), True
 

@@ -1,4 +1,4 @@
-"""Calls about the images of this node, and the registries that it knows."""
+"""Client calls for this node's images and for registries."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from swarmpy.model.service import RegistryAuth
 from swarmpy.wire.convert import fill, from_proto
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.images_pb2_grpc import ImagesAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.images_pb2_grpc import ImagesAsyncStub  # exists only in the type stubs
 
 TRANSFER_TIMEOUT_S: Final = 24 * 3600.0
-"""A pull, a push or an archive takes what the network and the disk give."""
+"""Effectively unlimited: the duration of a pull, push, load or save depends on the network and the disk."""
 REGISTRY_TIMEOUT_S: Final = 60.0
 PIECE_BYTES: Final = 1 << 20
 Watch = Callable[[PullStep], None]
 
 
 async def pieces_of(archive: IO[bytes], source: str) -> AsyncIterator[bytes]:
-    """Yield the content of a file for `load`; `source` is what to call it in sentences."""
+    """Yield a file's content in chunks for `load`. `source` names the file in error messages."""
     while True:
         try:
             piece = await asyncio.to_thread(archive.read, PIECE_BYTES)
@@ -39,7 +39,7 @@ async def pieces_of(archive: IO[bytes], source: str) -> AsyncIterator[bytes]:
 
 
 class PulledImage(Model, frozen=True):
-    """What a pull brought. `is_new`: the name stood for nothing or something else before."""
+    """The result of a pull. `is_new` means that the name was unknown or referred to another image before."""
 
     name: str = ""
     digest: str = ""
@@ -48,7 +48,7 @@ class PulledImage(Model, frozen=True):
 
 
 class ImageDetail(Model, frozen=True):
-    """An image with its configuration's JSON as it came, its layers from the lowest, and the driver that keeps them."""
+    """An image with its raw config JSON, its layers (base layer first) and its storage driver."""
 
     image: LocalImage
     config: bytes = b""
@@ -57,7 +57,7 @@ class ImageDetail(Model, frozen=True):
 
 
 class RemovedImages(Model, frozen=True):
-    """Names that are gone, and digests of images that nothing names any more."""
+    """The result of an image removal: the untagged names and the digests of the deleted images."""
 
     untagged: tuple[str, ...] = ()
     deleted: tuple[str, ...] = ()
@@ -65,7 +65,9 @@ class RemovedImages(Model, frozen=True):
 
 
 class FileTree(Model, frozen=True):
-    """An image beside its files: `changes` are instructions of a Dockerfile; an empty `platform` is the node's."""
+    """Settings for importing a root file system. `changes` are Dockerfile instructions; `platform` defaults to the
+    node's.
+    """
 
     changes: tuple[str, ...] = ()
     message: str = ""
@@ -73,9 +75,9 @@ class FileTree(Model, frozen=True):
 
 
 class RegisteredImage(Model, frozen=True):
-    """A manifest or index of a registry; `reference` is the name with its digest.
+    """A manifest or index in a registry. `reference` is the name with its digest.
 
-    `platforms`, such as `linux/arm/v7`, are there if they were asked for.
+    `platforms`, such as `linux/arm/v7`, are filled in only on request.
     """
 
     reference: str
@@ -86,7 +88,7 @@ class RegisteredImage(Model, frozen=True):
 
 
 class FoundImage(Model, frozen=True):
-    """A repository that a registry has found. Only Docker Hub tells more than the name."""
+    """A registry search result. Only Docker Hub provides more than the name."""
 
     name: str
     description: str = ""
@@ -96,7 +98,7 @@ class FoundImage(Model, frozen=True):
 
 
 class Images:
-    """`client.images`. An `image` is a name, a digest, or the beginning of an ID."""
+    """Image operations (`client.images`). An `image` is a name, a digest, or an ID prefix."""
 
     def __init__(self, stub: ImagesAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -105,7 +107,7 @@ class Images:
     async def pull(
         self, reference: str, *, platform: str = "", auth: RegistryAuth | None = None, watch: Watch | None = None
     ) -> PulledImage:
-        """Bring a name to what its registry has under it now; `watch` is told how it goes on."""
+        """Pull an image from its registry. `watch` is a progress callback."""
         request = pb.PullImageRequest(reference=reference, platform=platform)
         _say_who(request, auth)
         async with aclosing(self._call.stream(lambda: self._stub.Pull(request), _same, TRANSFER_TIMEOUT_S)) as answers:
@@ -117,7 +119,7 @@ class Images:
         raise AssertionError("the last answer has the image")
 
     async def push(self, reference: str, *, auth: RegistryAuth | None = None, watch: Watch | None = None) -> str:
-        """Bring an image to the registry that its name says; return its digest."""
+        """Push an image to the registry in its name, and return its digest."""
         request = pb.PushImageRequest(reference=reference)
         _say_who(request, auth)
         async with aclosing(self._call.stream(lambda: self._stub.Push(request), _same, TRANSFER_TIMEOUT_S)) as answers:
@@ -134,7 +136,7 @@ class Images:
         return ImageDetail(from_proto(answer.image, LocalImage), answer.config, layers, answer.driver)
 
     async def tag(self, image: str, name: str) -> str:
-        """Give an image another name; return it in full."""
+        """Tag an image and return the fully qualified new name."""
         return (await self._call(self._stub.Tag, pb.TagImageRequest(image=image, name=name))).name
 
     async def remove(self, image: str, *, force: bool = False) -> RemovedImages:
@@ -148,12 +150,12 @@ class Images:
         labels: Mapping[str, str] | None = None,
         kept: Mapping[str, str] | None = None,
     ) -> RemovedImages:
-        """Remove images that no container uses: those without a tag, or with `every` all.
+        """Remove unused images: only untagged ones, or all of them with `every`.
 
         Args:
-            before: only those that came here before that wall time; 0: whenever.
-            labels: only those that have all of these; an empty value asks for the key alone.
-            kept: not those that have all of these.
+            before: only images added to the node before this Unix time; 0 for no limit.
+            labels: only images with all of these labels; an empty value matches any value.
+            kept: skip images with all of these labels.
         """
         request = pb.PruneImagesRequest(
             all=every, before=before, labels=dict(labels or {}), kept_labels=dict(kept or {})
@@ -163,15 +165,15 @@ class Images:
     async def load(
         self, pieces: AsyncIterator[bytes], *, name: str = "", source: str = "", tree: FileTree | None = None
     ) -> list[str]:
-        """Import an archive; return the names of its images.
+        """Load an archive and return the names of its images.
 
         Args:
-            name: what to call an archive's only image; empty for as the archive says.
-            source: what to call the archive in sentences.
-            tree: what to make of an archive that holds the files of an image alone.
+            name: the name for the archive's only image; empty keeps the name in the archive.
+            source: the archive's name in error messages.
+            tree: import settings, if the archive is a plain root file system.
         """
-        # Unpacked here: what is in an archive is read in another order than it lies there, and from its beginning each
-        # time if it is packed. Few commands need the module.
+        # Decompress on the client: the node reads the archive out of order, and each seek in a compressed one would
+        # restart from the beginning. The import is lazy because few commands need it.
         from swarmpy.compression import unpacked
 
         async def requests() -> AsyncIterator[pb.LoadImagesRequest]:
@@ -186,30 +188,30 @@ class Images:
         return list((await self._call.upload(self._stub.Load, requests(), TRANSFER_TIMEOUT_S)).names)
 
     async def save(self, images: Sequence[str], *, platform: str = "") -> AsyncGenerator[bytes]:
-        """Yield an archive with images, which other tools read, too."""
+        """Yield an archive of the images, in a format that other tools can load."""
         request = pb.SaveImagesRequest(images=images, platform=platform)
         async with aclosing(self._call.stream(lambda: self._stub.Save(request), _same, TRANSFER_TIMEOUT_S)) as answers:
             async for answer in answers:
                 yield answer.data
 
     async def search(self, term: str, limit: int = 25) -> list[FoundImage]:
-        """Look for images by words, at Docker Hub or the registry whose address `term` begins with."""
+        """Search Docker Hub for images, or the registry whose address `term` starts with."""
         request = pb.SearchImagesRequest(term=term, limit=limit)
         answer = await self._call(self._stub.Search, request, REGISTRY_TIMEOUT_S)
         return [from_proto(one, FoundImage) for one in answer.images]
 
     async def login(self, auth: RegistryAuth) -> RegistryAuth:
-        """Ask a registry whether it takes credentials; return what to keep of them."""
+        """Verify credentials with a registry, and return the credentials to store."""
         request = pb.LoginRequest()
         fill(request.auth, auth)
         return from_proto((await self._call(self._stub.Login, request, REGISTRY_TIMEOUT_S)).keep, RegistryAuth)
 
     async def resolve(self, reference: str, *, auth: RegistryAuth | None = None) -> str:
-        """Return a name with the digest that its registry has under it now."""
+        """Return the reference pinned to its current digest in the registry."""
         return (await self.registered(reference, auth=auth)).reference
 
     async def tags(self, reference: str, *, auth: RegistryAuth | None = None) -> tuple[str, ...]:
-        """Return the tags that a registry has in the repository of a name."""
+        """Return the tags of the reference's repository in its registry."""
         request = pb.ResolveImageRequest(reference=reference)
         _say_who(request, auth)
         return tuple((await self._call(self._stub.Tags, request, REGISTRY_TIMEOUT_S)).tags)
@@ -217,7 +219,7 @@ class Images:
     async def registered(
         self, reference: str, *, auth: RegistryAuth | None = None, platforms: bool = False
     ) -> RegisteredImage:
-        """Return what a registry has under a name now; `platforms` asks what it is built for, too."""
+        """Look up a reference's manifest in its registry. With `platforms`, also fetch the supported platforms."""
         request = pb.ResolveImageRequest(reference=reference, platforms=platforms)
         _say_who(request, auth)
         answer = await self._call(self._stub.Resolve, request, REGISTRY_TIMEOUT_S)

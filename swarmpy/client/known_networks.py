@@ -1,4 +1,4 @@
-"""All networks that a node knows: its own, the cluster's, and those that every node has."""
+"""A combined view of node-local, cluster and predefined networks."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ _ABSENT = (Code.FAILED_PRECONDITION, Code.NOT_SUPPORTED)
 
 
 async def known_networks(client: Client) -> list[Listed]:
-    """Return all networks. Who is no manager knows those of the cluster that its containers are on."""
+    """Return all networks. A worker node lists only the cluster networks that its containers are attached to."""
     own: list[Listed] = []
     joined: list[Listed] = []
-    with _absent():  # on a node that runs no containers
+    with _absent():  # the node may have no container runtime
         found = await client.local_networks.known()
         own, joined = list(map(of_node, found.networks)), list(map(of_row, found.joined))
-    with _absent():  # on one that is no manager
+    with _absent():  # the node may not be a manager
         joined = [of_cluster(one) for one in await client.networks.list()]
     return [*own, *joined, *predefined()]
 
 
 @contextmanager
 def _absent() -> Iterator[None]:
-    """Pass over what this node has not got."""
+    """Suppress the errors which mean that this node lacks a feature or role."""
     try:
         yield
     except SwarmError as error:
@@ -39,12 +39,12 @@ def _absent() -> Iterator[None]:
 
 
 def find_network(known: list[Listed], ref: str) -> Listed:
-    """Return the network of an id, a name, or a unique prefix of an id.
+    """Find a network by id, name or unique id prefix.
 
-    Of two with one name that is meant which containers would join, too: this node's own.
+    If two share a name, the node-local one wins, as it does when a container joins by that name.
 
     Raises:
-        SwarmError: NOT_FOUND; INVALID_ARGUMENT, several ids begin so.
+        SwarmError: NOT_FOUND; INVALID_ARGUMENT if the prefix is ambiguous.
     """
     named = [one for one in known if ref == one.id] or [one for one in known if ref == one.name]
     begun = [one for one in known if ref and one.id.startswith(ref)]
@@ -56,9 +56,9 @@ def find_network(known: list[Listed], ref: str) -> Listed:
 
 
 async def with_addresses(client: Client, one: Listed) -> Listed:
-    """Return a network as who looks at it is to see it: this node's own has its subnet and gateway, too.
+    """Return the network for inspection, with the subnet and gateway filled in if it is the default bridge.
 
-    They are chosen when they are asked for first. A node that runs no containers has none.
+    They are allocated on first request. A node without a container runtime has none.
     """
     if one.id == BRIDGE:
         with _absent():
@@ -67,7 +67,7 @@ async def with_addresses(client: Client, one: Listed) -> Listed:
 
 
 async def containers_here(client: Client) -> list[Container]:
-    """Return the containers of this node: none on one that runs none, such as a manager alone."""
+    """Return this node's running containers; none if it cannot run any, such as a manager-only node."""
     try:
         return await client.containers.list()
     except SwarmError as error:
@@ -77,7 +77,7 @@ async def containers_here(client: Client) -> list[Container]:
 
 
 async def containers_on(client: Client, one: Listed) -> list[ContainerAttachment]:
-    """Return the containers that run on this node and are on a network, and the single ones of the whole cluster."""
+    """Return the containers on a network: those running on this node, and standalone ones anywhere in the cluster."""
     found: dict[str, ContainerAttachment] = {}
     for container in await containers_here(client):
         addresses = tuple(NetworkAddress(on.id, on.address) for on in container.networks if on.id == one.id)
@@ -90,9 +90,9 @@ async def containers_on(client: Client, one: Listed) -> list[ContainerAttachment
 
 
 async def dangling_networks(client: Client, known: Iterable[Listed]) -> set[str]:
-    """Return the ids of the networks that neither containers of this node are on, nor services of the swarm.
+    """Return the ids of the networks that no container on this node and no service uses.
 
-    Those that every node has are never dangling.
+    Predefined networks are never dangling.
     """
     joined = {network.id for one in await containers_here(client) for network in one.networks}
     with _absent():
@@ -102,10 +102,10 @@ async def dangling_networks(client: Client, known: Iterable[Listed]) -> set[str]
 
 
 async def create_network(client: Client, spec: NetworkSpec, *, is_own: bool) -> Network:
-    """Create a network, of this node alone or of the cluster, with what a configuration of this node says of it.
+    """Create a node-local (`is_own`) or cluster network, applying this node's `config_from` network if one is named.
 
     Raises:
-        SwarmError: NOT_FOUND, this node has no such configuration; or what is wrong with the rest.
+        SwarmError: NOT_FOUND if this node has no such config-only network, or any error from the creation.
     """
     if spec.config_from:
         own = (await client.local_networks.known()).networks
@@ -121,10 +121,10 @@ async def create_network(client: Client, spec: NetworkSpec, *, is_own: bool) -> 
 
 
 async def remove_network(client: Client, one: Listed) -> None:
-    """Remove a network from where it is kept.
+    """Remove a node-local or cluster network.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, every node has it; FAILED_PRECONDITION, it is in use.
+        SwarmError: INVALID_ARGUMENT if it is predefined; FAILED_PRECONDITION if it is in use.
     """
     if one.is_predefined:
         raise invalid(f"{one.name} is a pre-defined network and cannot be removed")

@@ -1,4 +1,4 @@
-"""The pipes of a command in a container, which the node lends to a process of its own: no byte takes another way."""
+"""Direct access to an exec'd command's stdio FIFOs for clients on the same host, bypassing the worker."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Final, Self
 
 PIECE_BYTES: Final = 256 * 1024
 MOST_LEFT_BYTES: Final = 2 * 1024 * 1024
-"""What both outputs can hold when the command has ended; more is of others that it has left behind."""
+"""The most that stdout and stderr can buffer when the command exits. Any more comes from its background processes."""
 _OUTPUTS: Final = ("stdout", "stderr")
 
 
 class LentPipes:
-    """Both ends that are the user's; `close` gives them back."""
+    """The client's ends of a command's stdin, stdout and stderr FIFOs."""
 
     def __init__(self, outputs: dict[int, bool], stdin: int | None) -> None:
         self._outputs = outputs
@@ -24,7 +24,7 @@ class LentPipes:
 
     @classmethod
     def open(cls, directory: Path, *, stdin: bool) -> Self | None:
-        """Open the FIFOs of a directory; None where this process cannot."""
+        """Open the FIFOs in a directory. Return None if this process cannot open them."""
         made = cls({}, None)
         try:
             for name in _OUTPUTS:
@@ -44,14 +44,14 @@ class LentPipes:
         self.close_input()
 
     def read(self) -> tuple[bytes, bool] | None:
-        """Return a piece of output, and whether it is of standard error; None if there is none yet, or no more."""
+        """Return the next output chunk and whether it is from stderr, or None if nothing is available."""
         for descriptor, is_error in list(self._outputs.items()):
             try:
                 data = os.read(descriptor, PIECE_BYTES)
             except BlockingIOError:
                 continue
             if data:
-                # The other one is next: neither waits for the end of the other.
+                # Read the other stream next, so that neither starves.
                 self._outputs[descriptor] = self._outputs.pop(descriptor)
                 return data, is_error
             del self._outputs[descriptor]
@@ -59,13 +59,13 @@ class LentPipes:
         return None
 
     async def wait(self, other: asyncio.Future[object]) -> None:
-        """Return when there is something to read, or `other` is done."""
+        """Wait until output is readable or `other` is done."""
         loop, woken = asyncio.get_running_loop(), asyncio.Event()
 
         def wake(_: object = None) -> None:
             woken.set()
 
-        for descriptor in self._outputs:  # only meanwhile: what nobody takes would wake the loop for ever
+        for descriptor in self._outputs:  # only while waiting: unread data would spin the event loop
             loop.add_reader(descriptor, wake)
             self._listened.append(descriptor)
         other.add_done_callback(wake)
@@ -76,12 +76,12 @@ class LentPipes:
             self._stop_listening()
 
     def _stop_listening(self) -> None:
-        """Listen to no output any more; once it is closed, its number may be another file's."""
+        """Unregister the readers. This must precede closing, because descriptor numbers are reused."""
         while self._listened:
             asyncio.get_running_loop().remove_reader(self._listened.pop())
 
     async def write(self, data: bytes) -> None:
-        """Write input as the command reads it; what it does not want any more is dropped."""
+        """Write to the command's stdin with backpressure. Data is dropped once the command has closed its stdin."""
         view = memoryview(data)
         while view and self._stdin is not None:
             try:

@@ -1,4 +1,4 @@
-"""Calls about this node, in a cluster or not."""
+"""Client calls for the local node, whether or not it is in a cluster."""
 
 from __future__ import annotations
 
@@ -15,29 +15,29 @@ from swarmpy.model.states import Availability, NodeRole
 from swarmpy.wire.convert import fill, from_proto
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.node_pb2_grpc import LocalNodeAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.node_pb2_grpc import LocalNodeAsyncStub  # exists only in the type stubs
 
 CHANGE_TIMEOUT_S: Final = 60.0
 """Init, join and leave start or stop a manager and fetch certificates."""
 START_TIMEOUT_S: Final = 360.0
-"""A manager is started meanwhile, which takes a busy machine minutes; the node gives up before."""
+"""The timeout of calls that start a manager, which can take minutes on a busy host. The node times out first."""
 ANSWER_TIMEOUT_S: Final = 5.0
-"""What a call may take beyond the time that it is given for its work."""
+"""The margin added to a call's timeout beyond the time allowed for its work."""
 USERS_CONTAINERS_S: Final = 65.0
-"""What a worker gives the containers of users to end with the node, once the tasks of services have."""
+"""The time that a worker gives standalone containers to stop at shutdown, after the service tasks."""
 RECOVERY_TIMEOUT_S: Final = 120.0
-"""A manager reads all that it has and writes it again."""
+"""The timeout of a recovery, in which the manager reads and rewrites its whole state."""
 
 
 class LocalNode:
-    """`client.node`."""
+    """Operations on the local node, available as `client.node`."""
 
     def __init__(self, stub: LocalNodeAsyncStub, call: Caller) -> None:
         self._stub = stub
         self._call = call
 
     async def info(self, *, timeout_s: float | None = None) -> NodeInfo:
-        """Return what this node says of itself."""
+        """Return this node's description and status."""
         answer = await self._call(self._stub.Info, pb.InfoRequest(), timeout_s)
         return NodeInfo(
             node_id=answer.node_id,
@@ -99,10 +99,10 @@ class LocalNode:
         availability: Availability = Availability.ACTIVE,
         timeout_s: float = START_TIMEOUT_S,
     ) -> Joined:
-        """Join the cluster of the manager at `remote_addr` (host:port), in the role of `token`.
+        """Join the cluster of the manager at `remote_addr` (host:port). `token` determines the role.
 
         Args:
-            join_addr: the manager's bootstrap address where it is not the port beside `remote_addr`.
+            join_addr: the manager's bootstrap address, if it is not the port next to that of `remote_addr`.
         """
         request = pb.JoinRequest(
             request_id=self._call.request_id(),
@@ -120,17 +120,17 @@ class LocalNode:
     async def force_new_cluster(
         self, *, advertise_addr: str = "", listen_addr: str = "", timeout_s: float = RECOVERY_TIMEOUT_S
     ) -> Recovered:
-        """Have this node's manager, whose quorum is lost, go on alone with what it has.
+        """Recover from a lost quorum by making this node's manager the only one, with its current state.
 
         Args:
-            advertise_addr: host or host:port; empty keeps the present one.
+            advertise_addr: host or host:port; empty keeps the current one.
         """
         request = pb.ForceNewClusterRequest(advertise_addr=advertise_addr, listen_addr=listen_addr)
         answer = await self._call(self._stub.ForceNewCluster, request, timeout_s)
         return Recovered(node_id=answer.node_id, cluster_id=answer.cluster_id, kept=tuple(answer.kept))
 
     async def unlock(self, unlock_key: str, *, timeout_s: float = CHANGE_TIMEOUT_S) -> None:
-        """Have this node's manager, which is locked since it was started anew, go on; returns once it answers."""
+        """Unlock this node's manager after a restart, and wait until it responds."""
         await self._call(self._stub.Unlock, pb.UnlockRequest(unlock_key=unlock_key), timeout_s)
 
     async def restore(
@@ -141,11 +141,11 @@ class LocalNode:
         listen_addr: str = "",
         timeout_s: float = RECOVERY_TIMEOUT_S,
     ) -> Recovered:
-        """Bring a cluster back from a snapshot file, with this node as its only manager.
+        """Restore a cluster from a snapshot file, with this node as its only manager.
 
         Args:
-            chunks: returns the file's bytes in pieces of at most a few megabytes; called for each try.
-            advertise_addr: host or host:port; empty takes the node's address and port 2377.
+            chunks: returns the file's bytes in chunks of at most a few megabytes; called for each attempt.
+            advertise_addr: host or host:port; defaults to the node's address and port 2377.
         """
 
         async def requests() -> AsyncIterator[pb.RestoreRequest]:
@@ -163,12 +163,12 @@ class LocalNode:
         )
 
     async def stop_tasks(self, *, within_s: float) -> tuple[str, ...]:
-        """Have this node's tasks moved and stopped, then its users' containers; return the names of what is left.
+        """Drain this node's tasks, then stop its standalone containers. Return the names of those still running.
 
-        The node starts none until swarmpyd starts again.
+        The node starts nothing until swarmpyd is restarted.
 
         Args:
-            within_s: what the tasks of services may take; the containers have a minute more.
+            within_s: the time allowed for service tasks; standalone containers get another minute.
         """
         timeout_s = within_s + USERS_CONTAINERS_S + ANSWER_TIMEOUT_S
         answer = await self._call(self._stub.StopTasks, pb.StopTasksRequest(within_s=within_s), timeout_s)

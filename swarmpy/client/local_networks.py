@@ -1,4 +1,4 @@
-"""Calls about the networks that this node keeps by itself."""
+"""Client calls for node-local networks."""
 
 from __future__ import annotations
 
@@ -10,35 +10,35 @@ from swarmpy.model.network import Network, NetworkRow, NetworkSpec
 from swarmpy.wire.convert import fill, from_proto
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.local_networks_pb2_grpc import LocalNetworksAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.local_networks_pb2_grpc import LocalNetworksAsyncStub  # exists only in the type stubs
 
 
 class Known(NamedTuple):
-    """The networks that a node keeps, and those of the cluster that its containers are on."""
+    """A node's local networks, and the cluster networks that its containers are attached to."""
 
     networks: tuple[Network, ...]
     joined: tuple[NetworkRow, ...]
 
 
 class LocalNetworks:
-    """`client.local_networks`. A `ref` is an id, a name, or a unique prefix of an id."""
+    """Node-local network operations (`client.local_networks`). A `ref` is an id, a name, or a unique id prefix."""
 
     def __init__(self, stub: LocalNetworksAsyncStub, call: Caller) -> None:
         self._stub = stub
         self._call = call
 
     async def create(self, spec: NetworkSpec) -> Network:
-        """Make a network of the driver bridge or macvlan, with a free subnet where the spec names none.
+        """Create a bridge or macvlan network. A free subnet is chosen if the spec has none.
 
         Raises:
-            SwarmError: ALREADY_EXISTS if there is one of that name.
+            SwarmError: ALREADY_EXISTS if the name is taken.
         """
         request = pb.CreateLocalNetworkRequest()
         fill(request.spec, spec)
         return from_proto((await self._call(self._stub.Create, request)).network, Network)
 
     async def known(self) -> Known:
-        """Return all networks that this node knows by itself, by name."""
+        """Return the networks that this node knows without asking a manager, sorted by name."""
         answer = await self._call(self._stub.List, pb.ListLocalNetworksRequest())
         return Known(
             tuple(from_proto(network, Network) for network in answer.networks),
@@ -49,9 +49,9 @@ class LocalNetworks:
         return from_proto((await self._call(self._stub.Get, pb.LocalNetworkRequest(ref=ref))).network, Network)
 
     async def remove(self, ref: str) -> Network:
-        """Remove a network and return what it was.
+        """Remove a network and return it.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, containers run there.
+            SwarmError: FAILED_PRECONDITION if running containers are attached to it.
         """
         return from_proto((await self._call(self._stub.Remove, pb.LocalNetworkRequest(ref=ref))).network, Network)

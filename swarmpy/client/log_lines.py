@@ -1,4 +1,4 @@
-"""What calls about logs answer with, be they of services or of one container."""
+"""Result types of the log calls for services and containers."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from swarmpy.model.base import Model
 
 
 class LogLine(Model, frozen=True):
-    """One line of a task's output, without its end (of a single container: with it). `at` is wall seconds.
+    """One log line. `at` is a Unix timestamp. `data` keeps the newline in container logs, but not in service logs.
 
-    `partial`: no newline ended it. It is a part of a long line, which goes on in the next one of that task and
-    stream, or the last word of its program.
+    A `partial` line had no newline. It either continues in the next line of the same task and stream, or is the
+    program's final output.
     """
 
     task_id: str
@@ -21,7 +21,7 @@ class LogLine(Model, frozen=True):
 
 
 class LogBatch(Model, frozen=True):
-    """Lines as they arrived, and sentences on what is missing (such as a node that does not answer)."""
+    """A batch of log lines, with warnings about missing ones (for example from an unresponsive node)."""
 
     lines: tuple[LogLine, ...] = ()
     warnings: tuple[str, ...] = ()

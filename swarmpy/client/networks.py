@@ -1,4 +1,4 @@
-"""Calls about networks."""
+"""Client calls for cluster networks."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.wire.convert import fill, from_proto
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
 
 EVERY_NETWORK: Final = NetworkFilter()
 
 
 class Networks:
-    """`client.networks`. A `ref` is a full id, a name, or a unique prefix of an id, in this order."""
+    """Network operations (`client.networks`). A `ref` is tried as a full id, a name, then a unique id prefix."""
 
     def __init__(self, stub: ControlAsyncStub, call: Caller) -> None:
         self._stub = stub
         self._call = call
 
     async def create(self, spec: NetworkSpec, *, timeout_s: float | None = None) -> Network:
-        """Store a new network and return it; its subnet is picked a moment later, where the spec names none.
+        """Create a network and return it. If the spec has no subnet, one is allocated shortly afterwards.
 
         Raises:
-            SwarmError: ALREADY_EXISTS if there is one of that name.
+            SwarmError: ALREADY_EXISTS if the name is taken.
         """
         request = pb.CreateNetworkRequest(request_id=self._call.request_id())
         fill(request.spec, spec)
@@ -40,7 +40,7 @@ class Networks:
         return from_proto(answer.network, Network)
 
     async def containers(self, ref: str, *, timeout_s: float | None = None) -> list[ContainerAttachment]:
-        """Return the single containers that are on a network, on whichever node, by name."""
+        """Return the standalone containers attached to a network on any node, sorted by name."""
         answer = await self._call(self._stub.GetNetwork, pb.GetNetworkRequest(ref=ref), timeout_s)
         return [from_proto(row, ContainerAttachment) for row in answer.containers]
 
@@ -67,7 +67,7 @@ class Networks:
         """Remove a network and return its id.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, services join it.
+            SwarmError: FAILED_PRECONDITION if services use it.
         """
         request = pb.RemoveNetworkRequest(request_id=self._call.request_id(), ref=ref)
         return (await self._call(self._stub.RemoveNetwork, request, timeout_s)).network_id

@@ -1,4 +1,4 @@
-"""Calls about the cluster's nodes."""
+"""Client calls for the cluster's nodes."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from swarmpy.model.node import Node, NodeSpec
 from swarmpy.wire.convert import fill, from_proto, unpack
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
 
 EVERY_NODE: Final = NodeFilter()
 
 
 class Nodes:
-    """`client.nodes`. A `ref` is a full id, a name, or a unique prefix of an id, in this order."""
+    """Node operations (`client.nodes`). A `ref` is tried as a full id, a name, then a unique id prefix."""
 
     def __init__(self, stub: ControlAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -36,7 +36,7 @@ class Nodes:
     async def iterate(
         self, selection: NodeFilter = EVERY_NODE, *, timeout_s: float | None = None
     ) -> AsyncIterator[Node]:
-        """Yield the selected nodes in order of id, a page at a time; the deadline is each page's."""
+        """Yield the selected nodes in order of id, fetching a page at a time. The timeout applies to each page."""
         request = pb.ListNodesRequest(
             filter=pb.NodeFilter(
                 ids=selection.ids,
@@ -51,17 +51,17 @@ class Nodes:
             answer = await self._call(self._stub.ListNodes, request, timeout_s)
             for row in answer.rows:
                 yield unpack(row.object, Node)
-            for node in answer.nodes:  # of a manager that packs nothing
+            for node in answer.nodes:  # from a manager without packed rows
                 yield from_proto(node, Node)
             if not answer.next_page:
                 return
             request.page.token = answer.next_page
 
     async def update(self, node: Node, spec: NodeSpec, *, timeout_s: float | None = None) -> Node:
-        """Replace the spec of `node`, as it was read.
+        """Replace a node's spec. `node` is the object as last read.
 
         Raises:
-            SwarmError: OUT_OF_SEQUENCE if another user changed the node's spec since it was read.
+            SwarmError: OUT_OF_SEQUENCE if the spec has changed since then.
         """
         request = pb.UpdateNodeRequest(request_id=self._call.request_id(), node_id=node.id, version=node.version)
         fill(request.spec, spec)

@@ -1,4 +1,4 @@
-"""Where a node keeps its state and its sockets."""
+"""Paths of a node's state directory and sockets."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ class Sockets(NamedTuple):
 def state_dir(
     given: Path | None, environ: Mapping[str, str], *, uid: int | None = None, root_state_dir: Path = ROOT_STATE_DIR
 ) -> Path:
-    """Return the state directory: as given, else of the environment, else the user's own, else the machine's.
+    """Return the state directory: `given`, else the environment's, else the user's own, else the system-wide one.
 
     Args:
         given: the value of `--state-dir`.
         environ: where `SWARMPY_STATE_DIR` is looked up.
-        uid: the user's id; None asks the system.
-        root_state_dir: that of the machine's node, for root and for users who have never had a node of their own.
+        uid: the user id; defaults to the effective uid.
+        root_state_dir: the system-wide node's directory, used by root and by users who have never run their own node.
     """
     if given is not None:
         return given.absolute()
@@ -35,17 +35,17 @@ def state_dir(
         return Path(configured).absolute()
     if (os.geteuid() if uid is None else uid) == 0:
         return root_state_dir
-    import platformdirs  # costs milliseconds that root's commands need not pay
+    import platformdirs  # imported lazily: it takes milliseconds, and root does not need it
 
     own = Path(platformdirs.user_data_dir("swarmpy", appauthor=False))
     return root_state_dir if _has_node(root_state_dir) and not _has_node(own) else own
 
 
 def _has_node(directory: Path) -> bool:
-    """Tell whether a node was ever started there."""
+    """Return whether a node was ever started in this directory."""
     try:
         return (directory / "lock").exists()
-    except OSError:  # nobody but its owner may know
+    except OSError:  # only its owner may read it
         return False
 
 

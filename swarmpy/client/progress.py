@@ -1,4 +1,4 @@
-"""How far a service has come, as those see it who wait for it."""
+"""Progress reports for clients that wait for a service to converge."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from swarmpy.model.place import Place
 from swarmpy.model.states import TaskState, word
 
 OUTDATED: Final = "to be replaced"
-"""The reason of a slot whose task is of an older template."""
+"""The reason shown for a slot whose task has an outdated template."""
 
 
 class SlotProgress(Model, frozen=True):
-    """Where the newest task of a slot is, and in words what it waits for or died of.
+    """The state of a slot's newest task, with the reason why it is waiting or has failed.
 
-    `done` is what the spec asks for: a task that is ready, or one that completed and is not to run again. `given_up`:
-    the slot will not get there, as the restart policy starts no other task. `retrying` says that the reason is the
-    last try's, and the newest task another one.
+    `done` means that the task is ready, or has completed and will not run again. `given_up` means that the restart
+    policy will start no further task. `retrying` means that `reason` belongs to the previous attempt, not to the newest
+    task.
     """
 
     slot: int
@@ -41,17 +41,17 @@ class SlotProgress(Model, frozen=True):
 
     @property
     def place(self) -> Place:
-        """What the tasks hold for their service."""
+        """The slot, or the node for a global service."""
         return Place(self.slot) if self.slot else Place(node_id=self.node_id)
 
 
 class Progress(Model, frozen=True):
-    """How far a service has come.
+    """A service's progress toward its spec.
 
-    `verified` says that nothing is left to wait for: the manager has watched the new tasks for as long as the update's
-    policy asks, or all have completed. `failure` is set once the service will not get there; `note` says what holds
-    all of it up; `held_up` what it waits for while nothing of it is on its way. `run` is the number of a job's run,
-    where `done` counts the tasks that have completed.
+    `verified` means that there is nothing left to wait for: the new tasks have passed the update's monitor period, or
+    all have completed. `failure` is set once the service cannot converge. `note` is a problem that blocks the whole
+    service, and `held_up` is the reason while no slot is making progress. For a job, `run` is the run number and `done`
+    counts completed tasks.
     """
 
     service_id: str
@@ -68,14 +68,14 @@ class Progress(Model, frozen=True):
 
 
 def state_word(slot: SlotProgress) -> str:
-    """Return what a person reads of a slot: `running`, `pending: no suitable node`, `trying again: exit status 1`."""
+    """Format a slot's state, such as `running`, `pending: no suitable node` or `trying again: exit status 1`."""
     if slot.retrying:
         return f"trying again: {slot.reason}"
     return f"{word(slot.state)}: {slot.reason}" if slot.reason else word(slot.state)
 
 
 def trouble(slots: Iterable[SlotProgress]) -> str:
-    """Return what the first slot waits for that is not done; an empty string if one is on its way."""
+    """Return why the first unfinished slot is stuck, or "" if any slot is making progress."""
     reasons = {slot.place: slot.reason for slot in slots if not slot.done and slot.reason != OUTDATED}
     if not reasons or not all(reasons.values()):
         return ""

@@ -1,4 +1,4 @@
-"""Whether the sockets of a node can be reached, and the sentence for a person when they cannot."""
+"""Reachability checks for a node's sockets, with error messages that explain a failure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def knock(path: Path) -> int:
-    """Return 0 if somebody listens on the UNIX socket `path`, else the error number of connecting to it."""
+    """Try to connect to a Unix socket. Return 0 on success, or else the errno."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(1.0)
         try:
@@ -40,7 +40,7 @@ async def check_node(sockets: Sockets) -> None:
 
 
 async def check_control(sockets: Sockets, info: Callable[[], Awaitable[NodeInfo]]) -> None:
-    """Raise unless a manager listens on the control socket; what the node says of itself tells why not."""
+    """Raise unless a manager listens on the control socket. The node's `info` is used to explain why not."""
     failure = knock(sockets.control)
     if failure == 0:
         return
@@ -70,7 +70,7 @@ async def check_control(sockets: Sockets, info: Callable[[], Awaitable[NodeInfo]
 
 
 def unreachable(path: Path, failure: int) -> SwarmError:
-    """Return the error for a socket that answered `failure` (an errno) to a connection."""
+    """Return the error for a connection to a socket that failed with the errno `failure`."""
     if failure == errno.EACCES:
         return SwarmError(Code.PERMISSION_DENIED, f"permission denied on {path}: {_who_may(path.parent)}")
     if failure == errno.ENAMETOOLONG:
@@ -90,7 +90,7 @@ def unreachable(path: Path, failure: int) -> SwarmError:
 
 
 def _who_may(run: Path) -> str:
-    """Return what somebody can do who may not use the sockets in the directory `run`, whose group may."""
+    """Return advice for a user who lacks access to the sockets in `run`, which its group may use."""
     import grp
     import pwd
 

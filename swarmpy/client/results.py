@@ -1,4 +1,4 @@
-"""What calls answer with, beyond the objects of the model."""
+"""Result types of client calls, other than the model's objects."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from swarmpy.model.task import Task
 
 
 class RootCertificate(Model, frozen=True):
-    """A root certificate, PEM, with the digest that join tokens name it by, and its subject and public key, DER."""
+    """A root certificate in PEM, with the digest used in join tokens, and its subject and public key in DER."""
 
     digest: str
     cert_pem: str
@@ -33,7 +33,7 @@ class RootCertificate(Model, frozen=True):
 
 
 class ClusterInfo(Model, frozen=True):
-    """`roots` is the one that nodes trust, and behind it, while it is being replaced, the next one."""
+    """The cluster and its leader's address. `roots` has the trusted root CA and, during a rotation, the next one."""
 
     cluster: Cluster
     leader_addr: str = ""
@@ -41,21 +41,21 @@ class ClusterInfo(Model, frozen=True):
 
 
 class FormerUnlockKey(Model, frozen=True):
-    """A key that was replaced, and the names of the managers that only it unlocks: they were away."""
+    """A replaced unlock key, and the names of the managers that still need it because they were offline."""
 
     unlock_key: str
     nodes: tuple[str, ...]
 
 
 class UnlockKeys(Model, frozen=True):
-    """What unlocks managers; `unlock_key` is empty where they are not locked."""
+    """The managers' unlock keys. `unlock_key` is empty if autolock is off."""
 
     unlock_key: str = ""
     former: tuple[FormerUnlockKey, ...] = ()
 
 
 class ConsensusMember(Model, frozen=True):
-    """A manager in the group that agrees. `state` is empty where only the leader would know the rest."""
+    """A member of the Raft group. `state` is empty if the details, which only the leader knows, are unavailable."""
 
     member_id: int
     node_id: str = ""
@@ -71,10 +71,10 @@ class ConsensusMember(Model, frozen=True):
 
 
 class Consensus(Model, frozen=True):
-    """How the managers agree, as the manager that was asked sees it.
+    """The Raft status as seen by the queried manager.
 
-    `leader_id` 0: nobody leads; `log_full` says why writes are refused; `problem` why `members` lack what the leader
-    knows of them; `snapshot_problem` why the manager's log is not cut short.
+    `leader_id` is 0 if there is no leader. `log_full` explains why writes are rejected, `problem` why `members` lack
+    the leader's details, and `snapshot_problem` why the log is not being compacted.
     """
 
     node_id: str
@@ -112,7 +112,7 @@ class Tokens(Model, frozen=True):
 
 
 class ObjectKind(enum.IntEnum):
-    """What a watch is about."""
+    """The kinds of objects that can be watched."""
 
     ANY = 0
     CLUSTER = 1
@@ -125,7 +125,9 @@ class ObjectKind(enum.IntEnum):
 
 
 class UpdatedConfig(Model, frozen=True):
-    """A config without its data, the services that take its present version, and what their user should know."""
+    """The result of a config update: the config without its data, the services that get the new
+    version, and warnings.
+    """
 
     config: Config
     service_ids: tuple[str, ...] = ()
@@ -133,7 +135,7 @@ class UpdatedConfig(Model, frozen=True):
 
 
 class UpdatedSecret(Model, frozen=True):
-    """As that of a config."""
+    """The result of a secret update. See `UpdatedConfig`."""
 
     secret: Secret
     service_ids: tuple[str, ...] = ()
@@ -141,7 +143,7 @@ class UpdatedSecret(Model, frozen=True):
 
 
 class Change(Model, frozen=True):
-    """An object after a change; with `removed`, the last one there was."""
+    """An object after a change, or its last state if it was `removed`."""
 
     object: Cluster | Node | Service | Task | Config | Network | Secret
     removed: bool = False
@@ -155,10 +157,10 @@ class Changes(Model, frozen=True):
 
 
 class NodeInfo(Model, frozen=True):
-    """What the node says of itself. `cluster_id` is empty outside of a swarm.
+    """A node's description and status. `cluster_id` is empty outside a swarm.
 
-    `state` is inactive, joining, connected, disconnected or locked; `missing` tells for each capability that the node
-    lacks why; `problems` are sentences, such as a published port that another program holds.
+    `state` is inactive, joining, connected, disconnected or locked. `missing` maps each capability that the node lacks
+    to the reason. `problems` are messages, such as that another program uses a published port.
     """
 
     node_id: str = ""
@@ -186,7 +188,7 @@ class Initialised(Model, frozen=True):
 
 
 class Recovered(Model, frozen=True):
-    """A cluster that began anew with this node as its manager, and sentences on what it kept and what not."""
+    """The result of a recovery with this node as the only manager. `kept` has messages on what was and was not kept."""
 
     node_id: str
     cluster_id: str

@@ -1,4 +1,4 @@
-"""How far the nodes are in following another root certificate, looked at again and again."""
+"""Polling of the nodes' progress through a root CA rotation."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ LOOK_S: Final = 0.2
 
 
 class RootProgress(Model, frozen=True):
-    """`certificates` and `roots` count the nodes that have taken them; `behind` names the others: `w3 (down)`.
+    """The progress of a root CA rotation.
 
-    `digest` is that of the new root, in hexadecimal, as Docker shows it.
+    `certificates` counts the nodes with a new certificate and `roots` those that trust the new root. `behind` names the
+    others, such as `w3 (down)`. `digest` is the new root's, in hexadecimal as Docker shows it.
     """
 
     digest: str
@@ -35,9 +36,9 @@ class RootProgress(Model, frozen=True):
 
 
 async def follow_root(client: Client, clock: Clock, show: Callable[[RootProgress], None]) -> None:
-    """Return once all nodes have a certificate of the cluster's newest root, and trust it.
+    """Wait until all nodes have a certificate from the cluster's newest root CA and trust it.
 
-    A node that is away counts until it is back, is removed, or its certificate has ended.
+    An offline node is waited for until it returns, is removed, or its certificate expires.
     """
     while True:
         began_s = clock.monotonic()
@@ -52,7 +53,7 @@ async def _look(client: Client, now_s: float) -> RootProgress:
     found, nodes = await client.cluster.get(), await client.nodes.list()
     root_ca = found.cluster.root_ca
     lacking = without_certificate(root_ca, nodes, now_s)
-    # Until all have certificates of the next root nobody is told to trust it.
+    # No node is told to trust the next root until all have certificates from it.
     mistrusting = nodes if root_ca.next is not None else without_trust(root_ca, nodes, now_s)
     newest = found.roots[-1].cert_pem
     return RootProgress(

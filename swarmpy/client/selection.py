@@ -1,4 +1,4 @@
-"""Which objects a list is to hold. An empty field selects everything; several fields must all agree."""
+"""Filters for list calls. An empty field matches everything; an object must match all fields that are set."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ConfigFilter(Model, frozen=True):
 
 
 class SecretFilter(ConfigFilter, frozen=True):
-    """As that of configs."""
+    """A filter for secrets, with the same fields as `ConfigFilter`."""
 
 
 class NetworkFilter(Model, frozen=True):

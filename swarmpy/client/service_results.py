@@ -1,4 +1,4 @@
-"""What calls about services answer with; apart from other results, as commands about services need none of those."""
+"""Result types of service calls, kept apart from `results` so that service commands need not import it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from swarmpy.model.service import Service
 
 
 class ServiceStatus(Model, frozen=True):
-    """How many tasks are to run, run, and may be given connections; of a job's last run, how many have completed."""
+    """A service's desired, running and ready task counts. `completed` counts the tasks of a job's latest run."""
 
     desired: int = 0
     running: int = 0
@@ -21,14 +21,14 @@ class ListedService(Model, frozen=True):
 
 
 class Written(Model, frozen=True):
-    """A service as a mutation left it, and what the manager has to say about it."""
+    """A service after a mutation, with the manager's warnings."""
 
     service: Service
     warnings: tuple[str, ...] = ()
 
 
 class Rebalanced(Model, frozen=True):
-    """A service with the `moves` of its tasks that have begun; where there are none, `note` says why."""
+    """The result of a rebalance: the service with its started `moves`. If there are none, `note` explains why."""
 
     service: Service
     note: str = ""

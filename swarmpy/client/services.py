@@ -1,4 +1,4 @@
-"""Calls about services."""
+"""Client calls for services."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from swarmpy.model.states import word
 from swarmpy.wire.convert import fill, from_proto, unpack
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
     from swarmpy.model.verdict import NodeVerdict
 
 EVERY_SERVICE: Final = ServiceFilter()
@@ -28,7 +28,7 @@ _MODIFY_TRIES: Final = 4
 
 
 class Services:
-    """`client.services`. A `ref` is a full id, a name, or a unique prefix of an id, in this order."""
+    """Service operations (`client.services`). A `ref` is tried as a full id, a name, then a unique id prefix."""
 
     def __init__(self, stub: ControlAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -40,10 +40,10 @@ class Services:
         """Create a service.
 
         Args:
-            auth: whom its tasks pull the image as.
+            auth: registry credentials for pulling the image.
 
         Raises:
-            SwarmError: ALREADY_EXISTS, or INVALID_ARGUMENT with every fault of the spec.
+            SwarmError: ALREADY_EXISTS, or INVALID_ARGUMENT listing all problems of the spec.
         """
         request = pb.CreateServiceRequest(request_id=self._call.request_id())
         fill(request.spec, spec)
@@ -60,13 +60,13 @@ class Services:
         auth: RegistryAuth | None = None,
         timeout_s: float | None = None,
     ) -> Written:
-        """Replace the spec of `service`, as it was read.
+        """Replace a service's spec. `service` is the object as last read.
 
         Args:
-            auth: whom its tasks pull the image as; None keeps what was given before.
+            auth: registry credentials for pulling the image; None keeps the previous ones.
 
         Raises:
-            SwarmError: OUT_OF_SEQUENCE if the service changed since it was read.
+            SwarmError: OUT_OF_SEQUENCE if the service has changed since it was read.
         """
         request = pb.UpdateServiceRequest(
             request_id=self._call.request_id(), service_id=service.id, version=service.version
@@ -77,7 +77,7 @@ class Services:
         return await self._update(request, timeout_s)
 
     async def rollback(self, service: Service, *, timeout_s: float | None = None) -> Written:
-        """Put the spec before the last update back."""
+        """Roll the service back to its previous spec."""
         request = pb.UpdateServiceRequest(
             request_id=self._call.request_id(), service_id=service.id, version=service.version, rollback=True
         )
@@ -90,9 +90,9 @@ class Services:
     async def modify(
         self, ref: str, change: Callable[[ServiceSpec], ServiceSpec], *, timeout_s: float | None = None
     ) -> Written:
-        """Read, change and write a service's spec, again if somebody else wrote in between.
+        """Read, modify and write a service's spec, retrying on a concurrent update.
 
-        Only for changes that are right whatever the spec holds otherwise, such as a number of replicas.
+        Use it only for changes that are valid whatever else the spec contains, such as the replica count.
         """
         for remaining in reversed(range(_MODIFY_TRIES)):
             listed = await self.get(ref, timeout_s=timeout_s)
@@ -115,16 +115,16 @@ class Services:
         return await self.modify(ref, scaled, timeout_s=timeout_s)
 
     async def get(self, ref: str, *, timeout_s: float | None = None) -> ListedService:
-        """Return a service and how many of its tasks run.
+        """Return a service and its task counts.
 
         Raises:
-            SwarmError: NOT_FOUND, or INVALID_ARGUMENT for a prefix that several ids share.
+            SwarmError: NOT_FOUND, or INVALID_ARGUMENT for an ambiguous id prefix.
         """
         answer = await self._call(self._stub.GetService, pb.GetServiceRequest(ref=ref), timeout_s)
         return ListedService(service=from_proto(answer.service, Service), status=_status(answer.status))
 
     async def rebalance(self, ref: str, *, timeout_s: float | None = None) -> Rebalanced:
-        """Have tasks go to other nodes where that spreads them better, by the service's update policy.
+        """Move tasks to other nodes where that improves their spread, following the service's update policy.
 
         Raises:
             SwarmError: FAILED_PRECONDITION while the service is being updated.
@@ -146,7 +146,7 @@ class Services:
         return tuple((await self._call(self._stub.ReleaseService, request, timeout_s)).slots)
 
     async def explain(self, ref: str) -> tuple[NodeVerdict, ...]:
-        """Return what the scheduler says of each node for the next task of a service."""
+        """Return the scheduler's evaluation of each node for the service's next task."""
         from swarmpy.model.verdict import NodeVerdict
 
         answer = await self._call(self._stub.ExplainService, pb.ExplainServiceRequest(ref=ref))
@@ -161,7 +161,7 @@ class Services:
     async def iterate(
         self, selection: ServiceFilter = EVERY_SERVICE, *, timeout_s: float | None = None
     ) -> AsyncIterator[ListedService]:
-        """Yield the selected services in order of id, a page at a time; the deadline is each page's."""
+        """Yield the selected services in order of id, fetching a page at a time. The timeout applies to each page."""
         request = pb.ListServicesRequest(
             filter=pb.ServiceFilter(
                 ids=selection.ids,
@@ -175,7 +175,7 @@ class Services:
             answer = await self._call(self._stub.ListServices, request, timeout_s)
             for row in answer.rows:
                 yield ListedService(service=unpack(row.object, Service), status=_status(row.status))
-            for listed in answer.services:  # of a manager that packs nothing
+            for listed in answer.services:  # from a manager without packed rows
                 yield ListedService(service=from_proto(listed.service, Service), status=_status(listed.status))
             if not answer.next_page:
                 return

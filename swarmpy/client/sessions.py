@@ -1,4 +1,4 @@
-"""A session at a container: what it writes comes in, what is typed goes out."""
+"""Attach and exec sessions, which stream a container process's input and output."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from swarmpy.model.base import Model
 
 
 class Ready(Model, frozen=True):
-    """Everything that comes from now on is listened to; `tty` tells whether the process has a terminal.
+    """The event that the session is attached and captures all further output. `tty` is true if there is a terminal.
 
-    `pid` is that of a command, as the node numbers it; 0 of a container's own program.
+    `pid` is the host PID of an exec'd command, and 0 for the container's main process.
     """
 
     tty: bool = False
@@ -34,7 +34,7 @@ class Output(Model, frozen=True):
 
 
 class Ended(Model, frozen=True):
-    """`exit_code` is None for a session that was left while the process went on. `error` says why it did not start."""
+    """A session's last event. `exit_code` is None after a detach; `error` explains a failure to start."""
 
     exit_code: int | None = None
     error: str = ""
@@ -44,7 +44,7 @@ SessionEvent = Ready | Output | Ended
 
 
 class ContainerSession:
-    """One session; `async with` ends it. What is sent after its end is dropped."""
+    """An attach or exec session, used with `async with`. Anything sent after it has ended is dropped."""
 
     def __init__(self, method: Callable[[], Any], first: pb.StreamRequest) -> None:
         self._call = method()
@@ -67,10 +67,10 @@ class ContainerSession:
         self._call.cancel()
 
     async def events(self) -> AsyncGenerator[SessionEvent]:
-        """Yield what comes, `Ended` last.
+        """Yield the session's events, ending with `Ended`.
 
         Raises:
-            SwarmError: it was refused, or the connection is gone.
+            SwarmError: the request was rejected or the connection was lost.
         """
         is_ready = False
         try:
@@ -89,7 +89,7 @@ class ContainerSession:
                     return
         except (grpc.RpcError, asyncio.CancelledError) as error:
             if isinstance(error, grpc.RpcError):
-                from swarmpy.rpc.status import to_error  # loads gRPC, which a list of containers does without
+                from swarmpy.rpc.status import to_error  # only needed after an error
 
                 told = to_error(error)
                 raise (_parted() if is_ready and told.code is Code.UNAVAILABLE else told) from error
@@ -98,13 +98,13 @@ class ContainerSession:
             self._make_room(math.inf)
 
     async def _answer(self) -> Any:
-        """Return the next answer that is not just about room for input."""
+        """Return the next response, consuming the flow control messages for stdin."""
         while (answer := await self._call.read()) is not grpc.aio.EOF and answer.WhichOneof("response") == "room":
             self._make_room(answer.room)
         return answer
 
     async def _by_pipes(self, pipes: LentPipes) -> AsyncGenerator[SessionEvent]:
-        """Yield what comes through a command's own pipes, and how it ended: by then they hold all that it said."""
+        """Yield output from the command's pipes, then its exit event. After the exit, the pipes are drained first."""
         last = asyncio.ensure_future(self._answer())
         try:
             left_bytes = MOST_LEFT_BYTES
@@ -128,7 +128,7 @@ class ContainerSession:
         self._has_room.set()
 
     async def send_input(self, data: bytes) -> None:
-        """Send input, one piece after the other, as the process reads it: nothing else that is sent waits for that.
+        """Send input, waiting until the process accepts more. Other messages, such as signals, are not blocked.
 
         Args:
             data: at least one byte.
@@ -154,7 +154,7 @@ class ContainerSession:
         await self._send(pb.StreamRequest(signal=name))
 
     async def detach(self) -> None:
-        """Leave; what runs goes on."""
+        """Detach and leave the process running."""
         await self._send(pb.StreamRequest(detach=True))
 
     async def _send(self, request: pb.StreamRequest) -> None:
@@ -162,7 +162,7 @@ class ContainerSession:
             try:
                 await self._call.write(request)
             except (grpc.RpcError, asyncio.InvalidStateError):
-                return  # it has ended, which `events` tells
+                return  # the session has ended, which `events` reports
 
 
 def _parted() -> SwarmError:

@@ -1,4 +1,4 @@
-"""Whether a node that does not answer yet is on its way: a command right behind `swarmpyd &` waits for it."""
+"""Detection of a daemon that is still starting, so that a command run right after `swarmpyd &` waits for it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarmpy.daemon import proc
 
 
 def is_coming_up(state_dir: Path) -> bool:
-    """Tell whether a swarmpyd runs in this state directory, or has been started so recently that it is in none yet."""
+    """Return whether a swarmpyd runs in this state directory, or has just started and not yet chosen one."""
     youngest_first = sorted(proc.all_pids(), reverse=True)
     return any(_is_swarmpyd(pid, str(state_dir)) for pid in youngest_first)
 
@@ -21,10 +21,10 @@ def _is_swarmpyd(pid: int, state_dir: str) -> bool:
 
 
 def is_swarmpyd(command_line: Sequence[str], state_dir: str, program: str) -> bool:
-    """Tell whether a process is the swarmpyd of a state directory, or may be one that has yet to choose its own.
+    """Return whether a process is the swarmpyd of a state directory, or may be one that is still starting.
 
-    The program that users start reads its options and then becomes another one, which is told the directory. While a
-    process becomes another program, nothing is told of its command line.
+    The launcher parses its options and then execs another program with an explicit `--state-dir`. During the exec, the
+    command line reads as empty.
     """
     if not any(command_line):
         return program.startswith("python")
@@ -34,7 +34,7 @@ def is_swarmpyd(command_line: Sequence[str], state_dir: str, program: str) -> bo
 
 
 def _program(pid: int) -> str:
-    """Return the name of the file that a process runs; none for what has ended, is the kernel's, or somebody else's."""
+    """Return the name of a process's executable, or "" for an exited process, a kernel thread or another user's."""
     try:
         return Path(os.readlink(f"/proc/{pid}/exe")).name  # noqa: PTH115  # of each process
     except OSError:

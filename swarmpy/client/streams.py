@@ -1,4 +1,4 @@
-"""The two streams: changes of the store, and output of tasks."""
+"""Resumable streams of store changes and task logs."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ from swarmpy.model.task import Task
 from swarmpy.wire.convert import from_proto
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
 
 
 async def watch(
     stub: ControlAsyncStub, call: Caller, *, kinds: Sequence[ObjectKind], since: int, service_id: str
 ) -> AsyncGenerator[Changes]:
-    """Yield changes for as long as the reader wants; a broken stream is taken up again where it broke.
+    """Yield store changes indefinitely, resuming from the last revision if the stream breaks.
 
     Raises:
-        SwarmError: COMPACTED when `since` is no longer kept, or why no manager answers within a call's time.
+        SwarmError: COMPACTED if `since` is no longer retained, or the error if no manager responds in time.
     """
     reached = since
     while True:
@@ -68,9 +68,9 @@ async def logs(
     since: float,
     until: float,
 ) -> AsyncGenerator[LogBatch]:
-    """Yield batches of lines as they arrive; ends after the last line unless it follows.
+    """Yield batches of log lines as they arrive. Without `follow`, stop after the last line.
 
-    A stream that breaks is taken up again behind the lines that have come: the managers may be choosing a leader.
+    If the stream breaks, for example during a leader election, it resumes after the last line received.
     """
     request = pb.LogsRequest(ref=ref, follow=follow, since=since, until=until)
     if tail is not None:
@@ -95,7 +95,7 @@ async def logs(
 
 
 def _unread(lines: Iterable[LogLine], places: Mapping[str, LogPlace]) -> Iterator[LogLine]:
-    """Yield the lines that have not come before, and take note of them."""
+    """Yield the lines that were not received before, and advance each task's cursor."""
     for task_id, together in groupby(lines, attrgetter("task_id")):
         same = list(together)
         times = [line.at for line in same]

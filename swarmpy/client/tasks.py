@@ -1,4 +1,4 @@
-"""Calls about tasks."""
+"""Client calls for tasks."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from swarmpy.model.task import Task
 from swarmpy.wire.convert import from_proto, unpack
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
 
 EVERY_TASK: Final = TaskFilter()
 
 TaskList: TypeAlias = list[Task]
-"""Named out here because `Tasks.list` hides the type of that name."""
+"""An alias, because the method `Tasks.list` shadows the builtin inside the class."""
 
 
 class Tasks:
-    """`client.tasks`."""
+    """Task operations, available as `client.tasks`."""
 
     def __init__(self, stub: ControlAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -34,13 +34,13 @@ class Tasks:
         return from_proto(answer.task, Task), from_proto(answer.service_version, ServiceVersion)
 
     async def ask_name_server(self, ref: str, query: bytes, *, timeout_s: float | None = None) -> tuple[bytes, str]:
-        """Put a query to the name server that a task asks, on its node; return the answer, and who gave it.
+        """Send a DNS query to the resolver that a task uses, on its node. Return the response and the server.
 
         Args:
-            query: in DNS's own format, as the answer is.
+            query: in DNS wire format, like the response.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the task does not run; UNAVAILABLE, nobody answers there.
+            SwarmError: FAILED_PRECONDITION if the task is not running; UNAVAILABLE if the resolver does not respond.
         """
         request = pb.AskNameServerRequest(task_id=ref, query=query)
         answer = await self._call(self._stub.AskNameServer, request, timeout_s)
@@ -54,9 +54,9 @@ class Tasks:
     async def snapshot(
         self, selection: TaskFilter = EVERY_TASK, *, timeout_s: float | None = None
     ) -> tuple[TaskList, int]:
-        """Return the selected tasks, and a store revision that a watch continues from without a gap.
+        """Return the selected tasks, and a store revision from which a watch continues without a gap.
 
-        It is the revision of the first page: changes during later pages are then seen twice rather than never.
+        It is the first page's revision, so changes made during pagination are seen twice rather than missed.
         """
         request = pb.ListTasksRequest(
             filter=pb.TaskFilter(
@@ -74,7 +74,7 @@ class Tasks:
             answer = await self._call(self._stub.ListTasks, request, timeout_s)
             revision = revision or answer.revision
             tasks.extend(unpack(row.object, Task) for row in answer.rows)
-            tasks.extend(from_proto(task, Task) for task in answer.tasks)  # of a manager that packs nothing
+            tasks.extend(from_proto(task, Task) for task in answer.tasks)  # from a manager without packed rows
             if not answer.next_page:
                 return tasks, revision
             request.page.token = answer.next_page

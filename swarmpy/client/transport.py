@@ -14,17 +14,17 @@ from swarmpy.rpc.stale import stale_interceptors
 
 
 class Transport(Protocol):
-    """Two connections, to the node's managers and to the node itself, and the calls that go over them."""
+    """A client's two connections, to the manager and to the node, and their gRPC stubs."""
 
     def control(self, messages: ModuleType, service: str) -> Any:
-        """Return the stub of a service of the managers; `messages` is the generated module that it is described in."""
+        """Return the stub of a manager's gRPC service. `messages` is the generated module that defines it."""
 
     def node(self, messages: ModuleType, service: str) -> Any:
-        """Return the stub of a service of the node."""
+        """Return the stub of a node's gRPC service."""
 
     @property
     def is_connected(self) -> bool:
-        """Whether there is a connection to a manager, so that nobody need ask why there is none."""
+        """Whether the manager connection is up, in which case reachability checks can be skipped."""
 
     async def close(self) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Calls about the volumes of this node."""
+"""Client calls for this node's volumes."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from swarmpy.model.volume import LocalVolume
 from swarmpy.wire.convert import from_proto
 
 if TYPE_CHECKING:
-    from swarmpy.api.v1.volumes_pb2_grpc import VolumesAsyncStub  # a name of the stubs only
+    from swarmpy.api.v1.volumes_pb2_grpc import VolumesAsyncStub  # exists only in the type stubs
 
 PRUNE_TIMEOUT_S: Final = 600.0
 PLUGIN_TIMEOUT_S: Final = 200.0
-"""For a driver that has something made first."""
+"""The timeout for volume plugins, which may have to provision storage first."""
 
 
 class Volumes:
-    """`client.volumes`."""
+    """Volume operations, available as `client.volumes`."""
 
     def __init__(self, stub: VolumesAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -32,11 +32,12 @@ class Volumes:
         options: Mapping[str, str] | None = None,
         driver: str = "",
     ) -> LocalVolume:
-        """Make a volume, under a name of the node's own if none is given; return one that is there as it is.
+        """Create a volume, with a generated name if none is given. An existing volume is returned unchanged.
 
         Args:
-            options: `type`, `device` and `o` of a file system that is mounted while containers use it; or the driver's.
-            driver: a plugin of the node; the node's own if empty.
+            options: the driver's options. For `local`: `type`, `device` and `o` of a file system to mount while it is
+                in use.
+            driver: a volume plugin; empty for the built-in driver.
         """
         request = pb.CreateVolumeRequest(
             name=name, labels=dict(labels or {}), options=dict(options or {}), driver=driver
@@ -45,7 +46,7 @@ class Volumes:
         return from_proto((await self._call(self._stub.Create, request, timeout_s)).volume, LocalVolume)
 
     async def list(self, *, sizes: bool = False) -> list[LocalVolume]:
-        """Return all volumes by name."""
+        """Return all volumes, sorted by name."""
         request = pb.ListVolumesRequest(sizes=sizes)
         answer = await self._call(self._stub.List, request, PRUNE_TIMEOUT_S if sizes else None)
         return [from_proto(volume, LocalVolume) for volume in answer.volumes]
@@ -54,17 +55,17 @@ class Volumes:
         return from_proto((await self._call(self._stub.Get, pb.GetVolumeRequest(name=name))).volume, LocalVolume)
 
     async def remove(self, name: str, *, force: bool = False) -> None:
-        """Delete a volume that nothing uses; with `force`, one that is not there is no error."""
+        """Remove an unused volume. With `force`, a missing volume is not an error."""
         await self._call(self._stub.Remove, pb.RemoveVolumeRequest(name=name, force=force), PRUNE_TIMEOUT_S)
 
     async def prune(
         self, *, every: bool = False, labels: Mapping[str, str] | None = None, kept: Mapping[str, str] | None = None
     ) -> tuple[tuple[str, ...], int]:
-        """Delete volumes that nothing uses, anonymous ones or `every` one; return their names, and the bytes freed.
+        """Remove unused anonymous volumes, or all unused ones with `every`. Return their names and the bytes freed.
 
         Args:
-            labels: only those that have all of these; an empty value asks for the key alone.
-            kept: not those that have all of these.
+            labels: only volumes with all of these labels; an empty value matches any value.
+            kept: skip volumes with all of these labels.
         """
         request = pb.PruneVolumesRequest(all=every, labels=dict(labels or {}), kept_labels=dict(kept or {}))
         answer = await self._call(self._stub.Prune, request, PRUNE_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Waiting, driven by the store's changes: for a service to converge, and for tasks to be gone."""
+"""Watch-based waiting for a service to converge, and for tasks to be removed."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from swarmpy.units import human_duration
 _QUEUE_SIZE: Final = 8  # a change may hold a megabyte
 
 PATIENCE_S: Final = 600.0
-"""How long a service is waited for that does not get any further."""
+"""How long to wait for a service that makes no progress."""
 
 Received = Changes | SwarmError
 
 
 class Watches(Protocol):
-    """What waiting needs of a client."""
+    """The part of `Client` that this module uses."""
 
     @property
     def services(self) -> Services: ...
@@ -53,17 +53,17 @@ async def converge(
     rollback: bool = False,
     patience_s: float = PATIENCE_S,
 ) -> None:
-    """Return once the service has been as its spec asks for `monitor_s` seconds on end, or its update is complete.
+    """Wait until the service has matched its spec for `monitor_s` seconds in a row, or its update is complete.
 
     Args:
-        service: as the mutation answered.
-        show: called with each new state of things.
+        service: as returned by the mutation.
+        show: a callback for each change in progress.
         rollback: whether the mutation is a rollback.
-        patience_s: how long all that is missing may fail or wait, in seconds.
+        patience_s: how long all unfinished tasks may keep failing or waiting.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, the update paused or was rolled back, the service was removed, or will start no
-            more tasks; DEADLINE_EXCEEDED, it does not get any further.
+        SwarmError: FAILED_PRECONDITION if the update paused or was rolled back, or the service was removed or will
+            start no more tasks; DEADLINE_EXCEEDED if it makes no progress.
     """
     state = Convergence(service, rollback=rollback)
     patience = _Patience(patience_s)
@@ -89,7 +89,7 @@ async def converge(
 
 
 class _Patience:
-    """When a service is given up that fails or waits, however often it begins anew. Times are monotonic seconds."""
+    """The deadline for a service that keeps failing or waiting, across task restarts. Times are monotonic seconds."""
 
     def __init__(self, limit_s: float) -> None:
         self._limit_s = limit_s
@@ -97,10 +97,10 @@ class _Patience:
         self.over_at_s: float | None = None
 
     def look(self, progress: Progress, now_s: float) -> None:
-        """Take note of how things are now; the time that all tasks ran for does not count.
+        """Update the deadline from the current progress. Time spent converged does not count toward it.
 
         Raises:
-            SwarmError: DEADLINE_EXCEEDED, it is over.
+            SwarmError: DEADLINE_EXCEEDED once the deadline has passed.
         """
         if progress.converged:
             self._converged_at_s = self._converged_at_s or now_s
@@ -156,10 +156,10 @@ async def _until_stable(
 async def tasks_gone(
     client: Watches, service_ids: Collection[str], *, show: Callable[[int], None] = lambda left: None
 ) -> None:
-    """Return once no task of these (removed) services is left.
+    """Wait until these removed services have no tasks left.
 
     Args:
-        show: called with the number of tasks left, whenever it changes.
+        show: called with the number of remaining tasks whenever it changes.
     """
     wanted = frozenset(service_ids)
     while wanted:
@@ -192,7 +192,7 @@ def _follow(left: set[str], changes: Changes, wanted: frozenset[str]) -> None:
 
 @asynccontextmanager
 async def _received(changes: AsyncGenerator[Changes, None]) -> AsyncIterator[asyncio.Queue[Received]]:
-    """Read a stream into a queue, so that waiting for the next item can be given up without ending the stream."""
+    """Read a stream into a queue, so that a wait for the next item can time out without closing the stream."""
     queue: asyncio.Queue[Received] = asyncio.Queue(_QUEUE_SIZE)
 
     async def read() -> None:
@@ -214,7 +214,7 @@ async def _received(changes: AsyncGenerator[Changes, None]) -> AsyncIterator[asy
             failure = None
         finally:
             reader.cancel()
-    # Raised out here: a TaskGroup would wrap it in an exception group.
+    # Raise outside the TaskGroup, which would wrap the error in an ExceptionGroup.
     if failure is not None:
         raise failure
 
