@@ -1,6 +1,7 @@
-"""Owns the agreement of managers: a replicated log of opaque entries, made durable before it is believed.
+"""Raft consensus among the managers: a replicated log of opaque entries, persisted before they are acknowledged.
 
-`core` decides (no I/O), `log/` stores, `node` puts the two in order, `engine` runs them on a thread of their own,
-`transport/` brings messages to the other members, `driver` is the door for the manager's main loop and `gate` that for
-other members' streams, and `api` says what others may use. Reads and writes its own directory only. See DESIGN.md.
+`core` is the sans-IO algorithm and `log/` the storage. `node` combines the two, and `engine` runs it on a dedicated
+thread. `transport/` carries messages between members. `driver` is the interface for the manager's main loop, `gate` the
+one for inbound peer streams, and `api` defines what other packages may use. The package reads and writes only its own
+directory. See DESIGN.md.
 """

@@ -1,4 +1,4 @@
-"""What the rest of the manager may know of Raft: the log it proposes to, and what it must bring."""
+"""Raft's interface to the rest of the manager: the replicated log and the state machine's callbacks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarmpy.manager.raft.types import Commit, ConfChange, ConfState, Entry, Lea
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Where another member is: its node, which its certificate names, and `host:port` of its control port."""
+    """Another Raft member: the node id in its certificate, and the `host:port` of its control port."""
 
     node_id: str
     addr: str
@@ -20,15 +20,15 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class StateMachine:
-    """What the replicated log drives; all called on the loop that started the log, never at the same time.
+    """The callbacks that the replicated log drives. They run on the loop that started the log, never concurrently.
 
     Args:
-        apply: takes committed entries, in order, each once, of every `EntryKind` (only NORMAL ones hold
-            proposals); must not raise: an error there means that members may differ, and fails the log.
-        restore: takes a snapshot's chunks, as they were given to `snapshot()`, in place of all earlier state: at
-            start, and when a leader sent one. An error out of `chunks` (CORRUPT) is to be let through; the log does
-            not start, or fails, then.
-        leadership: is told who leads, in order with `apply`: as leader, all that is committed was applied before.
+        apply: receives committed entries of every `EntryKind`, in order and exactly once; only NORMAL ones hold
+            proposals. It must not raise: members could diverge, so an error fails the log.
+        restore: replaces all state with a snapshot's chunks, as given to `snapshot()`. Called at startup and when the
+            leader sends a snapshot. It must propagate errors from `chunks` (CORRUPT), which fail the log or its start.
+        leadership: receives leadership changes, ordered with `apply`. When this member is reported as leader, all
+            committed entries have been applied.
     """
 
     apply: Callable[[Sequence[Entry]], None]
@@ -37,69 +37,69 @@ class StateMachine:
 
 
 class ReplicatedLog(Protocol):
-    """The log as the store and the manager see it. To be used on the loop that started it."""
+    """The replicated log as used by the store and the manager. Use it only on the loop that started it."""
 
     async def start(self) -> None:
-        """Restore the last snapshot, then run; entries and leadership follow through the callbacks.
+        """Restore the latest snapshot and start running. Entries and leadership changes arrive through the callbacks.
 
         Raises:
-            SwarmError: CORRUPT, NOT_FOUND, FAILED_PRECONDITION or NOT_SUPPORTED: the directory cannot be used.
+            SwarmError: CORRUPT, NOT_FOUND, FAILED_PRECONDITION or NOT_SUPPORTED if the directory cannot be used.
         """
 
     async def propose(self, data: bytes) -> Commit:
-        """Return once `data` is committed and `apply` has taken it. Calls overlap and keep their order.
+        """Propose `data` and wait until it is committed and applied. Concurrent calls keep their order.
 
-        A caller that is cancelled takes nothing back: the entry may still be committed.
+        Cancelling the call does not withdraw the entry; it may still be committed.
 
         Raises:
-            SwarmError: NOT_LEADER; RESOURCE_EXHAUSTED (disk full, too much under way): nothing was appended.
-                INTERNAL or UNAVAILABLE (the log failed or was stopped, the lead was lost): the entry may be committed
-                or not.
+            SwarmError: NOT_LEADER or RESOURCE_EXHAUSTED (disk full, too much in flight) if nothing was appended.
+                INTERNAL or UNAVAILABLE (log failed or stopped, leadership lost) if the outcome is unknown.
         """
 
     async def read_barrier(self) -> None:
-        """Return once everything that was acknowledged anywhere before this call is applied here.
+        """Wait until every write acknowledged by any member before this call has been applied locally.
 
         Raises:
-            SwarmError: UNAVAILABLE: no leader answered, or the log failed or was stopped.
+            SwarmError: UNAVAILABLE if no leader responded, or the log failed or was stopped.
         """
 
     async def change_members(self, change: ConfChange) -> ConfState:
-        """Change who the members are, as the leader; return the members once that is applied, joint stages included.
+        """Change the membership, as leader. Return the new one once it is applied, including any joint stage.
 
         Raises:
-            SwarmError: NOT_LEADER; FAILED_PRECONDITION: another change is under way, or this one makes no sense;
-                RESOURCE_EXHAUSTED; UNAVAILABLE or INTERNAL: it may have been made or not.
+            SwarmError: NOT_LEADER; FAILED_PRECONDITION if the change is invalid or another is in progress;
+                RESOURCE_EXHAUSTED; UNAVAILABLE or INTERNAL if the outcome is unknown.
         """
 
     async def transfer(self, to: int = 0) -> None:
-        """Hand the lead over to a member (0: to whoever is most up to date); return once this one does not lead.
+        """Transfer leadership to a member (0: the most up-to-date one), and wait until this one has stepped down.
 
         Raises:
-            SwarmError: NOT_LEADER; FAILED_PRECONDITION: no such voter; UNAVAILABLE: it did not take the lead.
+            SwarmError: NOT_LEADER; FAILED_PRECONDITION if there is no such voter; UNAVAILABLE if it did not take over.
         """
 
     async def resign(self) -> None:
-        """Step down, if this member leads and is not the only voter; the others elect a leader by themselves."""
+        """Step down if this member is the leader and not the only voter. The others then hold an election."""
 
     def set_peers(self, peers: Mapping[int, Peer]) -> None:
-        """Say where the other members are, in place of what was said before."""
+        """Replace the addresses of the other members."""
 
     async def snapshot(self, index: int, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> SnapshotMark:
-        """Store the state after entry `index` (applied, newer than the last snapshot) and compact the log.
+        """Store a snapshot of the state at `index` and compact the log.
 
-        `chunks` is taken from piece by piece between other work, so it may make each piece when asked.
+        `index` must be applied and newer than the last snapshot. `chunks` is consumed incrementally between other work,
+        so it may be lazy.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION (nothing new, or one is being written); RESOURCE_EXHAUSTED (disk full):
-                the last snapshot stays.
+            SwarmError: FAILED_PRECONDITION if nothing is new or a snapshot is being written; RESOURCE_EXHAUSTED if the
+                disk is full. The previous snapshot remains.
         """
 
     def status(self) -> Status:
-        """Return the member's state, as of the last thing it did."""
+        """Return the member's most recently published status."""
 
     async def failed(self) -> SwarmError:
-        """Return once the log has failed for good, with the reason; the manager must stop then."""
+        """Wait until the log has failed permanently, and return the error. The manager must then stop."""
 
     async def stop(self) -> None:
-        """Finish the write under way and let go of everything; what is not yet committed fails as UNAVAILABLE."""
+        """Finish the current write and release all resources. Uncommitted proposals fail with UNAVAILABLE."""

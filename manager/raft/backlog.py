@@ -1,4 +1,6 @@
-"""What was committed but is not applied yet: bounded, so that a slow state machine slows its member, not its memory."""
+"""Accounting of committed but unapplied entries, so that a slow state machine causes backpressure,
+not memory growth.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +12,11 @@ from swarmpy.manager.raft.types import Entry
 
 
 class Backlog:
-    """Counts what was handed out and is not applied.
+    """Counts the bytes of entries that were delivered to the state machine but are not yet applied.
 
     Args:
-        limit_bytes: data of entries that may be so; one batch is always let through.
-        applied: index of the last entry applied so far.
+        limit_bytes: the limit on unapplied entry data; one batch is always allowed.
+        applied: the index of the last applied entry.
     """
 
     def __init__(self, limit_bytes: int, applied: int) -> None:
@@ -25,11 +27,11 @@ class Backlog:
 
     @property
     def is_full(self) -> bool:
-        """Whether nothing more should be taken in, or handed out, before something is applied."""
+        """Whether accepting and delivering entries should pause until more have been applied."""
         return self._out_bytes >= self._limit_bytes
 
     def refusal(self) -> SwarmError:
-        """Return what proposals are refused with while it is full."""
+        """Return the error with which proposals are rejected while the backlog is full."""
         return SwarmError(
             Code.RESOURCE_EXHAUSTED,
             f"{self._out_bytes} bytes of committed changes wait to be applied on this manager: try again in a moment",
@@ -37,14 +39,14 @@ class Backlog:
         )
 
     def handed_out(self, entries: Sequence[Entry]) -> None:
-        """Count a batch."""
+        """Record a batch that was delivered to the state machine."""
         size_bytes = sum(len(entry.data) for entry in entries)
         if size_bytes:
             self._out.append((entries[-1].index, size_bytes))
             self._out_bytes += size_bytes
 
     def applied(self, index: int) -> None:
-        """Learn that everything up to `index` is applied."""
+        """Record that all entries up to `index` are applied."""
         self.applied_index = max(self.applied_index, index)
         while self._out and self._out[0][0] <= index:
             self._out_bytes -= self._out.popleft()[1]

@@ -1,4 +1,4 @@
-"""A candidate, or a pre-candidate that first asks whether it could win (Raft paper, 5.2; thesis, 9.6)."""
+"""The candidate and pre-candidate roles (Raft paper, 5.2; thesis, 9.6)."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from swarmpy.manager.raft.types import Message, MessageKind, Role
 
 
 class Candidate:
-    """What a member does while it stands: counts votes, its own included.
+    """The candidate role: requests and counts votes, including its own.
 
     Args:
-        pre: ask for pre-votes: they promise nothing, and change no term.
-        forced: the leader wants it to win: leases do not hold votes back (thesis, 4.2.3).
+        pre: request pre-votes, which are not binding and change no term.
+        forced: the election is a leadership transfer, so voters ignore the leader lease (thesis, 4.2.3).
     """
 
     def __init__(self, member: Member, *, pre: bool, forced: bool = False) -> None:
@@ -23,7 +23,7 @@ class Candidate:
         self._votes = {member.id: True}
 
     def ask(self) -> None:
-        """Ask the other voters. The core stores term and own vote before this is sent."""
+        """Request votes from the other voters. The term and own vote are persisted before the requests are sent."""
         member, log = self._member, self._member.log
         kind = MessageKind.PRE_VOTE if self._pre else MessageKind.VOTE
         for voter in sorted(member.configuration.voters.ids - {member.id}):
@@ -42,12 +42,12 @@ class Candidate:
             )
 
     def tick(self) -> Move | None:
-        """Wait for votes; begin anew if neither enough of them nor a leader came (5.2)."""
+        """Advance the election timer, and start a new election when it expires (5.2)."""
         self._member.elapsed += 1
         return Move.STAND if self._member.is_timed_out else None
 
     def step(self, message: Message) -> Move | None:
-        """Count a vote. Granted pre-votes come in the term that was asked for, all else in the member's."""
+        """Count a vote. Granted pre-votes carry the requested term; all other responses carry the current one."""
         expected = MessageKind.PRE_VOTE_RESPONSE if self._pre else MessageKind.VOTE_RESPONSE
         if message.kind is not expected or message.term != (self._member.term if message.reject else self._asked_term):
             self._member.ignore(f"{message.kind.name} to a {self.role.value}")
@@ -57,7 +57,7 @@ class Candidate:
         return self.result()
 
     def result(self) -> Move | None:
-        """Return what the votes so far come to."""
+        """Return WON or LOST, or None while the election is undecided."""
         match self._member.configuration.voters.vote_result(self._votes):
             case VoteResult.WON:
                 return Move.WON

@@ -1,4 +1,4 @@
-"""The members in the course of the log, and who waits for a change of them."""
+"""Membership history by log index, and the callers that wait for a membership change."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from swarmpy.manager.raft.types import Commit, ConfState, Entry, SnapshotMark
 
 
 class ConfHistory:
-    """Who the members were after which entry, back to the newest snapshot."""
+    """The membership at each log index since the latest snapshot."""
 
     def __init__(self, mark: SnapshotMark) -> None:
         self._confs: list[tuple[int, ConfState]] = [(mark.index, mark.conf)]
 
     def add(self, index: int, conf: ConfState) -> None:
-        """Note that `conf` holds from entry `index` on."""
+        """Record that `conf` is in effect from entry `index` on."""
         self._confs.append((index, conf))
 
     def at(self, index: int) -> ConfState:
-        """Return the members after entry `index`, which the newest snapshot does not lie behind."""
+        """Return the membership after entry `index`, which must not precede the latest snapshot."""
         return self._confs[bisect.bisect_right(self._confs, index, key=itemgetter(0)) - 1][1]
 
     def forget_before(self, mark: SnapshotMark) -> None:
-        """Forget what lies below a newer snapshot."""
+        """Drop the history before a new snapshot."""
         self._confs = [(mark.index, mark.conf), *(c for c in self._confs if c[0] > mark.index)]
 
 
@@ -37,10 +37,10 @@ class _Change(NamedTuple):
 
 
 class Changes:
-    """The changes of the members that this one was asked for; a change is done once no joint stage is left to end.
+    """The pending membership changes proposed on this member. A change completes once no automatic joint stage remains.
 
     Args:
-        patience_ticks: how long an outcome is waited for without leading.
+        patience_ticks: how long to wait for an outcome while not the leader.
     """
 
     def __init__(self, patience_ticks: int) -> None:
@@ -52,7 +52,7 @@ class Changes:
         self._proposed.append(_Change(place, waiter))
 
     def applied(self, entry: Entry, conf: ConfState) -> Iterator[Settled]:
-        """Settle what the change in `entry`, which led to `conf`, brought about."""
+        """Resolve the waiters affected by the applied change in `entry`, which resulted in `conf`."""
         due, self._proposed = self._proposed, [c for c in self._proposed if c.place.index > entry.index]
         for change in due:
             if change.place.index > entry.index:
@@ -66,7 +66,7 @@ class Changes:
             yield from ((waiter, conf) for waiter in entered)
 
     def replaced(self, first: Entry) -> Iterator[Settled]:
-        """Give up those whose place is taken by `first`, which is stored now, or lies behind it."""
+        """Fail the changes whose entries were overwritten by newly stored entries starting at `first`."""
         if not self._proposed:
             return
         due = [c for c in self._proposed if c.place.index >= first.index and c.place.term < first.term]
@@ -74,12 +74,12 @@ class Changes:
         yield from ((change.waiter, lost()) for change in due)
 
     def covered(self) -> Iterator[Settled]:
-        """Give all up: a snapshot came in the entries' place."""
+        """Fail all pending changes, because a snapshot replaced their entries."""
         waiters, self._proposed, self._entered = [*(c.waiter for c in self._proposed), *self._entered], [], []
         yield from ((waiter, lost()) for waiter in waiters)
 
     def tick(self, *, leads: bool) -> Iterator[Settled]:
-        """Let a tick pass; without leading for too long, all are given up."""
+        """Advance one tick, and fail all pending changes after too long without leadership."""
         self._idle_ticks = 0 if leads or not (self._proposed or self._entered) else self._idle_ticks + 1
         if self._idle_ticks > self._patience_ticks:
             yield from self.covered()

@@ -1,8 +1,8 @@
-"""Changes of the members: what configuration comes out of a change, and which changes are refused.
+"""Validation and application of Raft membership changes.
 
-One voter at a time may come or go by a simple change (Raft thesis, 4.1): any majority of the old voters meets any of
-the new ones. More at a time go through a joint configuration (Raft paper, section 6), in which both groups must agree.
-Everything here is pure; a configuration that breaks the rules cannot be made.
+A simple change adds or removes one voter (Raft thesis, 4.1), so any majority of the old voters overlaps any majority of
+the new ones. Larger changes go through a joint configuration (Raft paper, section 6), in which both groups must agree.
+Everything here is pure, and an invalid `Configuration` cannot be constructed.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ from swarmpy.manager.raft.types import (
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Who votes and who only listens.
+    """A Raft membership: the voters and the learners.
 
     Attributes:
         voters: `outgoing` is not empty while the configuration is joint.
-        learners: get the log and are counted by no quorum.
-        learners_next: outgoing voters that become learners once the joint configuration is left; until then they vote.
-        auto_leave: the leader leaves the joint configuration by itself.
+        learners: receive the log but count toward no quorum.
+        learners_next: outgoing voters that become learners when the joint configuration ends; until then they vote.
+        auto_leave: the leader ends the joint configuration automatically.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, the parts do not fit together.
+        SwarmError: FAILED_PRECONDITION if the fields are inconsistent.
     """
 
     voters: Joint = field(default_factory=Joint)
@@ -73,17 +73,17 @@ class Configuration:
 
     @property
     def members(self) -> frozenset[int]:
-        """All who get the log: voters of both groups and learners."""
+        """All members that receive the log: the voters of both groups and the learners."""
         return self.voters.ids | self.learners
 
     @classmethod
     def from_conf_state(cls, conf: ConfState) -> Configuration:
-        """Return the configuration that was stored as `conf`; FAILED_PRECONDITION if its parts do not fit together."""
+        """Build a configuration from its stored form. Raises FAILED_PRECONDITION if it is inconsistent."""
         voters = Joint(Majority(conf.voters), Majority(conf.voters_outgoing))
         return cls(voters, frozenset(conf.learners), frozenset(conf.learners_next), conf.auto_leave)
 
     def to_conf_state(self) -> ConfState:
-        """Return what is stored and sent of it, with every list in order."""
+        """Return the stored and transmitted form, with sorted lists."""
         return ConfState(
             voters=self.voters.incoming.ids,
             learners=tuple(sorted(self.learners)),
@@ -95,16 +95,16 @@ class Configuration:
 
 @dataclass(frozen=True, slots=True)
 class Changer:
-    """Makes the next configuration out of `config`.
+    """Derives the next configuration from `config`.
 
-    Changes count in order, the last one for a member wins. To remove somebody unknown, to update, and to change
-    member 0 do nothing. What is refused is a SwarmError FAILED_PRECONDITION.
+    Changes apply in order, so the last one for a member wins. Removing an unknown member, UPDATE, and changes to member
+    0 are no-ops. Invalid changes raise a SwarmError with FAILED_PRECONDITION.
     """
 
     config: Configuration
 
     def enter_joint(self, auto_leave: bool, changes: Sequence[MemberChange]) -> Configuration:
-        """Return the joint configuration in which today's voters go and those after `changes` come."""
+        """Return the joint configuration with the current voters as outgoing and the changed ones as incoming."""
         if self.config.is_joint:
             raise precondition(f"config is already joint ({self.config}): leave it first")
         now = self.config.voters.incoming
@@ -114,14 +114,14 @@ class Changer:
         return replace(_changed(joint, changes), auto_leave=auto_leave)
 
     def leave_joint(self) -> Configuration:
-        """Return the configuration of the incoming voters alone."""
+        """Return the configuration with only the incoming voters."""
         if not self.config.is_joint:
             raise precondition(f"can't leave a non-joint config ({self.config})")
         voters = Joint(self.config.voters.incoming)
         return Configuration(voters, self.config.learners | self.config.learners_next)
 
     def simple(self, changes: Sequence[MemberChange]) -> Configuration:
-        """Return the configuration after `changes`, by which one voter at most may come or go."""
+        """Return the configuration after `changes`, which may add or remove at most one voter."""
         if self.config.is_joint:
             raise precondition(f"can't apply simple config change in joint config ({self.config}): leave it first")
         changed = _changed(self.config, changes)
@@ -135,10 +135,10 @@ class Changer:
 
 
 def apply(config: Configuration, change: ConfChange) -> Configuration:
-    """Return what `change` makes of `config`: leaves the joint configuration, enters one, or changes it simply.
+    """Apply a change: leave the joint configuration, enter one, or make a simple change.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, the change does not fit the configuration.
+        SwarmError: FAILED_PRECONDITION if the change is invalid for this configuration.
     """
     changer = Changer(config)
     if leaves_joint(change):
@@ -154,15 +154,15 @@ def leaves_joint(change: ConfChange) -> bool:
 
 
 def encode(change: ConfChange) -> bytes:
-    """Return the data of the CONF_CHANGE entry."""
+    """Encode a change as the data of a CONF_CHANGE entry."""
     return msgspec.msgpack.encode(change)
 
 
 def decode(data: bytes) -> ConfChange:
-    """Return the change that a CONF_CHANGE entry holds.
+    """Decode the data of a CONF_CHANGE entry.
 
     Raises:
-        SwarmError: CORRUPT, the bytes are no change of the members.
+        SwarmError: CORRUPT if the bytes are not a membership change.
     """
     try:
         return msgspec.msgpack.decode(data, type=ConfChange)
@@ -173,12 +173,12 @@ def decode(data: bytes) -> ConfChange:
 
 
 def follow(peers: Mapping[int, PeerStatus], config: Configuration, last_index: int) -> dict[int, PeerStatus]:
-    """Return what a leader knows of the members of `config`: known ones keep their place, new ones are probed.
+    """Return the leader's progress records for the members of `config`. Existing ones are kept; new ones are probed.
 
     Args:
-        peers: what it knew before the change.
-        last_index: of the leader's log; a new member is taken to have all of it but the last entry until it says
-            otherwise, so that one that was caught up by other means is not sent everything again.
+        peers: the records before the change.
+        last_index: the leader's last index. A new member is assumed to have all but the last entry until it responds,
+            so that one that is already caught up is not sent the whole log.
     """
     start = max(last_index, 1)
     followed = {}
@@ -199,7 +199,7 @@ def describe(peers: Mapping[int, PeerStatus]) -> str:
 
 
 def _changed(config: Configuration, changes: Iterable[MemberChange]) -> Configuration:
-    """Carry `changes` out on the incoming voters and the learners; the outgoing voters stay what they are."""
+    """Apply `changes` to the incoming voters and the learners. The outgoing voters are unchanged."""
     voters, outgoing = set(config.voters.incoming), config.voters.outgoing
     learners, learners_next = set(config.learners), set(config.learners_next)
     for change in changes:
@@ -211,7 +211,7 @@ def _changed(config: Configuration, changes: Iterable[MemberChange]) -> Configur
         if kind is ConfChangeKind.ADD_VOTER:
             voters.add(member_id)
         elif kind is ConfChangeKind.ADD_LEARNER:
-            # Whoever votes in the outgoing half must not be a learner at the same time.
+            # An outgoing voter must not be a learner at the same time.
             (learners_next if member_id in outgoing else learners).add(member_id)
         elif kind is not ConfChangeKind.REMOVE:
             assert_never(kind)

@@ -1,4 +1,4 @@
-"""What a core is told once: its time-outs and bounds, and where its chance comes from."""
+"""Configuration of the Raft core: timeouts, limits and the source of randomness."""
 
 from __future__ import annotations
 
@@ -10,27 +10,27 @@ class Chance(Protocol):
     """The part of `random.Random` that a core uses."""
 
     def randrange(self, start: int, stop: int, /) -> int:
-        """Return a number from `start` on and below `stop`."""
+        """Return a random integer in the range [`start`, `stop`)."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class CoreConfig:
-    """Time-outs in ticks, and bounds of what the core holds and hands out.
+    """The core's timeouts, in ticks, and its size limits.
 
     Args:
-        uncommitted_bytes: data of proposals not yet committed; one proposal is always let in.
-        apply_entries: most entries in one `Ready.committed`.
-        apply_bytes: most data in one `Ready.committed`, but at least one entry.
-        election_ticks: a follower stands after so many ticks without a leader, or up to twice as many, by chance;
-            a leader that a majority did not answer for so long steps down.
-        heartbeat_ticks: a leader is heard of at least so often.
-        max_message_bytes: entries of one APPEND, but at least one entry.
-        max_inflight: unanswered APPENDs to one member.
-        max_inflight_bytes: their entries together.
-        max_reads: questions for an index to read at that may wait for one leader; more are dropped.
-        check_quorum: a leader must hear of a majority, and whoever hears of a leader votes for nobody (thesis, 6.2).
-        pre_vote: ask whether an election could be won before it disturbs anybody (thesis, 9.6).
+        uncommitted_bytes: max data of uncommitted proposals; one proposal is always accepted.
+        apply_entries: max entries in one `Ready.committed`.
+        apply_bytes: max data in one `Ready.committed`, which always holds at least one entry.
+        election_ticks: a follower starts an election after a random 1 to 2 times this many ticks without a leader. A
+            leader steps down after this long without a quorum.
+        heartbeat_ticks: the heartbeat interval.
+        max_message_bytes: max size of one APPEND's entries, of which there is at least one.
+        max_inflight: max unacknowledged APPENDs per member.
+        max_inflight_bytes: max total size of their entries.
+        max_reads: max pending ReadIndex requests on a leader; more are dropped.
+        check_quorum: a leader must hear from a majority, and a member with a live leader grants no votes (thesis, 6.2).
+        pre_vote: check that an election can be won before increasing the term (thesis, 9.6).
     """
 
     uncommitted_bytes: int = 64 * 1024 * 1024

@@ -1,8 +1,8 @@
-"""The Raft core, sans-IO: it is told of time, messages and proposals, and says what to store, send and apply.
+"""The sans-IO Raft core. It takes ticks, messages and proposals, and outputs what to store, send and apply.
 
-The shape is etcd's: `Ready` gives the order (store, send, apply) and `advance()` says that it was done; an entry counts
-as stored only then. `member` is what outlives roles, `follower`, `candidate` and `leader` are the roles, `election` is
-what terms and votes ask of all of them. This module moves a member from role to role and hands out what came of it.
+The design follows etcd: a `Ready` specifies the order (store, send, apply) and `advance()` confirms that it was
+processed; only then does an entry count as stored. `member` holds the state shared by the roles `follower`, `candidate`
+and `leader`, and `election` has the term and vote rules. This module performs the role transitions.
 """
 
 from __future__ import annotations
@@ -40,19 +40,19 @@ Behaviour: TypeAlias = Follower | Candidate | Leader
 
 
 class RaftCore:
-    """One member. Between `ready()` and `advance()` anything but `ready()` may be called.
+    """The Raft algorithm for one member. Between `ready()` and `advance()`, any method but `ready()` may be called.
 
     Args:
-        member_id: who this is; it need not be among the members (yet).
-        hard_state: what was stored last.
-        conf: the members as of entry `applied`.
-        log: the entries, all of them stored.
-        applied: index of the last entry in the state machine (the newest snapshot's, at start).
-        config: time-outs and bounds.
-        rng: makes election time-outs random.
+        member_id: this member's id; it need not be in the configuration yet.
+        hard_state: the last persisted hard state.
+        conf: the membership as of entry `applied`.
+        log: the entries, all of them persisted.
+        applied: the index of the last applied entry; at startup, that of the latest snapshot.
+        config: timeouts and limits.
+        rng: randomizes election timeouts.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, the parts of `conf` do not fit together.
+        SwarmError: FAILED_PRECONDITION if `conf` is inconsistent.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class RaftCore:
 
     @property
     def leader_id(self) -> int:
-        """The member that leads, as far as this one knows; 0 for nobody."""
+        """The id of the known leader, or 0 if there is none."""
         return self._member.leader_id
 
     @property
@@ -92,17 +92,17 @@ class RaftCore:
 
     @property
     def applied_index(self) -> int:
-        """The last entry that was handed out to be applied, in a `Ready` that was carried out."""
+        """The index of the last committed entry in a `Ready` that has been processed."""
         return self._member.applied
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state as it is now, stored or not."""
+        """The current hard state, which may not be persisted yet."""
         return self._member.hard_state
 
     @property
     def conf(self) -> ConfState:
-        """The members as of the last change applied."""
+        """The membership as of the last applied change."""
         return self._member.conf
 
     @property
@@ -111,12 +111,12 @@ class RaftCore:
 
     @property
     def log(self) -> EntryLog:
-        """The entries, to read and to compact (up to `snapshot` at most)."""
+        """The in-memory log. Callers may read it, and compact it up to `snapshot`."""
         return self._member.log
 
     @property
     def snapshot(self) -> SnapshotMark:
-        """The newest snapshot that is stored here, for members that need entries which are gone."""
+        """The latest stored snapshot, which is sent to members that need compacted entries."""
         return self._member.snapshot
 
     @snapshot.setter
@@ -125,33 +125,33 @@ class RaftCore:
 
     @property
     def pending_snapshot(self) -> SnapshotMark | None:
-        """A leader's snapshot that was taken and will be, or is, in a `Ready` not yet carried out."""
+        """A snapshot accepted from the leader whose `Ready` has not been processed yet."""
         return self._member.restored
 
     @property
     def transferee(self) -> int:
-        """Who is to lead next, while this leader hands over; else 0."""
+        """The target of the leadership transfer in progress, or 0."""
         return leader.transferee if (leader := self._leader) else NOBODY
 
     @property
     def ignored(self) -> Mapping[str, int]:
-        """How many messages were not taken, by reason, for metrics."""
+        """Counts of ignored messages by reason, for metrics."""
         return MappingProxyType(self._member.ignored)
 
     def peers(self) -> tuple[PeerStatus, ...]:
-        """Return what a leader knows of each member, itself included; () if this one does not lead."""
+        """Return the replication status of each member, including this one. Empty unless this is the leader."""
         return leader.peers if (leader := self._leader) else ()
 
     # Time and messages
 
     def tick(self) -> None:
-        """Let one tick of time pass."""
+        """Advance the logical clock by one tick."""
         self._carry_out(self._role.tick())
 
     def step(self, message: Message) -> None:
-        """Take a message from another member. One that makes no sense (stale, doubled, of nobody) changes nothing.
+        """Process a message from another member. Stale, duplicate and invalid messages have no effect.
 
-        A SNAPSHOT is to be stepped once its file is stored.
+        Pass a SNAPSHOT message only after its file has been stored.
         """
         member = self._member
         if not election.is_believable(member, message):
@@ -177,38 +177,38 @@ class RaftCore:
             self._follow(message.term, message.sender)
         self._carry_out(self._role.step(message))
 
-    # Wishes
+    # Requests
 
     def campaign(self) -> None:
-        """Stand for leader, by a pre-vote first. Does nothing for a leader or for one that may not stand.
+        """Start an election, beginning with a pre-vote. Does nothing on a leader or an ineligible member.
 
-        An only voter leads at once: term, vote and NOOP are stored in one go.
+        A sole voter becomes leader immediately; its term, vote and NOOP are persisted together.
         """
         self._stand(forced=False)
 
     def propose(self, data: bytes) -> int:
-        """Append an entry and return its index; it is committed once `Ready.committed` holds it in this term.
+        """Append an entry and return its index. It is committed once it appears in `Ready.committed` with this term.
 
         Raises:
-            SwarmError: NOT_LEADER; UNAVAILABLE while the lead is handed over; RESOURCE_EXHAUSTED if too much waits to
-                be committed.
+            SwarmError: NOT_LEADER; UNAVAILABLE during a leadership transfer; RESOURCE_EXHAUSTED if too much is
+                uncommitted.
         """
         return self._lead().propose(data)
 
     def propose_conf_change(self, change: ConfChange) -> int:
-        """Append a change of the members and return its index; it holds from when it is applied.
+        """Append a membership change and return its index. It takes effect when it is applied.
 
         Raises:
-            SwarmError: NOT_LEADER; UNAVAILABLE while the lead is handed over; FAILED_PRECONDITION: the change does
-                not fit the members, or (to be retried) another one may be under way.
+            SwarmError: NOT_LEADER; UNAVAILABLE during a leadership transfer; FAILED_PRECONDITION if the change is
+                invalid, or (retryable) another one may be in progress.
         """
         return self._lead().propose_conf_change(change)
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
-        """Carry out a change of the members that was committed, and return the members from there on.
+        """Apply a committed membership change and return the new membership.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION: the log holds a change that does not fit its own `base`.
+            SwarmError: FAILED_PRECONDITION if the change is invalid for its own `base`.
         """
         member = self._member
         base = member.configuration if change.base == ConfState() else Configuration.from_conf_state(change.base)
@@ -223,12 +223,12 @@ class RaftCore:
         return changed.to_conf_state()
 
     def read_index(self, context: bytes) -> None:
-        """Ask for an index to read at; the answer comes with `context` in `Ready.reads`, or never (then ask again).
+        """Request a read index. The result appears in `Ready.reads` with `context`; if it is lost, request it again.
 
-        `context` must be of this question only, also across restarts of this member.
+        `context` must be unique to this request, even across restarts of this member.
 
         Raises:
-            SwarmError: UNAVAILABLE: nobody leads.
+            SwarmError: UNAVAILABLE if there is no leader.
         """
         member = self._member
         if leader := self._leader:
@@ -243,49 +243,49 @@ class RaftCore:
             )
 
     def transfer(self, to: int) -> None:
-        """Hand the lead to voter `to`; given up if it does not lead within an election time-out.
+        """Transfer leadership to the voter `to`. The transfer is aborted after one election timeout.
 
         Raises:
-            SwarmError: NOT_LEADER; FAILED_PRECONDITION: `to` leads already or does not vote.
+            SwarmError: NOT_LEADER; FAILED_PRECONDITION if `to` is already the leader or is not a voter.
         """
         self._lead().transfer(to)
 
     def resign(self) -> None:
-        """Step down, if this member leads."""
+        """Step down if this member is the leader."""
         if self._leader:
             self._follow(self._member.term, NOBODY)
 
     def leader_lost(self) -> None:
-        """Learn that the leader cannot be reached: others may be voted for at once (until it is heard of again)."""
+        """Forget an unreachable leader until it is heard from again, so that votes can be granted immediately."""
         if isinstance(self._role, Follower):
             self._member.leader_id = NOBODY
 
     def report_unreachable(self, member_id: int) -> None:
-        """Learn that messages to a member were lost."""
+        """Report that messages to a member were lost."""
         if leader := self._leader:
             leader.unreachable(member_id)
 
     def report_snapshot(self, member_id: int, ok: bool) -> None:
-        """Learn what became of a SNAPSHOT message: whether its file and then the message were delivered."""
+        """Report whether a snapshot's file and its SNAPSHOT message were delivered."""
         if leader := self._leader:
             leader.snapshot_ended(member_id, ok=ok)
 
-    # What is to be done
+    # Output
 
     def has_ready(self, *, hand_out: bool = True) -> bool:
-        """Return whether `ready()` may have something to do."""
+        """Return whether `ready()` may return work."""
         return self._output.has_ready(self._leader, hand_out=hand_out)
 
     def ready(self, *, hand_out: bool = True) -> Ready | None:
-        """Return what is to be done now, or None; `advance()` must be called before the next one.
+        """Return the next batch of work, or None. Call `advance()` before asking for another.
 
         Args:
-            hand_out: False keeps committed entries back (for a state machine that is behind).
+            hand_out: False withholds committed entries, for a state machine that is behind.
         """
         return self._output.ready(self._leader, hand_out=hand_out)
 
     def advance(self) -> None:
-        """Say that the last `Ready` was carried out. What it stored may be committed now."""
+        """Confirm that the last `Ready` was processed. The entries that it stored can now be committed."""
         self._output.advance(self._leader)
 
     # Roles
@@ -295,7 +295,7 @@ class RaftCore:
         return self._role if isinstance(self._role, Leader) else None
 
     def _lead(self) -> Leader:
-        """Return the role of leader; NOT_LEADER if it is another's."""
+        """Return the `Leader` role, or raise NOT_LEADER."""
         if leader := self._leader:
             return leader
         who = f"member {self.leader_id} leads" if self.leader_id else "nobody leads yet"
@@ -319,7 +319,7 @@ class RaftCore:
         self._role = Follower(self._member)
 
     def _stand(self, *, forced: bool) -> None:
-        """Begin an election; one that the leader asked for needs no pre-vote: it disturbs nobody who should lead."""
+        """Start an election. A forced one skips the pre-vote, because the leader itself requested it."""
         member = self._member
         if self._leader or not member.may_stand:
             return

@@ -1,4 +1,4 @@
-"""Makes sure of disk space before the core takes anything that has to be stored."""
+"""Reservation of disk space before the core accepts anything that must be persisted."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from swarmpy.manager.raft.log.storage import Storage
 from swarmpy.manager.raft.types import Message, MessageKind
 
 _log: Final = structlog.get_logger()
-_FRAME_SLACK_BYTES: Final = 1024  # a frame's header, and what fills its last sector
-# What makes a member store a vote, a term or a leader's first entry, even in its present term.
+_FRAME_SLACK_BYTES: Final = 1024  # a frame's header and sector padding
+# Messages that can make a member persist a vote, a term or a NOOP entry, even within its current term.
 _STORED: Final = frozenset(
     {
         MessageKind.VOTE,
@@ -26,13 +26,13 @@ _STORED: Final = frozenset(
 
 
 class DiskSpace:
-    """Counts what was let in and is not stored yet, so that all of it is sure to fit.
+    """Tracks accepted but unwritten entries, to guarantee that they all fit on disk.
 
-    `full` is the sentence that says why writes are refused; None while there is room. It is said until what was
-    refused would fit, though something smaller may fit already.
+    `full` is the reason why writes are rejected, or None. It stays set until the rejected write would fit, even if a
+    smaller one already does.
 
     Args:
-        most_log_bytes: the log's size on disk from which on only what keeps the log itself going is let in.
+        most_log_bytes: the log size above which only control records, such as votes, are accepted.
     """
 
     def __init__(self, storage: Storage, most_log_bytes: int) -> None:
@@ -43,7 +43,7 @@ class DiskSpace:
         self.full: str | None = None
 
     def let_in(self, entries: int, data_bytes: int) -> SwarmError | None:
-        """Make sure that so many more entries fit, and count them; else return the refusal."""
+        """Reserve space for more entries. Return None on success, or else the error."""
         refusal = self._make(self._entries + entries, self._data_bytes + data_bytes, control=False)
         if refusal is None:
             self._entries += entries
@@ -51,11 +51,11 @@ class DiskSpace:
         return refusal
 
     def for_control(self) -> bool:
-        """Return whether a vote, a mark or a leader's first entry is sure to fit; they may use the log's reserve."""
+        """Return whether a vote, snapshot mark or NOOP entry will fit. These may use the log's reserved space."""
         return self._make(self._entries, self._data_bytes, control=True) is None
 
     def for_message(self, message: Message, term: int) -> bool:
-        """Let in what `message` will have stored in a member of `term`; whether it is sure to fit."""
+        """Reserve space for what `message` makes a member in `term` persist, and return whether it fits."""
         if message.kind is MessageKind.APPEND and message.entries:
             return self.let_in(len(message.entries), sum(len(e.data) for e in message.entries)) is None
         if (mark := message.snapshot) is not None:
@@ -65,16 +65,16 @@ class DiskSpace:
         return True
 
     def begin_frame(self) -> None:
-        """Learn that what was let in so far goes into the frame that is being made."""
+        """Assign all reservations so far to the WAL frame that is about to be written."""
         self._framed_entries, self._framed_bytes = self._entries, self._data_bytes
         self._entries = self._data_bytes = 0
 
     def end_frame(self) -> None:
-        """Learn that the frame was written, if there was anything to write at all."""
+        """Release the current frame's reservation, after it was written or turned out to be empty."""
         self._framed_entries = self._framed_bytes = 0
 
     def try_again(self) -> None:
-        """See whether there is space again, if there was none."""
+        """Clear `full` if the rejected write would now fit."""
         if self.full is not None and self._make(*self._refused, control=False) is None:
             _log.info("log has space again")
             self.full, self._refused = None, (0, 0)
@@ -93,7 +93,7 @@ class DiskSpace:
         self._storage.make_room(entries, data_bytes, control=control)
 
     def _checked(self, make_room: Callable[[], None]) -> SwarmError | None:
-        """Return the refusal, and say in the log once that there is one."""
+        """Run `make_room` and return its out-of-space error, if any. Only the first such error is logged."""
         try:
             make_room()
         except SwarmError as error:

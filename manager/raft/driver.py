@@ -1,4 +1,4 @@
-"""The door to Raft for the manager's main loop: proposals go to the Raft thread, committed entries come back."""
+"""The main loop's interface to Raft: it passes proposals to the Raft thread and applies committed entries."""
 
 from __future__ import annotations
 
@@ -56,13 +56,13 @@ def bootstrap(
     disk: Disk | None = None,
     sealer: Sealer | None = None,
 ) -> None:
-    """Begin a member's log: a new cluster's first manager, its only voter; or one that joins and knows nobody yet.
+    """Create a member's log, either as the sole voter of a new cluster or as a joining member with no membership yet.
 
     Args:
-        directory: the member's own; its parent exists.
-        salt: a random number below 2**64, another one for every log.
-        joins: the member is to be added by the cluster's leader.
-        sealer: encrypts what is stored; None leaves it plain.
+        directory: the member's directory; its parent must exist.
+        salt: a random number below 2**64, unique to this log.
+        joins: the member will be added by the cluster's leader.
+        sealer: encrypts stored data; None stores plaintext.
 
     Raises:
         SwarmError: ALREADY_EXISTS, RESOURCE_EXHAUSTED (disk full).
@@ -73,12 +73,12 @@ def bootstrap(
 
 
 class RaftThread:
-    """A `ReplicatedLog` whose node runs on a thread of its own; use it on one loop, start it once.
+    """A `ReplicatedLog` that runs its `RaftNode` on a dedicated thread. Use it from one loop and start it only once.
 
     Args:
-        network: how the other members are reached; without one this member stays alone.
-        rng: for time-outs and pauses.
-        sealer: holds the key of the log; see `Storage.open`.
+        network: the settings for reaching other members; without it, this member runs alone.
+        rng: randomizes timeouts and backoff.
+        sealer: holds the log's encryption key; see `Storage.open`.
     """
 
     def __init__(
@@ -103,10 +103,10 @@ class RaftThread:
         self._peers: Mapping[int, Peer] = {}
         self._snapshot_lock = asyncio.Lock()
         self._restoring: asyncio.Task[None] | None = None
-        self._is_stale = False  # a restore was given up, at the end: nothing can be applied any more
+        self._is_stale = False  # a stop aborted a restore, so nothing more can be applied
         self._started = False
 
-    # The log's life
+    # Lifecycle
 
     async def start(self) -> None:
         """See `ReplicatedLog.start`."""
@@ -164,7 +164,7 @@ class RaftThread:
         self._switch_interval_s = sys.getswitchinterval()
         if self._config.switch_interval_s is not None:
             sys.setswitchinterval(self._config.switch_interval_s)
-        # Daemon: an interpreter that ends without stop() loses nothing that was acknowledged, and must not hang.
+        # A daemon thread, so that exiting without stop() does not hang. Nothing acknowledged is lost.
         self._thread = threading.Thread(target=self._engine.run, name="raft", daemon=True)
         self._refusal = None
         self._started = True
@@ -176,7 +176,7 @@ class RaftThread:
         return await asyncio.shield(self._failed)
 
     async def stop(self) -> None:
-        """See `ReplicatedLog.stop`; also after a failure, and more than once. Gives up a snapshot under way."""
+        """See `ReplicatedLog.stop`. Idempotent, and safe after a failure. Aborts a snapshot in progress."""
         if not self._started:
             return
         self._refusal = self._refusal or _stopped()
@@ -190,7 +190,7 @@ class RaftThread:
         async with self._snapshot_lock:
             self._files.shutdown()
 
-    # What is asked of it
+    # Requests
 
     async def propose(self, data: bytes) -> Commit:
         """See `ReplicatedLog.propose`."""
@@ -220,14 +220,14 @@ class RaftThread:
         await self._order(RaftNode.resign)
 
     def set_peers(self, peers: Mapping[int, Peer]) -> None:
-        """See `ReplicatedLog.set_peers`; also before the start."""
+        """See `ReplicatedLog.set_peers`. May be called before `start`."""
         self._peers = dict(peers)
         if self._started and not self._ended.done():
             self.gate.peers = self._peers
             self._engine.inbox.post(Wiring(lambda streams: streams.set_peers(self.gate.peers)))
 
     async def snapshot(self, index: int, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> SnapshotMark:
-        """See `ReplicatedLog.snapshot`. The file is written on a thread of its own."""
+        """See `ReplicatedLog.snapshot`. The file is written on the file I/O thread."""
         if self._snapshot_lock.locked():
             raise precondition("a snapshot is being written already: wait for it")
         async with self._snapshot_lock:
@@ -258,7 +258,7 @@ class RaftThread:
 
     @property
     def ticks(self) -> int:
-        """How many ticks the Raft thread has made: none while it waits for the disk."""
+        """The Raft thread's tick count. It does not advance while the thread is blocked on disk."""
         return self._engine.ticks
 
     def _check(self) -> None:
@@ -272,24 +272,24 @@ class RaftThread:
         return waiter
 
     async def _ask(self, action: Callable[[RaftNode, Waiter], None]) -> Any:
-        """Ask the node for something that it settles by itself."""
+        """Run an action on the Raft thread and wait until the node resolves the action's waiter."""
         self._check()
         waiter = self._pending.new()
         self._engine.inbox.post(Ask(lambda node: action(node, waiter)))
         return await waiter
 
     async def _order(self, action: Callable[[RaftNode], T]) -> T:
-        """Do something on the Raft thread, and return what comes of it."""
+        """Run an action on the Raft thread and return its result."""
         self._check()
         waiter = self._pending.new()
         self._engine.inbox.post(Order(action, waiter))
         result: T = await waiter
         return result
 
-    # What comes from the Raft thread
+    # Deliveries from the Raft thread
 
     def _receive(self) -> None:
-        """Take one delivery and let the loop do other work before the next; all wait while a snapshot is restored."""
+        """Process one delivery, then yield to the loop. Deliveries are paused while a snapshot is restored."""
         if self._restoring is not None:
             return
         item = self._to_main.pop()
@@ -300,7 +300,7 @@ class RaftThread:
         elif isinstance(item, Ended):
             self._end(item)
         if len(self._to_main) > LONG_BACKLOG and self._engine.has_work:
-            # A loop that gives Python's lock up only for moments, turn after turn, hardly ever lets a thread have it.
+            # Pause briefly: a busy loop releases the GIL only for moments, which starves the Raft thread.
             self._to_main.rest(REST_S)
         else:
             self._to_main.again()
@@ -335,13 +335,13 @@ class RaftThread:
                 self._fail(_internal("the change of the lead could not be taken", error))
 
     def _take_over(self, delivery: Delivery, reader: SnapshotReader) -> None:
-        """Let a leader's snapshot replace the state, then go on with what waits behind it."""
+        """Restore the leader's snapshot into the state machine, then resume the queued deliveries."""
 
         def done(task: asyncio.Task[None]) -> None:
             self._restoring = None
-            self._files.submit(reader.close)  # behind a read that may be under way
+            self._files.submit(reader.close)  # queued after any read in progress
             if task.cancelled() or (self._refusal is not None and task.exception() is not None):
-                self._is_stale = True  # given up by a stop, whatever the machine made of that
+                self._is_stale = True  # aborted by a stop, whichever error the state machine raised
             elif isinstance(error := task.exception(), SwarmError):
                 self._fail(error)
             elif error is not None:
@@ -373,7 +373,7 @@ class RaftThread:
         self._ended.set_result(None)
 
     def _fail(self, error: SwarmError) -> None:
-        """Tell everybody, once, and let the thread end."""
+        """Fail the log: fail all waiters and stop the thread. Only the first call has an effect."""
         if self._failed.done():
             return
         _log.error("raft failed", reason=error.message, exc_info=error)

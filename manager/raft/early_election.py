@@ -1,6 +1,6 @@
-"""When a member stands before the time-out: the leader's connection ended, or a majority has just come.
+"""The schedule of early elections, held when the leader's connection closes or a quorum may have just connected.
 
-Pure: the driver waits, and so does the simulator's.
+It is pure, so that the real driver and the simulator share it.
 """
 
 from __future__ import annotations
@@ -9,17 +9,17 @@ from collections.abc import Iterator
 from typing import Final
 
 JITTER_S: Final = 0.015
-_RANK_S: Final = 0.04  # who comes later by id gives the others time to win
+_RANK_S: Final = 0.04  # members with higher ids wait longer, so that lower ones can win first
 _AGAIN_S: Final = 0.1
-_PROMPT: Final = 4  # attempts at this pace; members too busy to answer in time are given more and more of it
+_PROMPT: Final = 4  # attempts at the initial pace; then back off for members that respond slowly
 _ATTEMPTS: Final = 24
 
 
 def stand_pauses_s(rank: int) -> Iterator[float]:
-    """Yield the seconds before each attempt, jitter excluded; about 25 s of attempts, after which time-outs rule.
+    """Yield the delay before each attempt, without jitter. After about 25 s, only the election timeout applies.
 
     Args:
-        rank: how many of the voters have a lower id than this one, the lost leader left out.
+        rank: the number of voters with a lower id than this member's, excluding the lost leader.
     """
     yield rank * _RANK_S
     for attempt in range(1, _ATTEMPTS):

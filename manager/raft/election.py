@@ -1,4 +1,4 @@
-"""What a member does with a message before its role sees it: terms (Raft paper, 5.1), leases and votes."""
+"""Message handling common to all roles: term checks (Raft paper, 5.1), leader leases and voting."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ VOTES: Final = {
 }
 ABOUT_VOTES: Final = frozenset({*VOTES, *VOTES.values()})
 MAX_TERM: Final = 2**62
-"""Far above any term that can come about; beyond it a message is no member's."""
+"""Far above any reachable term; a message with a higher one is invalid."""
 
 
 def is_believable(member: Member, message: Message) -> bool:
-    """Return whether `message` can be a member's word to this one at all."""
+    """Return whether a message is addressed to this member and has a plausible sender and term."""
     is_for_us = message.to == member.id and message.sender not in (NOBODY, member.id)
     return is_for_us and 0 < message.term < MAX_TERM
 
 
 def is_held_back(member: Member, message: Message) -> bool:
-    """Return whether a request for a vote is not even looked at: this member hears of a leader (thesis, 4.2.3)."""
+    """Return whether a vote request must be ignored because this member has a live leader (thesis, 4.2.3)."""
     return message.kind in VOTES and not message.forced and member.has_lease
 
 
 def brings_its_term(message: Message) -> bool:
-    """Return whether a message of a higher term is of a term that has begun.
+    """Return whether a message with a higher term makes this member adopt that term.
 
-    A pre-vote asks about a term that may never be; so does the answer that grants it.
+    A pre-vote request, and a response that grants it, carry a term that may never start.
     """
     if message.kind is MessageKind.PRE_VOTE_RESPONSE:
         return message.reject
@@ -39,10 +39,10 @@ def brings_its_term(message: Message) -> bool:
 
 
 def answer_old(member: Member, message: Message) -> None:
-    """Refuse a request of a lower term, and so tell the sender what term it is (5.1).
+    """Reject a request with a lower term, which tells the sender the current term (5.1).
 
-    A member that came back with a higher term, and is not voted for, would not hear of its leader else: its answer to
-    heartbeats makes the leader step down, and an election in a still higher term lets it take part again.
+    Otherwise a member that returned with a higher term, and cannot win votes, could never rejoin. Its response to a
+    heartbeat makes the leader step down, and the election in a still higher term includes it again.
     """
     if message.kind in FROM_LEADERS:
         member.answer(message, MessageKind.APPEND_RESPONSE)
@@ -53,21 +53,22 @@ def answer_old(member: Member, message: Message) -> None:
 
 
 def learn_commit(member: Member, message: Message) -> None:
-    """Believe what a request for a vote, or a refusal, says is committed, if this log holds it.
+    """Adopt the commit index from a vote request or rejection, if the local log contains that entry.
 
-    Without it an election could be stuck for good: a member may need the vote of one that has left (or the vote of
-    one that does not know yet that it votes), which refuses it for its longer log and never stands itself.
+    Without this, an election could deadlock: a candidate may need the vote of a member that was removed, or does not
+    yet know that it is a voter. That member rejects the candidate because its own log is longer, but never campaigns
+    itself.
     """
     if message.commit > member.commit and member.log.holds(message.commit, message.commit_term):
         member.commit_to(message.commit)
 
 
 def vote(member: Member, message: Message) -> None:
-    """Answer a request for a vote or pre-vote of this member's term, or a pre-vote of a higher one.
+    """Respond to a vote or pre-vote request in the current term, or to a pre-vote request for a higher one.
 
-    One vote a term, first come first served, and only for a log that has all that is committed (5.2, 5.4.1). Who
-    asks is not compared with the configuration: the asker may know of members that this one has not heard of yet, and a
-    learner may have been made a voter.
+    A member grants one vote per term, first come first served, and only to a candidate whose log is up to date (5.2,
+    5.4.1). The candidate is not checked against the configuration: it may know of newer members, or be a promoted
+    learner.
     """
     is_free = (
         member.vote == message.sender
@@ -82,7 +83,7 @@ def vote(member: Member, message: Message) -> None:
 
 
 def _respond(member: Member, message: Message, *, granted: bool) -> None:
-    """A granted (pre-)vote is of the term that was asked for; a refusal tells this member's term, and what it knows."""
+    """Send a vote response. A grant carries the requested term; a rejection, this member's term and commit index."""
     kind, to = VOTES[message.kind], message.sender
     if granted:
         member.send(Message(kind, member.id, to, message.term))

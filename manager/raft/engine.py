@@ -1,7 +1,7 @@
-"""The Raft thread: takes what comes from main loop and other members, runs the node, hands on what comes of it.
+"""The Raft thread's event loop, which feeds input from the main loop and from peers to the `RaftNode`.
 
-All that happens to the node comes through one inbox, in order, a frame's worth at a time. What comes while a frame is
-being made waits there and shares the next one.
+All input goes through one ordered inbox and is processed in batches of up to one WAL frame. Input that arrives while a
+frame is being written shares the next one.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ STREAMS_END_S: Final = 1.0
 
 
 class Engine:
-    """Runs one node on its own loop until it is stopped or fails; its node's `Outlet`.
+    """Runs a `RaftNode` on its own event loop until it is stopped or fails, and serves as its `Outlet`.
 
-    Proposals and messages are taken at once when the node is idle. The sync is made on this thread: nobody else needs
-    its loop meanwhile, and a thread of its own would cost two more switches. What a leader sends ahead of its sync
-    gets one turn of the loop before it, in which the streams write.
+    An idle node processes proposals and messages immediately. The fsync runs on this thread, because nothing else needs
+    the loop meanwhile and another thread would cost two more context switches. The loop runs one iteration before the
+    fsync, so that the streams can write a leader's outgoing messages first.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Engine:
         self._done: asyncio.Future[None] = self._loop.create_future()
         self._tasks: set[asyncio.Task[None]] = set()
         self._stop_standing: Callable[[], object] = lambda: None
-        self._is_busy = True  # until the node is started: what comes before waits
+        self._is_busy = True  # input is queued until the node has started
         self._has_sent = self._is_stopping = False
         self._applied = node.applied_index
         self.status = node.status()
@@ -85,7 +85,7 @@ class Engine:
     # The thread
 
     def run(self) -> None:
-        """Serve until the end; the target of the thread. `close` is for after it."""
+        """The thread's target: run the loop until it is stopped or fails. Call `close` afterwards."""
         failure = _failure_of(lambda: self._loop.run_until_complete(self._serve()))
         closing = _failure_of(self._node.close)
         error = failure or closing
@@ -95,7 +95,7 @@ class Engine:
             _log.error("raft thread ended after the main loop", error=str(error) if error else None)
 
     def close(self) -> None:
-        """Close the loop. Left to the main loop, which may post until it has heard that the thread ended."""
+        """Close the loop. The main loop does this, because it may post until it learns that the thread has ended."""
         self._loop.close()
 
     @property
@@ -131,17 +131,17 @@ class Engine:
         task.add_done_callback(self._tasks.discard)
         return task.cancel
 
-    # Rounds
+    # Inbox processing
 
     @property
     def has_work(self) -> bool:
-        """Whether this thread is at work, or has something to take; for the main loop."""
+        """Whether the Raft thread is busy or has queued input. Read by the main loop."""
         return self._is_busy or len(self.inbox) > 0
 
     def applied(self, index: int) -> None:
-        """Learn, on the main loop, that everything up to `index` is applied."""
+        """Record that all entries up to `index` are applied. Called on the main loop."""
         self._applied = index
-        if self._node.is_behind:  # looked at after the index was set, and the other way round below
+        if self._node.is_behind:  # checked after setting the index; the Raft thread uses the opposite order
             self.inbox.post(Ask(lambda node: None))
 
     def _start(self) -> None:
@@ -149,7 +149,7 @@ class Engine:
         self._pump()
 
     def _receive(self) -> None:
-        """Take a frame's worth of what waits; the rest comes after a turn of the loop."""
+        """Process up to one frame's worth of input. The rest follows in a later loop iteration."""
         if self._is_busy or self._done.done():
             return
         self._is_busy = True
@@ -184,7 +184,7 @@ class Engine:
         self._pump()
 
     def _take(self, item: Ask | Order | Arrived | Heard | Wiring) -> int:
-        """Do what an item says; return the size of the data that it brought, in bytes."""
+        """Process one inbox item and return the size of its data, in bytes."""
         if isinstance(item, Arrived):
             self._node.step(self._streams.take(item.inbound, item.data))
             return len(item.data)
@@ -200,7 +200,7 @@ class Engine:
         return 0
 
     def _obey(self, order: Order) -> None:
-        """Carry out an order; a failure of the log ends the thread, other errors are the asker's."""
+        """Run an action and deliver its result or error to its waiter. A `LogFailedError` ends the thread instead."""
         self._learn_applied()
         try:
             result: object = order.action(self._node)
@@ -211,7 +211,7 @@ class Engine:
         self.deliver(Delivery(settled=((order.waiter, result),)))
 
     def _pump(self) -> None:
-        """Carry out what is ready, with a turn of the loop between the halves where something was sent ahead."""
+        """Process each `Ready`. If messages were sent ahead of an fsync, yield to the loop before syncing."""
         self._learn_applied()
         while self._node.prepare():
             will_sync = self._node.will_sync
@@ -227,10 +227,10 @@ class Engine:
         self.inbox.again()
 
     def _inbox_first(self, has_synced: bool) -> bool:
-        """Tell whether what waits in the inbox comes before the rest of what is ready: behind a mere hand-out it does.
+        """Return whether queued input goes before the remaining `Ready`s, as it does after one that needed no fsync.
 
-        A member that takes in a long log has thousands of hand-outs ready, each as long as the main loop lets it wait
-        for Python's lock; others' writes may wait for its answers meanwhile.
+        A member that catches up on a long log has thousands of apply batches ready, each of which waits for the GIL.
+        Meanwhile, other members' writes may be waiting for its responses.
         """
         return not has_synced and len(self.inbox) > 0 and not self._is_stopping
 
@@ -243,7 +243,7 @@ class Engine:
         if self._applied > self._node.applied_index:
             self._node.applied(self._applied)
 
-    # The node's outlet
+    # `Outlet` implementation
 
     def send(self, messages: Sequence[Message]) -> None:
         """See `Outlet.send`."""
@@ -256,14 +256,16 @@ class Engine:
         self._streams.send_snapshot(message, reader)
 
     def deliver(self, delivery: Delivery) -> None:
-        """See `Outlet.deliver`. A snapshot is opened now: a newer one may come before the main loop gets to it."""
-        # A tick tells the rest. Who has changed the members must find them changed.
+        """See `Outlet.deliver`. A snapshot is opened now, since a newer one may replace it before the main loop reads
+        it.
+        """
+        # Other status changes can wait for the next tick, but the caller of a membership change must see it.
         has_changed = any(entry.kind is EntryKind.CONF_CHANGE for entry in delivery.entries)
         if has_changed or delivery.leadership is not None or not delivery.entries:
             self.status = self._node.status()
         self._to_main.post(Handed(delivery, self._node.snapshot_reader() if delivery.restore is not None else None))
 
-    # What the streams tell
+    # Transport callbacks
 
     def arrived(self, messages: Sequence[Message]) -> None:
         """See `Listener.arrived`."""
@@ -278,7 +280,7 @@ class Engine:
         self.inbox.put(Ask(lambda node: node.snapshot_sent(member_id, ok=ok)))
 
     def found(self, member_id: int) -> None:
-        """See `Listener.found`. While nobody leads, whom it takes for a majority may just have come: see at once."""
+        """See `Listener.found`. If there is no leader, this peer may complete a quorum, so start an early election."""
         self.inbox.put(Ask(self._look_for_leader))
 
     def _look_for_leader(self, node: RaftNode) -> None:
@@ -286,7 +288,7 @@ class Engine:
             self._begin_to_stand(rank)
 
     def lost(self, member_id: int) -> None:
-        """See `Listener.lost`. If it was the leader's stream, its time-out is not waited for."""
+        """See `Listener.lost`. If the peer was the leader, start an election without waiting for the timeout."""
         self.inbox.put(Ask(lambda node: self._lose(node, member_id)))
 
     def _lose(self, node: RaftNode, member_id: int) -> None:
@@ -304,7 +306,7 @@ class Engine:
         self._stop_standing = self._spawn(self._stand(rank))
 
     async def _stand(self, rank: int) -> None:
-        """Stand for leader until somebody leads; those before us by rank first."""
+        """Campaign repeatedly until there is a leader, letting members of lower rank go first."""
         for pause_s in stand_pauses_s(rank):
             await self._clock.sleep(pause_s + self._rng.uniform(0, JITTER_S))
             if self._node.leader_id != NOBODY:
@@ -321,7 +323,7 @@ def _failure_of(step: Callable[[], None]) -> Exception | None:
 
 
 async def _let_streams_end() -> None:
-    """Wait for what gRPC still has to say of the streams that were just cancelled: it says it to this loop."""
+    """Wait for gRPC's tasks for the cancelled streams to finish, since they need this loop."""
     rest = asyncio.all_tasks() - {asyncio.current_task()}
     if rest:
         await asyncio.wait(rest, timeout=STREAMS_END_S)

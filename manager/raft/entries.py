@@ -1,7 +1,7 @@
-"""The entries a member holds in memory: a run of indexes without holes behind a known place.
+"""The in-memory Raft log: a contiguous range of entries.
 
-They are known before they are stored: `begin_storing` says what is to be written, `end_storing` that it was. What a
-leader replaces meanwhile is to be written again, and nothing else is.
+Entries are added before they are persisted. `begin_storing` returns what must be written and `end_storing` confirms it.
+Only entries that a leader replaced in between are written again.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.types import Entry, SnapshotMark
 
 ENTRY_OVERHEAD_BYTES: Final = 24
-"""What an entry takes on the wire besides its data, about; so that many small ones are no small message."""
+"""An entry's approximate wire overhead, counted so that many small entries cannot make an oversized message."""
 
 
 class EntryLog:
-    """Entries `first_index` to `last_index`; the term of `first_index - 1` is known too.
+    """The entries from `first_index` to `last_index`, plus the term of entry `first_index - 1`.
 
     Args:
-        before_index: the place before the first entry.
-        before_term: its term.
-        entries: what is stored already.
+        before_index: the index before the first entry.
+        before_term: the term at that index.
+        entries: the entries that are already persisted.
     """
 
     def __init__(self, before_index: int, before_term: int, entries: list[Entry]) -> None:
@@ -31,7 +31,7 @@ class EntryLog:
 
     @classmethod
     def recovered(cls, mark: SnapshotMark, entries: list[Entry]) -> EntryLog:
-        """Return what a log on disk holds: some entries up to the mark, for slow followers, and all behind it."""
+        """Build the log from replayed entries: all after the snapshot, and some before it for slow followers."""
         if entries and entries[0].index <= mark.index:
             first = entries[0]
             return cls(first.index, first.term, entries[1:])
@@ -51,7 +51,7 @@ class EntryLog:
 
     @property
     def stable_index(self) -> int:
-        """The last entry that is stored, with all before it."""
+        """The index up to which all entries are persisted."""
         return self._stable
 
     @property
@@ -77,7 +77,7 @@ class EntryLog:
         return self._entries[index - self.first_index].term
 
     def holds(self, index: int, term: int) -> bool:
-        """Return whether entry `index` is known here to be of `term`: then all before it agree as well (5.3)."""
+        """Return whether entry `index` has the given `term`, in which case all earlier entries match too (5.3)."""
         return self._before_index <= index <= self.last_index and self.term(index) == term
 
     def is_behind(self, term: int, index: int) -> bool:
@@ -85,9 +85,9 @@ class EntryLog:
         return (term, index) >= (self.last_term, self.last_index)
 
     def last_within(self, term: int, index: int) -> tuple[int, int]:
-        """Return the last place up to `index` whose term is not above `term`, and its term, 0 if it is not known.
+        """Return (index, term) of the last entry up to `index` whose term is at most `term`. An unknown term is 0.
 
-        Where two logs differ at `index`, they cannot agree behind that place. It skips a whole term at a time.
+        Two logs that conflict at `index` cannot match after that entry, so a leader can skip whole terms.
         """
         index = min(index, self.last_index)
         while index >= self._before_index:
@@ -100,7 +100,9 @@ class EntryLog:
     def between(
         self, first: int, last: int, *, max_entries: int | None = None, max_bytes: int | None = None
     ) -> tuple[Entry, ...]:
-        """Return entries `first` to `last`, both included, cut to the limits but at least one if there is any."""
+        """Return entries `first` to `last` inclusive, truncated to the limits but at least one if the range is not
+        empty.
+        """
         if first > last:
             return ()
         assert first >= self.first_index and last <= self.last_index, f"no entries {first} to {last}"
@@ -112,7 +114,9 @@ class EntryLog:
         return tuple(self._entries[start:stop])
 
     def start_of_last(self, last: int, max_entries: int, max_bytes: int) -> int:
-        """Return the first of the entries up to `last` that are within both limits; `last + 1` if none is."""
+        """Return the start of the longest run of entries ending at `last` within both limits; `last + 1` if it is
+        empty.
+        """
         first, size_bytes = last + 1, 0
         while first > max(self.first_index, last + 1 - max_entries):
             size_bytes += len(self._entries[first - 1 - self.first_index].data) + ENTRY_OVERHEAD_BYTES
@@ -127,14 +131,14 @@ class EntryLog:
         self._entries.append(entry)
 
     def differing(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Return `entries` from the first one on that is not held here."""
+        """Return the suffix of `entries` that starts at the first one missing from this log."""
         for place, entry in enumerate(entries):
             if not self.holds(entry.index, entry.term):
                 return entries[place:]
         return ()
 
     def replace_tail(self, entries: Sequence[Entry]) -> None:
-        """Put `entries` where the first of them belongs, in place of all that is there and behind."""
+        """Truncate the log at the index of the first of `entries`, and append them."""
         first = entries[0].index
         assert self.first_index <= first <= self.last_index + 1, f"entry {first} does not follow {self.last_index}"
         del self._entries[first - self.first_index :]
@@ -142,21 +146,21 @@ class EntryLog:
         self._entries.extend(entries)
 
     def begin_storing(self) -> tuple[Entry, ...]:
-        """Return what is not stored yet; `end_storing` comes next."""
+        """Return the entries that are not yet persisted. Call `end_storing` after writing them."""
         self._storing = self.last_index
         return tuple(self._entries[self._stable - self._before_index :])
 
     def end_storing(self) -> None:
-        """Say that what `begin_storing` gave is stored. What was replaced since then is not."""
+        """Mark the entries from `begin_storing` as persisted, except those that were replaced since."""
         self._stable = max(self._stable, self._storing)
 
     def restart(self, mark: SnapshotMark) -> None:
-        """Forget all entries: a snapshot stands for them."""
+        """Discard all entries and continue from a snapshot."""
         self._before_index, self._before_term, self._entries = mark.index, mark.term, []
         self._stable = self._storing = mark.index
 
     def compact(self, index: int) -> None:
-        """Forget the entries up to `index`, keeping its term; does nothing if they are gone."""
+        """Discard the entries up to `index`, keeping its term. Does nothing if they are already compacted."""
         if index > self._before_index:
             self._before_term = self.term(index)
             del self._entries[: index - self._before_index]

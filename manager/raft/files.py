@@ -1,4 +1,4 @@
-"""Snapshots' files, read and written on a thread of their own, so that no loop waits for a disk."""
+"""Snapshot file I/O on a separate thread, so that no event loop blocks on disk."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ T = TypeVar("T")
 
 
 class Sink:
-    """A snapshot's file that is being written.
+    """An async writer of a snapshot file.
 
     Args:
-        check: raises once the work is to be given up.
+        check: called before each write; raises to abort.
     """
 
     def __init__(self, writer: SnapshotWriter, files: Executor, check: Callable[[], None]) -> None:
@@ -30,7 +30,7 @@ class Sink:
         await run(self._files, lambda: self._writer.write(chunk))
 
     async def finish(self) -> None:
-        """Make it durable; see `SnapshotWriter.finish`."""
+        """Make the file durable; see `SnapshotWriter.finish`."""
         await run(self._files, self._writer.finish)
 
 
@@ -38,8 +38,8 @@ class Sink:
 async def writing(
     files: Executor, begin: Callable[[], SnapshotWriter], check: Callable[[], None]
 ) -> AsyncIterator[Sink]:
-    """Begin a snapshot's file; it is removed unless it is finished."""
-    begun: list[SnapshotWriter] = []  # filled on the files' thread, even if nobody waits for it any more
+    """Create a snapshot file, which is removed on exit unless it was finished."""
+    begun: list[SnapshotWriter] = []  # filled on the file thread, even if the caller is cancelled
 
     def give_up() -> None:
         for writer in begun:
@@ -54,14 +54,14 @@ async def writing(
 
 @asynccontextmanager
 async def held_open(files: Executor, begin: Callable[[], SnapshotReader | None]) -> AsyncIterator[None]:
-    """Hold a snapshot's file open that is to be removed.
+    """Keep a snapshot file open while it is deleted, and close it on the file thread.
 
-    It gives back its space when it is closed, then: that takes 80 ms for 150 MB, and nobody waits for this thread.
+    Its blocks are freed on the last close, which takes 80 ms for 150 MB and would otherwise block the Raft thread.
     """
     begun: list[SnapshotReader | None] = []
 
     def open_it() -> None:
-        with suppress(SwarmError):  # one that is damaged goes all the same
+        with suppress(SwarmError):  # a corrupt file is deleted all the same
             begun.append(begin())
 
     def close() -> None:
@@ -84,5 +84,5 @@ async def read(files: Executor, reader: SnapshotReader) -> AsyncGenerator[bytes,
 
 
 async def run(files: Executor, work: Callable[[], T]) -> T:
-    """Return what `work` returns, done on the files' thread."""
+    """Run `work` on the file thread and return its result."""
     return await asyncio.get_running_loop().run_in_executor(files, work)

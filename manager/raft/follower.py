@@ -1,4 +1,4 @@
-"""A follower: takes what its leader sends (Raft paper, 5.3), and stands once it has not heard of one for too long."""
+"""The follower role: accepts the leader's entries (Raft paper, 5.3) and starts an election after a timeout."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarmpy.manager.raft.types import NOBODY, Entry, Message, MessageKind, Read
 
 
 class Follower:
-    """What a member does while it follows somebody, or waits for somebody to follow."""
+    """The follower role, which a member also has while it knows no leader."""
 
     role: Final = Role.FOLLOWER
 
@@ -20,7 +20,7 @@ class Follower:
         self._member = member
 
     def tick(self) -> Move | None:
-        """Wait for the leader. An only voter has nobody to wait for and stands at once."""
+        """Advance the election timer, and start an election when it expires. A sole voter starts one immediately."""
         member = self._member
         member.elapsed += 1
         if member.is_timed_out:
@@ -53,12 +53,12 @@ class Follower:
             self._restore(message)
 
     def _append(self, message: Message) -> None:
-        """Append what fits behind a place where the logs agree; else say where they might (5.3)."""
+        """Append the entries if the logs match at the preceding index; otherwise reject them with a hint (5.3)."""
         member, log = self._member, self._member.log
         if not _are_in_order(message):
             member.ignore("entries out of order")
         elif message.index < member.commit:
-            # What is committed here is in every later leader's log: so much agrees for certain.
+            # Committed entries are in every later leader's log, so the logs match at least this far.
             member.answer(message, MessageKind.APPEND_RESPONSE, index=member.commit)
         elif not log.holds(message.index, message.log_term):
             self._refuse(message)
@@ -72,12 +72,12 @@ class Follower:
         if news:
             assert news[0].index > member.commit, "no place behind the commit index is asked about"
             log.replace_tail(news)
-        # What is behind `last` in this log may be of another leader: nothing is known of that.
+        # Entries after `last` may come from another leader, so they cannot be committed yet.
         member.commit_to(min(message.commit, last))
         member.answer(message, MessageKind.APPEND_RESPONSE, index=last)
 
     def _refuse(self, message: Message) -> None:
-        """Say where the logs may agree, so that the leader can skip a term at a time (5.3; thesis, 3.5)."""
+        """Reject an APPEND with a hint at where the logs may match, so the leader can skip terms (5.3; thesis, 3.5)."""
         member = self._member
         hint, hint_term = member.log.last_within(message.log_term, message.index)
         member.send(
@@ -97,12 +97,12 @@ class Follower:
         member = self._member
         if message.commit <= member.log.last_index:
             member.commit_to(message.commit)
-        else:  # this log lost what it acknowledged: it must not commit anything by hearsay
+        else:  # this log lost entries that it acknowledged, so it must not trust the commit index
             member.ignore("commits what this log does not hold")
         member.answer(message, MessageKind.HEARTBEAT_RESPONSE, context=message.context)
 
     def _restore(self, message: Message) -> None:
-        """Let a snapshot stand for log and state, unless the log can do without it (7)."""
+        """Replace the log and state with the leader's snapshot, unless the log already contains its index (7)."""
         member, mark = self._member, message.snapshot
         if mark is None or mark.term > message.term or (members := _members_at(mark)) is None:
             member.ignore("a snapshot that cannot be")
@@ -126,7 +126,7 @@ def _members_at(mark: SnapshotMark) -> Configuration | None:
 
 
 def _are_in_order(message: Message) -> bool:
-    """Return whether the entries follow each other and their message's place, in terms that can be."""
+    """Return whether the entries' indexes continue from the message's index and their terms are consistent."""
     index, term = message.index, message.log_term
     for entry in message.entries:
         index += 1

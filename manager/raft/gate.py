@@ -1,4 +1,4 @@
-"""What the streams that other members dialled may do with this member, on the main loop."""
+"""The main loop's bridge from inbound peer streams to the Raft thread."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from swarmpy.security.names import NodeName
 
 
 class Gate:
-    """A running member as the `servicer` sees it; a `transport.servicer.Member`.
+    """Implements `transport.servicer.Member` for a running Raft member.
 
     Args:
-        check: raises once the member has failed or is stopping.
-        fail: lets the member fail: its disk did.
-        order: does something on the Raft thread.
-        file_thread: where snapshots' files are written.
+        check: raises if the member has failed or is stopping.
+        fail: fails the member after a disk error.
+        order: runs a function on the Raft thread.
+        file_thread: the executor that writes snapshot files.
     """
 
     def __init__(
@@ -44,21 +44,21 @@ class Gate:
     ) -> None:
         self.metadata = metadata
         self.peers: Mapping[int, Peer] = {}
-        self._heard: dict[int, str] = {}  # where members said they are
+        self._heard: dict[int, str] = {}  # addresses that members advertised
         self._engine, self._node, self._files = engine, node, file_thread
         self._check, self._fail, self._order = check, fail, order
         self._receiving = asyncio.Lock()
-        self._until: asyncio.Timeout | None = None  # while something is received
+        self._until: asyncio.Timeout | None = None  # set while a snapshot is being received
 
     def admit(self, hello: pb.RaftHello, name: NodeName) -> None:
         """See `Member.admit`."""
         self._check()
         check_caller(hello, name, self.metadata, self.peers)
-        if hello.addr:  # now, so that whoever says hello while this one is answered is told of it
+        if hello.addr:  # record it now, so that a concurrent handshake already gets it
             self._heard[hello.member_id] = hello.addr
 
     def places(self) -> Mapping[int, str]:
-        """See `Member.places`. What a member says of itself is newer than what is said of it."""
+        """See `Member.places`. A member's advertised address takes precedence over the configured one."""
         return {member_id: self._heard.get(member_id, peer.addr) for member_id, peer in self.peers.items()}
 
     def opened(self, inbound: Inbound) -> None:
@@ -77,7 +77,7 @@ class Gate:
             self._engine.inbox.post(Wiring(lambda streams: streams.closed(inbound)))
 
     async def close(self) -> None:
-        """Give up what is being received, and wait until its file is let go of; `check` raises by now."""
+        """Abort any incoming snapshot and wait until its file is released. `check` must already be raising."""
         if self._until is not None and not self._until.expired():
             self._until.reschedule(0.0)
         async with self._receiving:
@@ -85,7 +85,7 @@ class Gate:
 
     @asynccontextmanager
     async def receiving(self, message: Message) -> AsyncIterator[files.Sink | None]:
-        """See `Member.receiving`. One at a time, for they are large."""
+        """See `Member.receiving`. Snapshots are large, so only one is received at a time."""
         self._check()
         mark = message.snapshot
         assert mark is not None, "a SNAPSHOT message names its snapshot"
@@ -101,7 +101,7 @@ class Gate:
 
     @asynccontextmanager
     async def _storing(self, mark: SnapshotMark) -> AsyncIterator[files.Sink]:
-        """Begin the file of a snapshot; until it is stored, `close` ends it."""
+        """Create the file of an incoming snapshot. `close` can abort it until it is stored."""
         try:
             async with (
                 asyncio.timeout(None) as self._until,
@@ -109,7 +109,7 @@ class Gate:
             ):
                 yield sink
         except BaseException as error:
-            if not self._engine.is_closed:  # it may have been finished all the same
+            if not self._engine.is_closed:  # the file may have been finished despite the error
                 self._engine.inbox.post(Ask(lambda node: node.snapshot_given_up(mark)))
             if isinstance(error, LogFailedError):
                 self._fail(error)

@@ -1,4 +1,4 @@
-"""A leader: takes proposals, counts what is stored (Raft paper, 5.3 and 5.4.2), and proves that it leads."""
+"""The leader role: accepts proposals, advances the commit index (Raft paper, 5.3 and 5.4.2) and serves read indexes."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from swarmpy.manager.raft.types import (
 
 
 class Leader:
-    """What a member does while it leads; one object is one leadership, and begins with its NOOP.
+    """The leader role for one term. Creating it appends the term's NOOP entry.
 
     Attributes:
-        noop_index: its first entry; once that is committed, so is all that earlier terms left.
-        transferee: who is to lead next, while that is under way; else 0.
+        noop_index: the index of that entry. Committing it also commits all entries of earlier terms.
+        transferee: the target of the leadership transfer in progress, or 0.
     """
 
     role: Final = Role.LEADER
@@ -40,7 +40,7 @@ class Leader:
         self._ticks = self._transfer_ticks = 0
         self.transferee = NOBODY
         self.noop_index = self._append(EntryKind.NOOP, b"")
-        # Until it has applied all that it found, it does not know of every change of the members.
+        # The inherited log may hold unapplied membership changes, so allow no new one until it is applied.
         self._conf_index = self.noop_index
 
     @property
@@ -85,7 +85,7 @@ class Leader:
             self._member.ignore(f"{message.kind.name} to a leader")
         return None
 
-    # What is asked of it
+    # Requests
 
     def propose(self, data: bytes) -> int:
         """See `RaftCore.propose`."""
@@ -118,7 +118,7 @@ class Leader:
         return self._conf_index
 
     def ask_read(self, context: bytes) -> None:
-        """Let a read of this member's own wait for the next round."""
+        """Queue a local read for the next heartbeat round."""
         if not self._reads.ask(self._member.id, context):
             raise SwarmError(Code.UNAVAILABLE, "too many reads wait for their turn: try again in a moment")
 
@@ -136,10 +136,10 @@ class Leader:
         else:
             self._replication.poke(to)
 
-    # What becomes of it
+    # Output and feedback
 
     def send_due(self) -> None:
-        """Send what is due, a round of heartbeats for the reads that wait included."""
+        """Send all pending messages, including a heartbeat round for queued reads."""
         if self._reads.has_questions and self._knows_commit:
             self._reads.begin(self._member.commit)
             self._replication.send_heartbeats(self._reads.context)
@@ -147,18 +147,18 @@ class Leader:
         self._replication.send_due()
 
     def stored(self) -> None:
-        """Learn that more of the own log is stored."""
+        """Advance the commit index, if possible, after more of the local log was persisted."""
         self._maybe_commit()
 
     def applied(self, entries: tuple[Entry, ...]) -> None:
-        """Learn that `entries` were committed and applied, up to `Member.applied`."""
-        # Entries of earlier terms were never counted, so this is a floor, as in etcd.
+        """Record that `entries` were committed and applied, up to `Member.applied`."""
+        # Entries of earlier terms were never counted, so clamp at 0, as etcd does.
         freed = sum(len(e.data) for e in entries if e.kind is EntryKind.NORMAL)
         self._uncommitted_bytes = max(0, self._uncommitted_bytes - freed)
         self._leave_joint()
 
     def members_changed(self) -> Move | None:
-        """Go by the new configuration; whoever is not to vote in it cannot lead (thesis, 4.2.2)."""
+        """Adopt the new configuration, and step down if this member is no longer a voter (thesis, 4.2.2)."""
         member = self._member
         if not member.is_voter:
             return Move.STEP_DOWN
@@ -179,11 +179,11 @@ class Leader:
 
     @property
     def _knows_commit(self) -> bool:
-        """Whether it knows all that was committed before it led: only then may anybody read at its commit index."""
+        """Whether this term's NOOP is committed. Only then is the commit index safe to use for reads."""
         return self._member.commit >= self.noop_index
 
     def _leave_joint(self) -> None:
-        """Propose the end of a joint configuration that is to be left by itself (Raft paper, 6)."""
+        """Propose leaving the joint configuration if it has `auto_leave` set (Raft paper, 6)."""
         member = self._member
         if member.configuration.auto_leave and member.applied >= self._conf_index and self.transferee == NOBODY:
             self.propose_conf_change(ConfChange())
@@ -205,7 +205,7 @@ class Leader:
             self._tell_to_stand(self.transferee)
 
     def _maybe_commit(self) -> None:
-        """Commit what a majority has stored, but never by counting an entry of an earlier term (5.4.2)."""
+        """Commit the highest index that a majority has stored, if that entry is from the current term (5.4.2)."""
         member = self._member
         index = member.configuration.voters.committed_index(self._replication.stored)
         if index > member.commit and member.log.term(index) == member.term:

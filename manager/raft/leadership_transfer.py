@@ -1,4 +1,4 @@
-"""Callers that wait for this member to hand over the lead."""
+"""Tracking of the callers that wait for a leadership transfer."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ class _Asked(NamedTuple):
 
 
 class LeadershipTransfer:
-    """The hand-overs that were asked for.
+    """The pending leadership transfer requests.
 
     Args:
-        patience_ticks: how long one may take; the core gives it up by then.
+        patience_ticks: the timeout of a request; the core has aborted the transfer by then.
     """
 
     def __init__(self, patience_ticks: int) -> None:
@@ -32,16 +32,16 @@ class LeadershipTransfer:
 
     @property
     def is_asked(self) -> bool:
-        """Whether anybody waits."""
+        """Whether any request is pending."""
         return bool(self._asked)
 
     def stepped_down(self) -> list[Settled]:
-        """Settle all: this member does not lead any more."""
+        """Complete all requests, because this member is no longer the leader."""
         asked, self._asked = self._asked, []
         return [(one.waiter, None) for one in asked]
 
     def tick(self) -> Iterator[Settled]:
-        """Let a tick pass, and give up what took too long."""
+        """Advance one tick and fail the requests that have timed out."""
         self._ticks += 1
         while self._asked and self._asked[0].until_tick < self._ticks:
             waiter, to, _ = self._asked.pop(0)
@@ -50,10 +50,10 @@ class LeadershipTransfer:
 
 
 def successor(peers: Iterable[PeerStatus], leader_id: int) -> int:
-    """Return who can take the lead over from `leader_id` soonest: the voter that has most of the log.
+    """Return the best target for a leadership transfer: the active voter with the most up-to-date log.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, no other voter answers.
+        SwarmError: FAILED_PRECONDITION if no other voter is active.
     """
     able = [peer for peer in peers if peer.active and not peer.is_learner and peer.member_id != leader_id]
     if not able:

@@ -1,7 +1,7 @@
-"""What a member is in every role: its place in time and log, the members it knows, and what it has to say.
+"""The Raft state that all roles share: term, vote, log, membership and outgoing messages.
 
-The roles (`follower`, `candidate`, `leader`) read and change it. They never change places themselves: what they find
-out is a `Move`, which the core carries out.
+The roles (`follower`, `candidate`, `leader`) read and modify it. They never switch roles themselves; they return a
+`Move`, which the core performs.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ from swarmpy.manager.raft.types import (
 
 
 class Move(enum.Enum):
-    """What a role asks the core for: to become something else."""
+    """A role transition that a role requests from the core."""
 
-    STAND = "stand"  # the time-out passed
-    STAND_FORCED = "stand forced"  # the leader asked for it: no pre-vote, and leases do not hold it back
+    STAND = "stand"  # the election timeout expired
+    STAND_FORCED = "stand forced"  # leadership transfer: skip the pre-vote and ignore leases
     WON = "won"  # a majority granted its (pre-)vote
-    LOST = "lost"  # a majority refused it
-    STEP_DOWN = "step down"  # this leader should not, or cannot, lead any more
+    LOST = "lost"  # a majority rejected it
+    STEP_DOWN = "step down"  # the leader lost its quorum or is no longer a voter
 
 
 class Member:
-    """One member's state that outlives its roles.
+    """A member's Raft state, which is kept across role changes.
 
     Attributes:
-        applied: the last entry handed out to be applied, with its change of the members carried out.
-        elapsed: ticks since a leader was heard of, a vote was given or an election began.
-        outbox: messages to be sent, in order.
-        reads: answers to questions for an index to read at.
-        restored: a leader's snapshot that stands for log and state from now on, until it was handed out.
-        snapshot: the newest snapshot that is stored here.
-        ignored: how many messages were not taken, by reason.
+        applied: the index of the last entry delivered for applying; membership changes up to it are in effect.
+        elapsed: ticks since the last leader contact, granted vote or election start.
+        outbox: messages to send, in order.
+        reads: results of read index requests.
+        restored: a snapshot from the leader that replaces the log and state, until its `Ready` is processed.
+        snapshot: the latest stored snapshot.
+        ignored: counts of ignored messages by reason.
     """
 
     def __init__(
@@ -80,17 +80,17 @@ class Member:
 
     @property
     def is_voter(self) -> bool:
-        """Whether it votes in either half of the configuration; only then may it stand and lead."""
+        """Whether it is an incoming or outgoing voter. Only voters may campaign and lead."""
         return self.id in self.configuration.voters.ids
 
     @property
     def is_only_voter(self) -> bool:
-        """Whether its own vote is all there is to win."""
+        """Whether its own vote is enough to win an election."""
         return self.configuration.voters.vote_result({self.id: True}) is VoteResult.WON and self.is_voter
 
     @property
     def may_stand(self) -> bool:
-        """Whether it knows who votes: no change of the members is committed that is not applied here yet."""
+        """Whether it may campaign: it is a voter, with no snapshot or committed membership change left to apply."""
         if not self.is_voter or self.restored is not None:
             return False
         unapplied = self.log.between(self.applied + 1, self.commit)
@@ -98,7 +98,7 @@ class Member:
 
     @property
     def has_lease(self) -> bool:
-        """Whether a leader was heard of so lately that nobody else should be voted for (6; thesis, 4.2.3)."""
+        """Whether the leader was heard from so recently that vote requests must be ignored (6; thesis, 4.2.3)."""
         heard = self.leader_id != NOBODY and self.elapsed < self.config.election_ticks
         return self.config.check_quorum and heard
 
@@ -107,22 +107,22 @@ class Member:
         return self.elapsed >= self._patience_ticks
 
     def restart_timer(self) -> None:
-        """Begin to wait anew, for another random time, so that votes are rarely split (5.2)."""
+        """Reset the election timer with a new random timeout, which makes split votes rare (5.2)."""
         self.elapsed = 0
         self._patience_ticks = self._rng.randrange(self.config.election_ticks, 2 * self.config.election_ticks)
 
     @property
     def hard_state(self) -> HardState:
-        """What is to be stored of it, as it is now."""
+        """The current term, vote and commit index."""
         return HardState(self.term, self.vote, self.commit)
 
     def enter_term(self, term: int) -> None:
-        """Go to a term, if it is another one, in which no vote is given yet."""
+        """Move to `term`, clearing the vote if the term changes."""
         if term != self.term:
             self.term, self.vote = term, NOBODY
 
     def commit_to(self, index: int) -> None:
-        """Learn that everything up to `index`, which this log holds, is committed."""
+        """Raise the commit index to `index`, which must be in the local log."""
         assert index <= self.log.last_index, (
             f"entry {index} is said to be committed, the last one is {self.log.last_index}"
         )
@@ -132,9 +132,9 @@ class Member:
         self.outbox.append(message)
 
     def answer(self, message: Message, kind: MessageKind, *, index: int = 0, context: bytes = b"") -> None:
-        """Answer `message` in this member's own term."""
+        """Queue a response to `message` with this member's term."""
         self.send(Message(kind, self.id, message.sender, self.term, index=index, context=context))
 
     def ignore(self, why: str) -> None:
-        """Count a message that is not taken."""
+        """Count an ignored message under the reason `why`."""
         self.ignored[why] += 1

@@ -1,10 +1,11 @@
-"""One member: core and storage in their order, synchronous, without threads or clock; the simulator's unit too.
+"""`RaftNode`, which combines the core and the storage. It has no threads or clock, so the simulator can run it too.
 
-Whatever is done to a node only changes the core; `run()`, or `prepare()` and `carry_out()` in turn, then carry out
-what the core has ready. Waiters are settled through `Outlet.deliver`, behind what has to be applied first.
+Inputs only change the core. `run()`, or `prepare()` and `carry_out()` in turn, then process the core's `Ready`. Waiters
+are resolved through `Outlet.deliver`, after the entries that must be applied first.
 
-The commit index alone is not worth a sync. It goes into the next frame, or into one of its own once the log has
-been idle for a tick; that frame also stands behind the last acknowledged one and so proves it whole.
+A new commit index alone does not justify an fsync. It is written with the next frame, or in its own frame once the log
+has been idle for a tick. That frame also follows the last acknowledged one, so damage to that one is not mistaken for a
+torn write.
 """
 
 from __future__ import annotations
@@ -48,10 +49,10 @@ __all__ = ["NodeConfig", "RaftNode"]
 
 
 class RaftNode:
-    """A member with its directory open; not safe for several threads.
+    """A Raft member with its open storage. Not thread-safe.
 
-    Methods that take a waiter never raise a SwarmError for it: it is settled, now or later, through the outlet.
-    Every method may raise LogFailedError: the log cannot be trusted any more, and `close` is all that is left.
+    Methods that take a waiter report a SwarmError through the outlet instead of raising it. Any method may raise
+    `LogFailedError`, after which only `close` may be called.
     """
 
     def __init__(self, core: RaftCore, storage: Storage, config: NodeConfig, *, rng: random.Random) -> None:
@@ -77,9 +78,9 @@ class RaftNode:
         rng: random.Random,
         sealer: Sealer | None = None,
     ) -> RaftNode:
-        """Open what `storage.create` began; raises what `Storage.open` raises.
+        """Open a log made by `storage.create`. Raises the same errors as `Storage.open`.
 
-        The state machine is to be restored from `snapshot_reader()` before `start()`.
+        Restore the state machine from `snapshot_reader()` before calling `start()`.
         """
         storage, state = Storage.open(disk, directory, metadata, segment_bytes=config.segment_bytes, sealer=sealer)
         mark = state.mark
@@ -91,7 +92,7 @@ class RaftNode:
             raise
         return cls(core, storage, config, rng=rng)
 
-    # What it is
+    # State
 
     @property
     def member_id(self) -> int:
@@ -103,7 +104,7 @@ class RaftNode:
 
     @property
     def leader_id(self) -> int:
-        """Who leads, as far as this member knows; 0 for nobody."""
+        """The id of the known leader, or 0 if there is none."""
         return self._core.leader_id
 
     @property
@@ -112,16 +113,18 @@ class RaftNode:
 
     @property
     def is_behind(self) -> bool:
-        """Whether something waits for `applied`."""
+        """Whether the apply backlog is full, so that progress waits for `applied`."""
         return self._backlog.is_full
 
     @property
     def applied_index(self) -> int:
-        """The last entry that the state machine's side has told of."""
+        """The last index that the state machine has reported as applied."""
         return self._backlog.applied_index
 
     def rank(self, lost_id: int) -> int | None:
-        """Return this member's place among the voters without `lost_id`, by id, from 0; None if it is no voter."""
+        """Return this member's position among the voters sorted by id, excluding `lost_id`. None if
+        it is not a voter.
+        """
         conf = self._core.conf
         voters = sorted({*conf.voters, *conf.voters_outgoing} - {lost_id})
         return voters.index(self.member_id) if self.member_id in voters else None
@@ -145,19 +148,19 @@ class RaftNode:
             peers=core.peers(),
         )
 
-    # What happens to it
+    # Events
 
     def start(self, outlet: Outlet) -> None:
-        """Begin; from now on all goes through `outlet`. An only voter stands at once, if the disk has room for it."""
+        """Start the node, sending all output to `outlet`. A sole voter campaigns immediately if there is disk space."""
         self._outlet = outlet
         if self._core.conf == ConfState(voters=(self.member_id,)) and self._room.for_control():
             self._core.campaign()
 
     def tick(self) -> None:
-        """Let a tick pass: time for the core, and for the log what is best done while idle.
+        """Advance the core by one tick and do idle-time log maintenance.
 
-        A member that could not store its vote must not stand, so time passes for it only when there is space; and
-        one that could not store its successor's term hands the lead to whoever can.
+        Without disk space the core does not tick, because a member that cannot persist its vote must not campaign. A
+        leader without space steps down, unless it is the only voter.
         """
         if self._room.for_control() or (self._is_only_voter and self.leads):
             self._core.tick()
@@ -172,7 +175,7 @@ class RaftNode:
         self._storage.prepare_next()
 
     def step(self, messages: Iterable[Message]) -> None:
-        """Take messages of other members, as far as there is room for what they bring; the rest is dropped."""
+        """Process messages from other members. Those that exceed the disk space or the apply backlog are dropped."""
         for message in messages:
             if message.kind is MessageKind.SNAPSHOT or (message.entries and self._backlog.is_full):
                 continue
@@ -180,10 +183,10 @@ class RaftNode:
                 self._core.step(message)
 
     def snapshot_received(self, message: Message, *, stored: bool = True) -> None:
-        """Take a SNAPSHOT message whose file was stored by `snapshot_receiver`; it is removed if nobody wants it.
+        """Process a SNAPSHOT message whose file was stored by `snapshot_receiver`. An unneeded file is removed.
 
         Args:
-            stored: False for one that lies within what is committed here: there is no need of the file then.
+            stored: False if the file was skipped because its index is already committed here.
         """
         assert message.snapshot is not None, "a SNAPSHOT message names its snapshot"
         assert stored or message.snapshot.index <= self._core.commit_index, "the file is needed"
@@ -193,36 +196,36 @@ class RaftNode:
             self._core.step(message)
 
     def snapshot_given_up(self, mark: SnapshotMark) -> None:
-        """Remove what `snapshot_receiver` may have finished of a snapshot that `snapshot_received` will not hear of."""
+        """Remove any file left by an aborted snapshot transfer, for which `snapshot_received` will not be called."""
         self._snapshots.forget(mark)
 
     def snapshot_sent(self, to: int, *, ok: bool) -> None:
-        """Learn what came of `Outlet.send_snapshot`."""
+        """Report the result of `Outlet.send_snapshot`."""
         self._core.report_snapshot(to, ok)
 
     def unreachable(self, member_id: int) -> None:
-        """Learn that messages to a member were lost."""
+        """Report that messages to a member were lost."""
         self._core.report_unreachable(member_id)
 
     def leader_lost(self) -> None:
-        """Learn that the connection to the leader ended: others may be voted for at once, and `campaign` helps."""
+        """Report that the leader's connection closed, which allows voting and `campaign` immediately."""
         self._core.leader_lost()
 
     def campaign(self) -> None:
-        """Stand for leader (by a pre-vote first) unless somebody leads."""
+        """Start an election, beginning with a pre-vote, unless there is a leader."""
         if self._core.leader_id == NOBODY and self._room.for_control():
             self._core.campaign()
 
     def resign(self) -> None:
-        """Step down, if this member leads and others could."""
+        """Step down if this member is the leader and not the only voter."""
         if self.leads and not self._is_only_voter:
             self._core.resign()
 
     def applied(self, index: int) -> None:
-        """Learn that the state machine's side has applied everything up to `index`."""
+        """Record that the state machine has applied all entries up to `index`."""
         self._backlog.applied(index)
 
-    # What is asked of it
+    # Requests
 
     def propose(self, batch: Sequence[tuple[bytes, Waiter]]) -> None:
         """Append each proposal; its waiter gets its Commit once it is committed and delivered."""
@@ -243,7 +246,7 @@ class RaftNode:
         self._settle(*refused)
 
     def change_members(self, change: ConfChange, waiter: Waiter) -> None:
-        """Change the members; `waiter` gets the ConfState once the change, its joint stage included, is over."""
+        """Propose a membership change. `waiter` gets the `ConfState` once it is complete, including any joint stage."""
         refusal = self._room.let_in(1, len(confchange.encode(change)))
         try:
             if refusal is not None and self.leader_id in (NOBODY, self.member_id):
@@ -253,11 +256,13 @@ class RaftNode:
             self._settle((waiter, error))
 
     def read(self, waiter: Waiter) -> None:
-        """Settle `waiter` with None once all that was acknowledged before this call is delivered here."""
+        """Resolve `waiter` with None once all writes acknowledged before this call have been delivered locally."""
         self._waiting.reads.add(waiter)
 
     def transfer(self, to: int, waiter: Waiter) -> None:
-        """Hand the lead to member `to`, or 0 for whoever has most; `waiter` gets None once this one does not lead."""
+        """Transfer leadership to `to` (0: the most up-to-date voter). `waiter` gets None once this
+        member steps down.
+        """
         try:
             to = to or (successor(self._core.peers(), self.member_id) if self.leads else NOBODY)
             self._core.transfer(to)
@@ -266,17 +271,17 @@ class RaftNode:
         else:
             self._waiting.handover.add(to, waiter)
 
-    # Carrying out
+    # Processing of `Ready`
 
     def run(self) -> None:
-        """Carry out all that the core has ready."""
+        """Process `Ready`s until the core has none left."""
         while self.prepare():
             self.carry_out()
 
     def prepare(self) -> bool:
-        """Take what is ready, and send what need not wait for the disk; `carry_out()` comes next if it says so.
+        """Take the next `Ready` and send the messages that need not wait for the disk. Return whether there was one.
 
-        Between the two, anything may be done to the node; it waits for the next turn.
+        If so, call `carry_out()` next. Other input may be passed in between; it goes into a later `Ready`.
         """
         assert self._ready is None, "carry_out() comes before the next prepare()"
         self._waiting.reads.ask(self._core.read_index)
@@ -295,7 +300,7 @@ class RaftNode:
         return self._ready is not None and self._ready.must_sync
 
     def carry_out(self) -> None:
-        """Store, sync, send, deliver what `prepare()` took."""
+        """Process the `Ready` from `prepare()`: store, fsync, send, then deliver."""
         ready = self._ready
         assert ready is not None, "prepare() comes first"
         self._hard = ready.hard_state or self._hard
@@ -306,7 +311,7 @@ class RaftNode:
             self._delivered = ready.snapshot.index
             settled += self._waiting.restored(ready.snapshot.index)
         if ready.entries or (ready.must_sync and self._storage.hard_state != self._hard):
-            # A snapshot's mark comes with the hard state: room was made for no third frame.
+            # Installing a snapshot already stores the hard state; no space is reserved for a third frame.
             self._storage.append(ready.entries, self._hard)
             self._wrote_since_tick = True
             settled += self._waiting.stored(ready.entries)
@@ -332,7 +337,7 @@ class RaftNode:
             self._outlet.deliver(Delivery(ready.committed, None, tuple(settled), ready.leadership))
 
     def _committed(self, entries: Sequence[Entry]) -> Iterator[Settled]:
-        """Learn that these entries are handed out, and settle those who wait for them."""
+        """Apply the membership changes among committed entries, and yield the results for their waiters."""
         for entry in entries:
             if entry.kind is EntryKind.CONF_CHANGE:
                 conf = self._core.apply_conf_change(confchange.decode(entry.data))
@@ -351,7 +356,7 @@ class RaftNode:
         self._outlet.send([m for m in messages if m.kind is not MessageKind.SNAPSHOT])
 
     def _settle(self, *settled: Settled) -> None:
-        """Tell outcomes that wait for nothing to be applied."""
+        """Deliver results that do not depend on any entry being applied."""
         if settled:
             self._outlet.deliver(Delivery(settled=settled))
 
@@ -363,30 +368,32 @@ class RaftNode:
     # Snapshots
 
     def mark_at(self, index: int) -> SnapshotMark:
-        """Return the mark of a snapshot of the state after entry `index`.
+        """Return the mark for a snapshot of the state after entry `index`.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, nothing new is applied there.
+            SwarmError: FAILED_PRECONDITION if `index` is not applied or not newer than the last snapshot.
         """
         return self._snapshots.mark_at(index, applied=self.applied_index)
 
     def snapshot_writer(self, mark: SnapshotMark) -> SnapshotWriter:
-        """Begin a snapshot's file; this and the writer may be used on another thread, one at a time."""
+        """Return a writer for a local snapshot. This method and the writer may be used on another thread, one at a
+        time.
+        """
         return self._snapshots.writer(mark)
 
     def snapshot_receiver(self, mark: SnapshotMark) -> SnapshotWriter:
-        """Begin the file of a snapshot that a leader sends; for another thread, too."""
+        """Return a writer for a snapshot from the leader. It may be used on another thread."""
         return self._snapshots.receiver(mark)
 
     def snapshot_reader(self) -> SnapshotReader | None:
-        """Open the newest snapshot, which stays readable when a newer one comes; None if there is none."""
+        """Open the latest snapshot, or return None if there is none. It stays readable even if it is replaced."""
         return self._snapshots.reader()
 
     def adopt_snapshot(self, mark: SnapshotMark) -> None:
-        """Let a finished snapshot count and forget the entries it makes needless.
+        """Make a finished snapshot current and compact the log.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, a leader's snapshot came meanwhile, which is newer.
+            SwarmError: FAILED_PRECONDITION if a newer snapshot arrived from the leader in the meantime.
         """
         self._snapshots.adopt(mark, self._hard)
 
@@ -394,6 +401,6 @@ class RaftNode:
         self._storage.close()
 
     def seal(self) -> None:
-        """Store the commit index by itself, if it is not stored; a full disk is no reason to fail."""
+        """Persist the commit index in its own frame if it has changed. This is skipped when the disk is full."""
         if self._hard != self._storage.hard_state and self._room.for_control():
             self._storage.append((), self._hard)

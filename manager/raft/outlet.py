@@ -1,4 +1,4 @@
-"""Where a member's work goes: messages to other members, and what is committed to the state machine's side."""
+"""The output interface of a `RaftNode`: messages to peers and deliveries to the state machine."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from typing import Protocol, TypeAlias
 
 from swarmpy.manager.raft.types import Entry, Leadership, Message, SnapshotMark
 
-Waiter: TypeAlias = object  # whoever waits for an outcome; the node carries it and never looks into it
+Waiter: TypeAlias = object  # an opaque token for a caller that awaits a result
 Settled: TypeAlias = tuple[Waiter, object]
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """What the state machine's side does next, in this order; then it calls `RaftNode.applied()` once.
+    """Work for the state machine, to be done in this order and followed by one call of `RaftNode.applied()`.
 
     Args:
-        restore: the newest stored snapshot replaces all state; if so, `entries` is empty.
-        entries: committed entries of every kind, in order, without holes behind what was delivered before.
-        settled: each waiter with its outcome: a proposal's `Commit`, a change's `ConfState`, None for reads and
-            transfers, or the `SwarmError` that it failed with.
-        leadership: who leads now, if that changed.
+        restore: replace all state with the latest stored snapshot; `entries` is then empty.
+        entries: committed entries of every kind, in order and contiguous with earlier deliveries.
+        settled: waiters with their results: a `Commit` for a proposal, a `ConfState` for a membership change, None for
+            a read or transfer, or a `SwarmError`.
+        leadership: the new leadership, if it changed.
     """
 
     entries: tuple[Entry, ...] = ()
@@ -31,24 +31,26 @@ class Delivery:
 
     @property
     def last_index(self) -> int:
-        """What is applied once this was taken; 0 if it brings nothing to apply."""
+        """The applied index after this delivery, or 0 if it has nothing to apply."""
         if self.entries:
             return self.entries[-1].index
         return self.restore.index if self.restore is not None else 0
 
 
 class Outlet(Protocol):
-    """What a `RaftNode` is given to act through. Nothing here may block, or call back into the node at once."""
+    """The receiver of a `RaftNode`'s output. Its methods must not block or feed input back to the
+    node synchronously.
+    """
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send to other members. May lose any; those of one call to one member keep their order."""
+        """Send messages to other members. Any may be lost, but those of one call to one member stay in order."""
 
     def send_snapshot(self, message: Message) -> None:
-        """Stream the newest stored snapshot (`message.snapshot`) to `message.to`, then deliver `message` there.
+        """Stream the latest snapshot (`message.snapshot`) to `message.to`, then deliver `message` there.
 
-        It is open by `RaftNode.snapshot_reader()` at this moment, and may be replaced later. Whatever comes of it is
-        told by `RaftNode.snapshot_sent()`, once.
+        Open it with `RaftNode.snapshot_reader()` during this call, because it may be replaced later. Report the result
+        exactly once with `RaftNode.snapshot_sent()`.
         """
 
     def deliver(self, delivery: Delivery) -> None:
-        """Give the state machine's side something to do, behind all that it was given before."""
+        """Queue work for the state machine, after all earlier deliveries."""

@@ -1,4 +1,4 @@
-"""What is to be done next, in an order that keeps every promise: what was said of it before, and what is under way."""
+"""Construction of the core's `Ready` batches, in the order that Raft's durability guarantees require."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from swarmpy.manager.raft.leader import Leader
 from swarmpy.manager.raft.member import Member
 from swarmpy.manager.raft.types import NOBODY, Entry, HardState, Leadership, Message, MessageKind, Ready
 
-# What a leader sends before its own disk has it: none of it promises anything in the sender's name.
+# Messages that a leader may send before its own fsync, because they promise nothing about its stored state.
 _AHEAD: Final = frozenset(
     {
         MessageKind.APPEND,
@@ -21,10 +21,10 @@ _AHEAD: Final = frozenset(
 
 
 class Output:
-    """Makes a member's `Ready`s, one at a time. `leader` is the member's role if it leads, here and below.
+    """Builds a member's `Ready`s, one at a time. Methods take `leader`, the `Leader` role or None.
 
     Args:
-        stored: the hard state that is stored.
+        stored: the persisted hard state.
     """
 
     def __init__(self, member: Member, stored: HardState) -> None:
@@ -35,7 +35,7 @@ class Output:
 
     @property
     def is_overtaken(self) -> bool:
-        """Whether a snapshot came after the `Ready` under way, and stands for all that this one hands out."""
+        """Whether a snapshot arrived after the current `Ready` was built, superseding its committed entries."""
         restored = self._member.restored
         return restored is not None and (self._ready is None or restored is not self._ready.snapshot)
 
@@ -92,7 +92,7 @@ class Output:
                 leader.stored()
 
     def _has_news(self, leader: Leader | None, *, hand_out: bool) -> bool:
-        """Return whether there is anything to do, once a leader has said all that it has to say."""
+        """Return whether there is work for a `Ready`, not counting messages that a leader has yet to generate."""
         member = self._member
         return (
             bool(member.outbox or member.reads)
@@ -104,21 +104,23 @@ class Output:
         )
 
     def _committed(self) -> tuple[Entry, ...]:
-        """Return what is to be applied: all of it is stored, or will be by the `Ready` that hands it out."""
+        """Return the next entries to apply. They are already persisted, or will be by the same `Ready`."""
         member, config = self._member, self._member.config
         return member.log.between(
             member.applied + 1, member.commit, max_entries=config.apply_entries, max_bytes=config.apply_bytes
         )
 
     def _sent(self, is_promised: bool) -> tuple[tuple[Message, ...], tuple[Message, ...]]:
-        """Return the messages that may go ahead of the disk, where term and vote are, and those that may not."""
+        """Split the outbox into messages sent before and after the fsync. All wait if the term or
+        vote is unpersisted.
+        """
         sent, self._member.outbox = self._member.outbox, []
         if not is_promised:
             return (), tuple(sent)
         return tuple(m for m in sent if m.kind in _AHEAD), tuple(m for m in sent if m.kind not in _AHEAD)
 
     def _leadership(self, leader: Leader | None, applied: int) -> tuple[bool, int, int]:
-        """Return whether this member leads, who does, and in which term, as it is to be told."""
+        """Return the (is_leader, leader_id, term) to report. A new leader is reported only once its NOOP is applied."""
         member = self._member
         if leader is not None:
             knows_all = applied >= leader.noop_index

@@ -1,4 +1,4 @@
-"""Who on the main loop waits for the Raft thread: counted, bounded, and all told when it ends."""
+"""Tracking of the main loop's requests to the Raft thread, with limits on their number and size."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ Future: TypeAlias = "asyncio.Future[Any]"
 
 
 class Pending:
-    """The waiters of one loop, each with the bytes that it has under way.
+    """The futures of in-flight requests to the Raft thread, each with its size in bytes.
 
     Args:
-        most: proposals under way at once.
-        most_bytes: their data together; one is always let in.
+        most: the max number of requests in flight.
+        most_bytes: their max total size; one request is always accepted.
     """
 
     def __init__(self, *, most: int, most_bytes: int) -> None:
@@ -26,10 +26,10 @@ class Pending:
         self._size_bytes = 0
 
     def check(self, size_bytes: int) -> None:
-        """Refuse what would be too much at once.
+        """Check that a proposal of this size is within the limits.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, which passes.
+            SwarmError: RESOURCE_EXHAUSTED, which is retryable.
         """
         if len(self._sizes) >= self._most or (self._sizes and self._size_bytes + size_bytes > self._most_bytes):
             raise SwarmError(
@@ -40,20 +40,20 @@ class Pending:
             )
 
     def new(self, size_bytes: int = 0) -> Future:
-        """Return a waiter that `settle` ends, sooner or later."""
+        """Register and return a future, to be resolved by `settle`."""
         waiter: Future = asyncio.get_running_loop().create_future()
         self._sizes[waiter] = size_bytes
         self._size_bytes += size_bytes
         return waiter
 
     def settle(self, waiter: Waiter, value: object) -> None:
-        """End a waiter of ours with a value, or a SwarmError; it may have been given up already."""
+        """Resolve a future with a value or a SwarmError. It may already have been cancelled."""
         assert isinstance(waiter, asyncio.Future), "every waiter is made by new()"
         self._size_bytes -= self._sizes.pop(waiter, 0)
         _settle(waiter, value)
 
     def fail_all(self, error: SwarmError) -> None:
-        """End all waiters with `error`."""
+        """Fail all futures with `error`."""
         sizes, self._sizes, self._size_bytes = self._sizes, {}, 0
         for waiter in sizes:
             assert isinstance(waiter, asyncio.Future), "every waiter is made by new()"
@@ -61,10 +61,10 @@ class Pending:
 
 
 class Barriers:
-    """Waits of one kind that share rounds: the first begins one, those that come meanwhile share the next.
+    """Batches barrier waits into rounds: the first caller starts one, and those that arrive during it share the next.
 
     Args:
-        ask: begins a round, and returns what it ends with.
+        ask: starts a round and returns a future for its result.
     """
 
     def __init__(self, ask: Callable[[], Future]) -> None:
@@ -73,7 +73,7 @@ class Barriers:
         self._next: list[Future] = []
 
     async def wait(self) -> None:
-        """Wait for a round that begins after this call; raises what `ask` raises, and what the round ends with."""
+        """Wait for a round that starts after this call. Raises the error of `ask` or of the round."""
         waiter: Future = asyncio.get_running_loop().create_future()
         self._next.append(waiter)
         if not self._asked:

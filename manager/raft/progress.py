@@ -1,7 +1,7 @@
-"""What a leader knows of one other member's log, and what it may send there (a member is probed before it is fed).
+"""The leader's replication progress and flow control for each follower.
 
-PROBE sends one message and waits, until it is known where the logs agree. REPLICATE takes for granted that what was
-sent arrives, and sends on, within bounds. SNAPSHOT sends nothing until the snapshot's fate is told.
+In PROBE, the leader sends one message at a time until it finds where the logs match. In REPLICATE, it pipelines
+messages up to the in-flight limits. In SNAPSHOT, it sends nothing until the transfer's result is reported.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from swarmpy.manager.raft.types import PeerState, PeerStatus
 
 
 class Inflights:
-    """Unanswered APPENDs with entries: how many, and how much, oldest first.
+    """The window of unacknowledged APPENDs with entries, oldest first.
 
     Args:
-        max_messages: so many at most.
-        max_bytes: no more are begun once their entries come to this.
+        max_messages: the max number of messages.
+        max_bytes: no more messages are sent once their entries reach this size.
     """
 
     def __init__(self, max_messages: int, max_bytes: int) -> None:
@@ -34,12 +34,12 @@ class Inflights:
         return len(self._sent) >= self._max_messages or self._bytes >= self._max_bytes
 
     def add(self, last_index: int, size_bytes: int) -> None:
-        """Note an APPEND that ends with entry `last_index`."""
+        """Record an APPEND that ends with entry `last_index`."""
         self._sent.append((last_index, size_bytes))
         self._bytes += size_bytes
 
     def free(self, index: int) -> None:
-        """Note that all up to `index` was stored."""
+        """Release the messages acknowledged up to `index`."""
         while self._sent and self._sent[0][0] <= index:
             self._bytes -= self._sent.popleft()[1]
 
@@ -49,16 +49,16 @@ class Inflights:
 
 
 class Progress:
-    """One member as its leader sees it.
+    """The leader's replication state for one follower.
 
     Attributes:
-        match: the last entry it is known to have stored as the leader has it.
-        next: the first entry to send; `match < next`.
-        is_paused: a probe was sent and not answered, and no heartbeat since.
-        is_poked: it is to be sent an APPEND even without entries, so that it says where it is.
-        sent_commit: the highest commit index it was told.
-        pending_snapshot: the index of the snapshot on its way.
-        silent_ticks: since it was heard of.
+        match: the highest index known to be replicated on the follower.
+        next: the next index to send; `match < next`.
+        is_paused: a probe is unanswered, and no heartbeat response has arrived since.
+        is_poked: send an APPEND even without entries, to learn the follower's position.
+        sent_commit: the highest commit index sent.
+        pending_snapshot: the index of the snapshot being sent.
+        silent_ticks: ticks since the last response.
     """
 
     def __init__(self, next_index: int, inflights: Inflights) -> None:
@@ -76,11 +76,11 @@ class Progress:
         return self.state is PeerState.PROBE and not self.is_paused
 
     def wants_commit(self, commit: int) -> bool:
-        """Whether being told `commit` can help a member that has what was sent."""
+        """Return whether sending `commit` would let the follower commit more of the entries already sent."""
         return self.state is PeerState.REPLICATE and commit > self.sent_commit and self.sent_commit < self.next - 1
 
     def sent(self, count: int, size_bytes: int, commit: int) -> None:
-        """Note that an APPEND with `count` entries from `next` on was sent."""
+        """Record that an APPEND with `count` entries from `next` on was sent."""
         if self.state is PeerState.PROBE:
             self.is_paused = True
         elif count:
@@ -90,7 +90,7 @@ class Progress:
         self.sent_commit = commit
 
     def probe(self) -> None:
-        """Find out anew where the logs agree, beginning behind what is known for certain, or was in a snapshot."""
+        """Enter the PROBE state, starting after `match` or after the snapshot that was sent."""
         behind = self.pending_snapshot if self.state is PeerState.SNAPSHOT else 0
         self._enter(PeerState.PROBE, max(self.match, behind) + 1)
         self.sent_commit = min(self.sent_commit, self.next - 1)
@@ -99,12 +99,12 @@ class Progress:
         self._enter(PeerState.REPLICATE, self.match + 1)
 
     def await_snapshot(self, index: int) -> None:
-        """Note that the snapshot at `index` is on its way."""
+        """Enter the SNAPSHOT state while the snapshot at `index` is sent."""
         self._enter(PeerState.SNAPSHOT, index + 1)
         self.pending_snapshot = index
 
     def advance(self, index: int) -> bool:
-        """Learn that all up to `index` is stored there; returns whether that is news."""
+        """Record an acknowledgement up to `index`, and return whether `match` advanced."""
         if index <= self.match:
             return False
         self.match = index
@@ -113,7 +113,9 @@ class Progress:
         return True
 
     def retreat(self, refused: int, agreed: int) -> bool:
-        """Learn that it has not the entry `refused`, and that `agreed` is the last that may fit; False if stale."""
+        """Move `next` back after a rejection at `refused`; `agreed` is the last possible match.
+        Return False if stale.
+        """
         if self.state is PeerState.SNAPSHOT or refused <= self.match:
             return False
         if self.state is PeerState.REPLICATE:
@@ -140,5 +142,5 @@ class Progress:
 
 
 def timed(peer: PeerStatus, tick_s: float) -> PeerStatus:
-    """Return it with its silence in seconds; a member that was just heard of says so by 0."""
+    """Return the status with `silent_s` computed from `silent_ticks`."""
     return msgspec.structs.replace(peer, silent_s=peer.silent_ticks * tick_s)

@@ -1,4 +1,4 @@
-"""Who waits for which place in the log, and what becomes of it."""
+"""Tracking of pending proposals by log position, until they are committed or lost."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ class _Proposal(NamedTuple):
 
 
 class Proposals:
-    """The proposals under way of one member, in the order of their places.
+    """A member's pending proposals, in log order.
 
-    A member that no longer leads does not know yet what becomes of them: the next leader may hold them and commit
-    them. So they are kept for a while, which makes a hand-over lose none.
+    They are kept for a while after a loss of leadership, because the next leader may still commit them. A leadership
+    transfer therefore loses none.
 
     Args:
-        patience_ticks: how long they are kept without leading.
+        patience_ticks: how long to keep them while not the leader.
     """
 
     def __init__(self, patience_ticks: int) -> None:
@@ -38,7 +38,7 @@ class Proposals:
         self._waiting.append(_Proposal(place, waiter))
 
     def committed(self, entries: Sequence[Entry]) -> Iterator[Settled]:
-        """Settle those whose place is among `entries`: made, if the entry there is theirs."""
+        """Resolve the proposals up to the last committed entry. One succeeds if the entry at its index has its term."""
         if not entries:
             return
         first, last = entries[0].index, entries[-1].index
@@ -48,17 +48,17 @@ class Proposals:
             yield waiter, place if own else lost()
 
     def replaced(self, first: Entry) -> Iterator[Settled]:
-        """Give up those whose place is taken by `first`, which is stored now, or lies behind it."""
+        """Fail the proposals whose entries were overwritten by newly stored entries starting at `first`."""
         while self._waiting and _is_taken(self._waiting[-1].place, first):
             yield self._waiting.pop().waiter, lost()
 
     def covered(self, index: int) -> Iterator[Settled]:
-        """Give up those up to `index`: a snapshot came in the entries' place and does not name them."""
+        """Fail the proposals up to `index`: a snapshot replaced their entries, so their outcome is unknown."""
         while self._waiting and self._waiting[0].place.index <= index:
             yield self._waiting.popleft().waiter, lost()
 
     def tick(self, *, leads: bool) -> Iterator[Settled]:
-        """Let a tick pass; without leading for too long, all are given up."""
+        """Advance one tick, and fail all proposals after too long without leadership."""
         self._idle_ticks = 0 if leads or not self._waiting else self._idle_ticks + 1
         if self._idle_ticks > self._patience_ticks:
             while self._waiting:
@@ -70,7 +70,7 @@ def _is_taken(place: Commit, first: Entry) -> bool:
 
 
 def lost() -> SwarmError:
-    """Return what a proposal fails with whose outcome this member cannot know."""
+    """Return the error for a proposal whose outcome is unknown."""
     return SwarmError(
         Code.UNAVAILABLE,
         "this manager no longer leads, and the change may have been made or not: look, or try again with the same"

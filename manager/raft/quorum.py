@@ -1,7 +1,7 @@
-"""Who must agree: a majority of the voters, and of both groups of voters while their membership changes.
+"""Quorum arithmetic for elections and the commit index.
 
-A joint configuration (Raft paper, section 6) needs a majority of the voters that come and, apart from it, one of
-those that go. Everything here is pure and knows neither logs nor messages.
+A joint configuration (Raft paper, section 6) needs separate majorities of the incoming and the outgoing voters.
+Everything here is pure and independent of logs and messages.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from dataclasses import dataclass
 from typing import Final
 
 Acked = Callable[[int], int | None] | Mapping[int, int]
-"""The highest index that a member is known to have stored; None or missing: nothing was heard of it."""
+"""A lookup of each member's highest acknowledged index. None or a missing key means unknown."""
 
 MAX_INDEX: Final = 2**64 - 1
-"""What a majority of nobody commits: it never holds up the other half of a joint configuration."""
+"""The commit index of an empty voter set, so that it never limits the other half of a joint configuration."""
 
 
 class VoteResult(enum.Enum):
-    """How an election stands."""
+    """The outcome of an election so far."""
 
-    PENDING = "pending"  # the votes still out decide
+    PENDING = "pending"  # depends on the outstanding votes
     LOST = "lost"
     WON = "won"
 
@@ -53,7 +53,7 @@ class Majority:
 
     @property
     def needed(self) -> int:
-        """How many must agree; 0 of nobody."""
+        """The quorum size, or 0 for an empty group."""
         return len(self.ids) // 2 + 1 if self.ids else 0
 
     def committed_index(self, acked: Acked) -> int:
@@ -64,9 +64,9 @@ class Majority:
         return sorted(look_up(i) or 0 for i in self.ids)[-self.needed]
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Return how an election stands, True being a vote for the candidate; without voters it is won.
+        """Tally an election, in which True is a granted vote. An empty group always wins.
 
-        Votes of others than the voters do not count.
+        Votes from non-voters are ignored.
         """
         granted = sum(votes.get(i) is True for i in self.ids)
         if granted >= self.needed:
@@ -75,7 +75,7 @@ class Majority:
         return VoteResult.PENDING if granted + open_votes >= self.needed else VoteResult.LOST
 
     def describe(self, acked: Acked) -> str:
-        """Draw who has stored what, a line for each voter, its bar as long as there are voters behind it."""
+        """Draw a text chart of each voter's acknowledged index. A bar's length is the number of voters behind it."""
         if not self.ids:
             return "<empty majority quorum>"
         look_up, width = _lookup(acked), len(self.ids)
@@ -90,7 +90,7 @@ class Majority:
 
 @dataclass(frozen=True, slots=True)
 class Joint:
-    """Two groups of voters that must both agree; with nobody in `outgoing` it is the majority of `incoming`."""
+    """Two groups of voters that must both agree. If `outgoing` is empty, it is a simple majority of `incoming`."""
 
     incoming: Majority = Majority()
     outgoing: Majority = Majority()
@@ -108,14 +108,14 @@ class Joint:
         return min(self.incoming.committed_index(acked), self.outgoing.committed_index(acked))
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Return how an election stands: won in both groups, lost in one of them, or still open."""
+        """Tally an election: WON if both groups are won, LOST if either is lost, and otherwise PENDING."""
         results = (self.incoming.vote_result(votes), self.outgoing.vote_result(votes))
         if VoteResult.LOST in results:
             return VoteResult.LOST
         return VoteResult.PENDING if VoteResult.PENDING in results else VoteResult.WON
 
     def describe(self, acked: Acked) -> str:
-        """Draw who of both groups has stored what; see `Majority.describe`."""
+        """Draw the acknowledged indexes of both groups; see `Majority.describe`."""
         return Majority(self.ids).describe(acked)
 
 

@@ -1,7 +1,7 @@
-"""Reads at an index (thesis, 6.4): a leader proves by a round of heartbeats that it led after the question came.
+"""The leader's side of ReadIndex (thesis, 6.4): a heartbeat round confirms that it was still leader after a request.
 
-All questions that come before a round begins share it. What a majority answers to a round also proves every earlier
-one, so the rounds that are proven are what a majority has "stored", and are counted like entries.
+All requests that arrive before a round starts share it. A majority for one round also confirms all earlier ones, so
+round numbers are tallied like log indexes.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _CONTEXT: Final = struct.Struct(">Q")
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """Who asked for an index to read at, and what is to be returned to it."""
+    """A read index request: the requesting member, and the context to return to it."""
 
     asker: int
     context: bytes
@@ -33,11 +33,11 @@ class _Round:
 
 
 class ReadRounds:
-    """The questions of one leadership, and the rounds under way.
+    """A leader's pending read index requests and heartbeat rounds.
 
     Args:
-        member_id: the leader, who answers each round itself.
-        max_questions: bound of what waits.
+        member_id: the leader, which acknowledges each round itself.
+        max_questions: the max number of pending requests.
     """
 
     def __init__(self, member_id: int, max_questions: int) -> None:
@@ -50,16 +50,16 @@ class ReadRounds:
 
     @property
     def has_questions(self) -> bool:
-        """Whether a round should begin."""
+        """Whether requests are waiting for a round to start."""
         return bool(self._waiting)
 
     @property
     def context(self) -> bytes:
-        """What heartbeats carry: the last round, while any is under way."""
+        """The context for heartbeats: the latest round number, or empty if no round is in progress."""
         return _CONTEXT.pack(self._last) if self._rounds else b""
 
     def ask(self, asker: int, context: bytes) -> bool:
-        """Let a question wait for the next round; False if there are too many."""
+        """Queue a request for the next round. Return False if too many are pending."""
         if self._asked >= self._max_questions:
             return False
         self._waiting.append(Question(asker, context))
@@ -67,21 +67,21 @@ class ReadRounds:
         return True
 
     def begin(self, index: int) -> None:
-        """Begin a round for all that wait, to be answered with `index`; heartbeats with `context` come next."""
+        """Start a round for all queued requests, with the read index `index`. Send heartbeats with `context` next."""
         self._last += 1
         self._rounds.append(_Round(self._last, index, tuple(self._waiting)))
         self._waiting.clear()
         self._answered[self._member_id] = self._last
 
     def answer(self, sender: int, context: bytes) -> None:
-        """Take what a heartbeat's response brought back."""
+        """Record the round number acknowledged in a heartbeat response."""
         if len(context) == _CONTEXT.size:
             number: int = _CONTEXT.unpack(context)[0]
             if number <= self._last:
                 self._answered[sender] = max(number, self._answered.get(sender, 0))
 
     def proven(self, voters: Joint) -> Iterator[tuple[int, Question]]:
-        """Take out the questions that a majority of `voters` has answered for, each with its index."""
+        """Remove and yield the requests that a majority of `voters` has confirmed, each with its read index."""
         if not self._rounds:
             return
         last = voters.committed_index(self._answered)

@@ -1,7 +1,7 @@
-"""Reads that see all that was acknowledged before they began: rounds of one question to a majority.
+"""The requesting side of linearizable reads, which batches them into ReadIndex requests.
 
-The first read asks at once; those that come while it is under way share the next round (never the present one, which
-may have been answered before they came).
+The first read sends a request immediately. Reads that arrive meanwhile share the next request, never the current one,
+which may have been answered before they arrived.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.outlet import Settled, Waiter
 from swarmpy.manager.raft.types import ReadState
 
-_CONTEXT: Final = struct.Struct("<QQ")  # member, number of the question
+_CONTEXT: Final = struct.Struct("<QQ")  # member id, request number
 
 
 class _Read(NamedTuple):
@@ -23,13 +23,13 @@ class _Read(NamedTuple):
 
 
 class Reads:
-    """The reads of one member.
+    """A member's pending linearizable reads.
 
     Args:
-        member_id: makes this member's questions different from all others'.
-        first: number of the first question; random, so that a late answer to an earlier run is never taken for one.
-        patience_ticks: how long a read may take before it fails.
-        retry_ticks: how long an answer may take before the question is asked again.
+        member_id: distinguishes this member's requests from those of others.
+        first: the initial request number. It is random, so that a late response from before a restart never matches.
+        patience_ticks: the timeout of a read.
+        retry_ticks: how long to wait for a response before repeating the request.
     """
 
     def __init__(self, member_id: int, *, first: int, patience_ticks: int, retry_ticks: int) -> None:
@@ -39,13 +39,13 @@ class Reads:
         self._next: list[_Read] = []
         self._asked: list[_Read] = []
         self._context = b""
-        self._known: list[tuple[int, list[_Read]]] = []  # answered: to be served once so much is applied
+        self._known: list[tuple[int, list[_Read]]] = []  # reads waiting for their read index to be applied
 
     def add(self, waiter: Waiter) -> None:
         self._next.append(_Read(waiter, self._ticks))
 
     def ask(self, question: Callable[[bytes], None]) -> None:
-        """Begin a round, if there is need and none is under way. `question` may raise UNAVAILABLE: nobody leads."""
+        """Send a request if reads are queued and none is in flight. `question` may raise UNAVAILABLE (no leader)."""
         if self._asked or not self._next:
             return
         self._number = (self._number + 1) % 2**64
@@ -59,18 +59,18 @@ class Reads:
         self._asked, self._next, self._context, self._asked_tick = self._next, [], context, self._ticks
 
     def again(self) -> None:
-        """Give the round under way up and let its reads be asked for anew: another member may lead now."""
+        """Abandon the request in flight and requeue its reads, since the leader may have changed."""
         self._next[:0], self._asked, self._context = self._asked, [], b""
 
     def answered(self, states: Iterable[ReadState]) -> None:
-        """Take answers; those to questions that were given up mean nothing."""
+        """Record read index responses, ignoring those to abandoned requests."""
         for state in states:
             if self._asked and state.context == self._context:
                 self._known.append((state.index, self._asked))
                 self._asked, self._context = [], b""
 
     def served(self, index: int) -> Sequence[Settled]:
-        """Settle the reads that may be served once everything up to `index` is applied."""
+        """Resolve the reads whose read index is at most `index`."""
         if not self._known:
             return ()
         due = [reads for at, reads in self._known if at <= index]
@@ -78,9 +78,9 @@ class Reads:
         return [(read.waiter, None) for reads in due for read in reads]
 
     def tick(self, *, is_led: bool) -> Iterator[Settled]:
-        """Let a tick pass: ask again what was not answered, and give up what waited too long.
+        """Advance one tick: retry an unanswered request, and fail the reads that have timed out.
 
-        Who was answered waits for entries, however long they take; but without a leader nobody sends them.
+        A read that has its index waits for the entries without a timeout, as long as there is a leader to send them.
         """
         self._ticks += 1
         self._alone_ticks = 0 if is_led else self._alone_ticks + 1

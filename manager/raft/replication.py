@@ -1,7 +1,7 @@
-"""A leader's sending: brings every other member's log to its own (5.3), by entries where it can, else by a snapshot.
+"""Log replication from the leader to its followers (5.3), by entries where possible and otherwise by snapshot.
 
-Nothing is sent at once. What may be sent is found out when the core is asked what is ready, so that all that came in
-meanwhile shares messages.
+Entries are not sent immediately. Messages are built when the core is asked for a `Ready`, so that everything since the
+last one is batched.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from swarmpy.manager.raft.types import (
 
 
 class Replication:
-    """The other members of one leadership.
+    """A leader's replication state for all other members.
 
     Attributes:
-        is_due: something happened since `send_due` that may have made something due.
+        is_due: there may be something to send since the last `send_due`.
     """
 
     def __init__(self, member: Member) -> None:
@@ -33,7 +33,7 @@ class Replication:
         self.follow_members(member.log.last_index + 1)
 
     def follow_members(self, next_index: int) -> None:
-        """Keep the members of the present configuration and no others; new ones are probed at `next_index`."""
+        """Track exactly the members of the current configuration. New ones are probed at `next_index`."""
         known, config = self._peers, self._member.config
         others = sorted(self._member.configuration.members - {self._member.id})
         self._peers = {i: known.get(i) or _new_peer(next_index, config) for i in others}
@@ -43,7 +43,7 @@ class Replication:
         return member_id in self._peers
 
     def stored(self, member_id: int) -> int | None:
-        """Return the last entry that a member is known to have stored; None if it is none of ours."""
+        """Return the highest index that a member is known to have stored, or None for an unknown member."""
         if member_id == self._member.id:
             return self._member.log.stable_index
         peer = self._peers.get(member_id)
@@ -54,7 +54,7 @@ class Replication:
         return self.stored(member_id) == self._member.log.last_index
 
     def statuses(self) -> tuple[PeerStatus, ...]:
-        """Return what is known of every member, this one included, in order of their ids."""
+        """Return the status of every member, including this one, in order of id."""
         member, learners = self._member, self._member.configuration.learners
         found = {
             i: peer.status(i, is_learner=i in learners, active=self._is_active(peer)) for i, peer in self._peers.items()
@@ -72,33 +72,33 @@ class Replication:
             peer.silent_ticks += 1
 
     def hears_a_majority(self) -> bool:
-        """Return whether so many voters were heard of within the last election time-out that it may lead on."""
+        """Return whether a quorum of voters has responded within the last election timeout."""
         votes = {i: self._is_active(peer) for i, peer in self._peers.items()}
         votes[self._member.id] = True
         return self._member.configuration.voters.vote_result(votes) is VoteResult.WON
 
     def send_heartbeats(self, context: bytes) -> None:
-        """Say to everybody that this member leads; the commit index is no news of entries that may be missing."""
+        """Send a heartbeat to every peer, with the commit index capped at what that peer is known to have."""
         member = self._member
         for i, peer in self._peers.items():
             commit = min(peer.match, member.commit)
             member.send(Message(MessageKind.HEARTBEAT, member.id, i, member.term, commit=commit, context=context))
 
-    # What comes back
+    # Responses
 
     def heard(self, message: Message) -> None:
-        """Note any sign of life of a member."""
+        """Record that the message's sender is alive."""
         self._peers[message.sender].silent_ticks = 0
 
     def heartbeat_answered(self, message: Message) -> None:
-        """A probe that was not answered is lost, most likely; and whoever lags is asked where it is."""
+        """Resume probing, since an unanswered probe was probably lost, and ask a lagging peer for its position."""
         peer = self._peers[message.sender]
         peer.is_paused = False
         if peer.match < self._member.log.last_index or peer.state is PeerState.PROBE:
             peer.is_poked = self.is_due = True
 
     def accepted(self, message: Message) -> bool:
-        """Take an APPEND_RESPONSE; returns whether more is known to be stored now."""
+        """Handle a successful APPEND_RESPONSE, and return whether the peer's match index advanced."""
         peer, log = self._peers[message.sender], self._member.log
         if message.index > log.last_index:
             self._member.ignore("acknowledges entries that the leader does not have")
@@ -115,7 +115,7 @@ class Replication:
         return is_news
 
     def refused(self, message: Message) -> None:
-        """Take an APPEND_RESPONSE with `reject`: skip the terms in which the logs cannot agree."""
+        """Handle a rejecting APPEND_RESPONSE, skipping the terms in which the logs cannot match."""
         agreed = message.reject_index
         if message.log_term > 0:
             agreed, _ = self._member.log.last_within(message.log_term, agreed)
@@ -125,19 +125,19 @@ class Replication:
             self._member.ignore("refuses what was settled since")
 
     def lost(self, member_id: int) -> None:
-        """Messages to a member were lost: what was in flight must not be taken for granted."""
+        """Go back to probing a member after messages to it were lost."""
         peer = self._peers.get(member_id)
         if peer is not None and peer.state is PeerState.REPLICATE:
             peer.probe()
             self.is_due = True
 
     def poke(self, member_id: int) -> None:
-        """Send a member what it lacks, without waiting for what was asked before."""
+        """Schedule an APPEND to a member without waiting for an outstanding probe."""
         peer = self._peers[member_id]
         peer.is_paused, peer.is_poked, self.is_due = False, True, True
 
     def snapshot_ended(self, member_id: int, *, ok: bool) -> None:
-        """A snapshot was delivered or not: probe behind it (or again), once the member answers or is heard of."""
+        """Handle the end of a snapshot transfer. Probing resumes with the member's next response."""
         peer = self._peers.get(member_id)
         if peer is None or peer.state is not PeerState.SNAPSHOT:
             return
@@ -149,14 +149,14 @@ class Replication:
     # Sending
 
     def send_due(self) -> None:
-        """Send what there is to send and every member can take."""
+        """Send all pending messages that flow control allows."""
         self.is_due = False
         for member_id, peer in self._peers.items():
             while self._send_once(member_id, peer):
                 pass
 
     def _send_once(self, to: int, peer: Progress) -> bool:
-        """Send one message; returns whether there may be more."""
+        """Send at most one message, and return whether there may be more."""
         member, log = self._member, self._member.log
         if peer.state is PeerState.SNAPSHOT:
             return False
@@ -188,7 +188,7 @@ class Replication:
         return bool(entries)
 
     def _send_snapshot(self, to: int, peer: Progress) -> None:
-        """Send the newest snapshot, but only where somebody is there to take it."""
+        """Send the latest snapshot, but only if the peer is active."""
         member = self._member
         assert member.snapshot.index >= member.log.first_index - 1, "the log is compacted up to a snapshot at most"
         if not self._is_active(peer):

@@ -1,4 +1,4 @@
-"""What a member is told once, beside what its core is told: how it keeps its log, and how its thread is run."""
+"""Settings of a member's log storage and Raft thread. The core's settings are in `config`."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ SLOWEST: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """How a member keeps its log.
+    """Settings of a `RaftNode`.
 
     Args:
-        segment_bytes: size of a log segment.
-        keep_entries, keep_bytes: entries kept behind a snapshot, for followers that are a little late, and their data.
-        most_log_bytes: the log's size on disk from which on writes are refused: no snapshot cuts it short any more.
-        max_entry_bytes: largest proposal.
-        backlog_bytes: committed data that may wait to be applied; beyond it, entries and proposals are turned away.
-        core: time-outs and bounds of the core.
+        segment_bytes: the size of a WAL segment.
+        keep_entries, keep_bytes: limits on the entries retained before a snapshot for slightly lagging followers.
+        most_log_bytes: the log size on disk above which writes are rejected, in case snapshots stop compacting it.
+        max_entry_bytes: the max size of a proposal.
+        backlog_bytes: max committed but unapplied data; beyond it, entries and proposals are rejected.
+        core: the core's timeouts and limits.
     """
 
     segment_bytes: int = DEFAULT_SEGMENT_BYTES
@@ -37,17 +37,17 @@ class NodeConfig:
 
 @dataclass(frozen=True, slots=True)
 class DriverConfig:
-    """How the Raft thread is run.
+    """Settings of the Raft thread.
 
     Args:
-        tick_s: length of a tick in a swarm of up to `NODES_A_TICK` nodes, seconds.
-        nodes: returns how many there are; called on any thread.
-        max_pending: proposals under way at once; more are refused.
-        max_pending_bytes: their data together.
-        max_frame_bytes: proposals and messages are put into one frame until it holds this much.
-        switch_interval_s: how long a thread may keep Python's lock while another wants it, for the whole process
-            while the log runs; None leaves it (5 ms, which a proposal would wait on a busy main loop).
-        node: how the member keeps its log.
+        tick_s: the tick interval in a swarm of up to `NODES_A_TICK` nodes.
+        nodes: returns the number of nodes; called on any thread.
+        max_pending: max proposals in flight; more are rejected.
+        max_pending_bytes: their max total size.
+        max_frame_bytes: proposals and messages are batched into one WAL frame up to this size.
+        switch_interval_s: the process's GIL switch interval while the log runs. None keeps the default of 5 ms, which a
+            busy main loop would add to each proposal.
+        node: the settings of the `RaftNode`.
     """
 
     tick_s: float = 0.1
@@ -62,9 +62,9 @@ class DriverConfig:
         return self.tick_s * self.slowdown()
 
     def slowdown(self) -> float:
-        """Return how many times as long as usual a tick is now.
+        """Return the factor by which ticks are lengthened for the current cluster size.
 
-        The leader of thousands of nodes stands still for longer when it collects garbage, and to replace it costs each
-        of them a new session. So it is waited for longer; one whose connections end is replaced as soon as ever.
+        A leader of thousands of nodes has longer GC pauses, and replacing it makes every node open a new session, so
+        the timeouts are longer. A leader whose connections close is still replaced just as quickly.
         """
         return min(max(1, self.nodes() / NODES_A_TICK), SLOWEST)

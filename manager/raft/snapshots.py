@@ -1,4 +1,4 @@
-"""A member's snapshots: which one counts, which entries it makes needless, and who the members were at it."""
+"""Snapshot management for a member: the current snapshot, log compaction and the membership at each snapshot."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarmpy.manager.raft.types import ConfState, HardState, SnapshotMark
 
 
 class Snapshots:
-    """The snapshots in a member's storage, own ones and those that a leader sent."""
+    """Manages a member's stored snapshots, both local ones and those received from a leader."""
 
     def __init__(self, core: RaftCore, storage: Storage, config: NodeConfig) -> None:
         self._core, self._storage, self._config = core, storage, config
@@ -21,7 +21,7 @@ class Snapshots:
         core.snapshot = storage.mark
 
     def note_members(self, index: int, conf: ConfState) -> None:
-        """Note that `conf` holds from entry `index` on."""
+        """Record that `conf` is in effect from entry `index` on."""
         self._history.add(index, conf)
 
     def mark_at(self, index: int, *, applied: int) -> SnapshotMark:
@@ -35,11 +35,11 @@ class Snapshots:
         return SnapshotMark(index, self._core.log.term(index), self._history.at(index))
 
     def writer(self, mark: SnapshotMark) -> SnapshotWriter:
-        """Begin a snapshot's file."""
+        """Return a writer for a local snapshot."""
         return self._storage.snapshot_writer(mark)
 
     def receiver(self, mark: SnapshotMark) -> SnapshotWriter:
-        """Begin the file of a snapshot that a leader sends."""
+        """Return a writer for a snapshot from the leader."""
         return self._storage.receive_snapshot(mark)
 
     def reader(self) -> SnapshotReader | None:
@@ -47,7 +47,7 @@ class Snapshots:
         return self._storage.snapshot_reader()
 
     def adopt(self, mark: SnapshotMark, hard_state: HardState) -> None:
-        """Let a finished snapshot of this member's own count; see `RaftNode.adopt_snapshot`."""
+        """Make a finished local snapshot current and compact the log; see `RaftNode.adopt_snapshot`."""
         last = self._storage.mark.index
         if mark.index <= last:
             self.forget(mark)
@@ -62,20 +62,20 @@ class Snapshots:
         self._history.forget_before(mark)
 
     def received(self, mark: SnapshotMark) -> None:
-        """Learn that a leader's snapshot is stored; it is removed unless `install` comes before `forget_received`."""
+        """Record a stored snapshot from the leader. `forget_received` removes it unless `install` is called first."""
         self._received.append(mark)
 
     def install(self, mark: SnapshotMark, hard_state: HardState) -> None:
-        """Let a leader's snapshot count, in place of the log."""
+        """Replace the log with a snapshot from the leader."""
         self._storage.install_snapshot(mark, HardState(hard_state.term, hard_state.vote, mark.index))
         self._core.snapshot = mark
         self._history = ConfHistory(mark)
 
     def forget_received(self) -> None:
-        """Remove the received snapshots that the core did not want."""
+        """Remove the received snapshots that the core did not install."""
         while self._received:
             self.forget(self._received.pop())
 
     def forget(self, mark: SnapshotMark) -> None:
-        """Remove the file of a snapshot that does not count and never will, if there is one."""
+        """Remove the file, if any, of a snapshot that will never become current."""
         self._storage.discard_snapshot(mark)

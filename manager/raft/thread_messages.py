@@ -24,14 +24,14 @@ class Proposal:
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Something whose waiter the node settles by itself."""
+    """An action to run on the node, with no direct result. The node resolves any waiter involved by itself."""
 
     action: Callable[[RaftNode], None]
 
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """Something to be done with the node between frames; `waiter` gets the result."""
+    """An action to run on the node between frames; `waiter` gets its return value."""
 
     action: Callable[[RaftNode], object]
     waiter: Waiter
@@ -39,7 +39,7 @@ class Order:
 
 @dataclass(frozen=True, slots=True)
 class Arrived:
-    """A batch from a stream that another member dialled."""
+    """An encoded batch of messages from an inbound peer stream."""
 
     inbound: Inbound
     data: bytes
@@ -47,26 +47,26 @@ class Arrived:
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """Messages from a stream that this member dialled."""
+    """Decoded messages from an outbound peer stream."""
 
     messages: Sequence[Message]
 
 
 @dataclass(frozen=True, slots=True)
 class Wiring:
-    """Something to be done with the streams."""
+    """An action to run on the `Switchboard`, which owns the peer streams."""
 
     action: Callable[[Switchboard], None]
 
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """End the thread after what came before."""
+    """A request to stop the thread after all earlier items."""
 
 
 @dataclass(frozen=True, slots=True)
 class Handed:
-    """A delivery for the main loop; `reader` has the snapshot of one that restores."""
+    """A delivery for the main loop. `reader` is the open snapshot if the delivery is a restore."""
 
     delivery: Delivery
     reader: SnapshotReader | None = None
@@ -74,7 +74,7 @@ class Handed:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """The last thing the thread says; `error` is None after an orderly stop."""
+    """The Raft thread's final message. `error` is None after a clean stop."""
 
     error: Exception | None
 

@@ -1,4 +1,4 @@
-"""A queue from another thread to an event loop, with one wake-up for all that is put in meanwhile."""
+"""A cross-thread queue into an event loop, with one wake-up per batch of items."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ T = TypeVar("T")
 
 
 class ThreadQueue(Generic[T]):
-    """A one-way lane to `loop`, where `receive` is called to take what came with `pop()`.
+    """A queue into `loop`, where the callback `receive` takes the items with `pop()`.
 
-    It holds no limit of its own: whoever posts has one (proposals are counted, deliveries answer proposals).
+    It is unbounded, because its producers have limits: proposals are counted, and deliveries result from proposals.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, receive: Callable[[], None]) -> None:
@@ -27,13 +27,13 @@ class ThreadQueue(Generic[T]):
     def post(self, item: T) -> None:
         """Add `item`, from any thread; raises RuntimeError if the loop is closed."""
         self._items.append(item)
-        # Cleared before `receive` takes anything, so an item is either taken or wakes the loop again.
+        # `_armed` is cleared before `receive` runs, so every item is either taken or causes another wake-up.
         if not self._armed:
             self._armed = True
             self._loop.call_soon_threadsafe(self._wake)
 
     def put(self, item: T) -> None:
-        """Add `item`, on the loop's own thread: what can be taken at once is."""
+        """Add `item` on the loop's own thread, and call `receive` immediately unless a wake-up is scheduled."""
         self._items.append(item)
         if not self._armed:
             self._receive()
@@ -43,13 +43,13 @@ class ThreadQueue(Generic[T]):
         return self._items.popleft() if self._items else None
 
     def again(self) -> None:
-        """Ask for another `receive`, after a turn of the loop, if anything waits; on the loop's thread."""
+        """Schedule another `receive` for the next loop iteration if items remain. Call it on the loop's thread."""
         if self._items and not self._armed:
             self._armed = True
             self._loop.call_soon(self._wake)
 
     def rest(self, delay_s: float) -> None:
-        """Ask for another `receive` after so long; whoever posts meanwhile does not wake the loop. On its thread."""
+        """Schedule `receive` after a delay, suppressing wake-ups until then. Call it on the loop's thread."""
         self._armed = self._resting = True
         self._loop.call_later(delay_s, self._rested)
 

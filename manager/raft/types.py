@@ -1,7 +1,7 @@
-"""The words of Raft that the core, the log on disk and the driver share; all of them immutable values.
+"""Immutable value types shared by the Raft core, the storage and the driver.
 
-Members are unsigned 64-bit integers above 0; 0 means "nobody". Terms and indexes start at 1; 0 means "none".
-What is stored (`Entry`, `HardState`, `ConfState`, `SnapshotMark`) may gain fields with defaults, no more.
+Member ids are unsigned 64-bit integers above 0, and terms and indexes start at 1; 0 means none. The stored types
+(`Entry`, `HardState`, `ConfState`, `SnapshotMark`) may change only by gaining fields with defaults.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ NOBODY: Final = 0
 
 
 class EntryKind(enum.IntEnum):
-    """What an entry's data is. The value is on disk."""
+    """The type of a log entry. The values are stored on disk."""
 
     NORMAL = 0  # a proposal's data, opaque to Raft
-    CONF_CHANGE = 1  # a change of the members
-    NOOP = 2  # a leader's first entry: commits what earlier terms left
+    CONF_CHANGE = 1  # a membership change
+    NOOP = 2  # a leader's first entry, which commits those of earlier terms
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """One place in the log; `(term, index)` names it for ever."""
+    """A log entry, uniquely identified by `(term, index)`."""
 
     term: int
     index: int
@@ -32,7 +32,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 
 class HardState(msgspec.Struct, frozen=True, gc=False):
-    """What a member must never forget. `commit` alone may be stored late: it is only a hint at start."""
+    """The state that a member must persist. Only `commit` may be written late, because it is just a hint at startup."""
 
     term: int = 0
     vote: int = NOBODY
@@ -40,7 +40,7 @@ class HardState(msgspec.Struct, frozen=True, gc=False):
 
 
 class ConfState(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The members, in etcd's terms: `voters_outgoing` is not empty while a joint change is under way."""
+    """The membership, as in etcd. `voters_outgoing` is not empty during a joint change."""
 
     voters: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()
@@ -50,7 +50,7 @@ class ConfState(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class SnapshotMark(msgspec.Struct, frozen=True):
-    """Where a snapshot stands: the state after applying `index`, and the members at that point."""
+    """A snapshot's metadata: the index and term of its last applied entry, and the membership at that point."""
 
     index: int = 0
     term: int = 0
@@ -58,7 +58,7 @@ class SnapshotMark(msgspec.Struct, frozen=True):
 
 
 class Role(enum.Enum):
-    """What a member is at the moment. A learner is a follower that no quorum counts."""
+    """A member's current Raft role. A learner is a follower that counts toward no quorum."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -67,34 +67,34 @@ class Role(enum.Enum):
 
 
 class ConfChangeKind(enum.IntEnum):
-    """What happens to one member. The value is on disk."""
+    """The kind of a change to one member. The values are stored on disk."""
 
-    ADD_VOTER = 0  # also makes a voter of a learner
+    ADD_VOTER = 0  # also promotes a learner
     REMOVE = 1
-    UPDATE = 2  # changes nobody's part; kept so that its number is taken
-    ADD_LEARNER = 3  # also makes a learner of a voter
+    UPDATE = 2  # a no-op, kept to reserve its number
+    ADD_LEARNER = 3  # also demotes a voter
 
 
 class Transition(enum.IntEnum):
-    """How a change goes through. The value is on disk."""
+    """Whether a membership change uses a joint configuration. The values are stored on disk."""
 
-    AUTO = 0  # simple if it is one change of the voters at most, else joint and left by itself
-    JOINT_IMPLICIT = 1  # joint, left by itself once the joint configuration is applied
-    JOINT_EXPLICIT = 2  # joint, left by a change without members
+    AUTO = 0  # simple for at most one change, otherwise like JOINT_IMPLICIT
+    JOINT_IMPLICIT = 1  # joint, left automatically once it is applied
+    JOINT_EXPLICIT = 2  # joint, left by proposing an empty change
 
 
 class MemberChange(msgspec.Struct, frozen=True, gc=False):
-    """What happens to one member."""
+    """The addition, removal, promotion or demotion of one member."""
 
     kind: ConfChangeKind
     member_id: int
 
 
 class ConfChange(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The data of a CONF_CHANGE entry (MessagePack). No `changes` and AUTO: leave the joint configuration.
+    """The data of a CONF_CHANGE entry (MessagePack). Empty `changes` with AUTO leaves the joint configuration.
 
-    `base` is who the members were before it; the leader that appends the entry fills it in. A member that begins
-    with an empty log and knows nobody learns the members so, from the first change that it applies.
+    `base` is the membership before the change, filled in by the leader. A new member with an empty log learns the
+    membership from the `base` of the first change that it applies.
     """
 
     changes: tuple[MemberChange, ...] = ()
@@ -103,7 +103,7 @@ class ConfChange(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class MessageKind(enum.IntEnum):
-    """What a message asks or answers. The value is on the wire."""
+    """The type of a Raft message. The values are part of the wire format."""
 
     APPEND = 1
     APPEND_RESPONSE = 2
@@ -131,20 +131,18 @@ RESPONSES: Final = frozenset(
 
 
 class Message(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """What one member says to another; which fields mean something depends on `kind`.
+    """A message between Raft members. The fields in use depend on `kind`.
 
-    | kind | index, log_term | other |
-    |---|---|---|
-    | APPEND | of the entry before `entries` | `commit` |
-    | APPEND_RESPONSE | the last one stored, or with `reject` the one refused | with `reject`: `reject_index` and |
-    | | | `log_term` are where the logs may agree |
-    | HEARTBEAT and its response | | `commit`; `context` of a read, returned |
-    | VOTE, PRE_VOTE | of the last entry | `forced`: a transfer, which the leader's lease does not hold back; |
-    | | | `commit`, `commit_term`: an entry that is known to be committed |
-    | their responses | | `reject`; with it `commit`, `commit_term` |
-    | SNAPSHOT | | `snapshot`: the receiver has stored it already when its core is told |
-    | READ_INDEX, response | response: index to read at | `context` |
-    | TIMEOUT_NOW | | the receiver is to stand at once |
+    APPEND: `index` and `log_term` of the entry before `entries`; `commit`.
+    APPEND_RESPONSE: `index` is the last stored entry. With `reject` it is the rejected one, and `reject_index` and
+    `log_term` hint at where the logs may match.
+    HEARTBEAT and its response: `commit`; the `context` of a read round, which is echoed.
+    VOTE, PRE_VOTE: `index` and `log_term` of the last entry; `commit` and `commit_term` of a committed entry; `forced`
+    for a leadership transfer, which overrides the leader lease.
+    Vote responses: `reject`, and with it `commit` and `commit_term`.
+    SNAPSHOT: `snapshot`, whose file the receiver stores before its core sees the message.
+    READ_INDEX and its response: `context`; the response's `index` is the read index.
+    TIMEOUT_NOW: tells the receiver to start an election immediately.
     """
 
     kind: MessageKind
@@ -164,14 +162,14 @@ class Message(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class ReadState(msgspec.Struct, frozen=True, gc=False):
-    """A read that was asked for with `context` may be served once entry `index` is applied."""
+    """The result of a read index request: the read with this `context` may be served once `index` is applied."""
 
     index: int
     context: bytes
 
 
 class Leadership(msgspec.Struct, frozen=True):
-    """Who leads, 0 for nobody. `is_leader` is said behind the leader's own NOOP: all that is committed was applied."""
+    """The current leader, 0 for none. `is_leader` is set only once its NOOP, and so every earlier entry, is applied."""
 
     is_leader: bool
     term: int
@@ -179,16 +177,16 @@ class Leadership(msgspec.Struct, frozen=True):
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """What the driver does next, in this order, before it calls `advance()`.
+    """A batch of work for the driver, to be done in this order before calling `advance()`.
 
     1. Send `ahead`: a leader's messages, which need not wait for its own disk (Raft thesis, 10.2.1).
-    2. Let `snapshot` count: it is stored already, and replaces log and state.
-    3. Store `hard_state` and `entries` (which may replace a tail of the log) in one frame; sync it where `must_sync`
-       says so. A frame always holds the newest hard state there is: no change of the members may be stored without
-       the commit index that covers the change before it.
+    2. Install `snapshot`, which is already stored and replaces the log and state.
+    3. Store `hard_state` and `entries` (which may replace the log's tail) in one frame, and fsync if `must_sync`. A
+       frame always holds the latest hard state, because a membership change must not be stored without the commit index
+       that covers the previous change.
     4. Send `messages`.
-    5. Apply `committed`, give each CONF_CHANGE among them to `apply_conf_change()`, then tell `leadership`.
-    6. Hand out `reads`.
+    5. Apply `committed`, passing each CONF_CHANGE to `apply_conf_change()`, then report `leadership`.
+    6. Serve `reads`.
     """
 
     hard_state: HardState | None
@@ -203,32 +201,32 @@ class Ready(msgspec.Struct, frozen=True):
 
 
 class Metadata(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Whose log this is."""
+    """The cluster and member that a log belongs to."""
 
     cluster_id: str
     member_id: int
 
 
 class Commit(msgspec.Struct, frozen=True, gc=False):
-    """Where a proposal ended up."""
+    """The log position of a proposal."""
 
     index: int
     term: int
 
 
 class PeerState(enum.Enum):
-    """How a leader sends to a member."""
+    """The leader's replication mode for a follower."""
 
-    PROBE = "probe"  # one message at a time, until it is known where the logs agree
+    PROBE = "probe"  # one message at a time, until the logs' match point is found
     REPLICATE = "replicate"  # pipelined
-    SNAPSHOT = "snapshot"  # nothing, while a snapshot is on its way
+    SNAPSHOT = "snapshot"  # paused while a snapshot is sent
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
-    """What a leader knows of one member, itself included. `active`: heard of within the last election time-out.
+    """The leader's view of one member, which may be itself.
 
-    `silent_ticks`: since it was heard of, or became known. `silent_s`: the same in seconds, by the driver, which has a
-    clock.
+    `active` means that it responded within the last election timeout. `silent_ticks` counts from its last response, or
+    from when it was added. The driver converts that to seconds in `silent_s`.
     """
 
     member_id: int
@@ -242,10 +240,10 @@ class PeerStatus(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """A member's state for people and metrics. `peers` is a leader's knowledge; others have none.
+    """A member's state, for display and metrics. Only a leader has `peers`.
 
-    `log_bytes` is the space of the log's segments on disk, preallocated space included. `log_full` is the sentence
-    that says why writes are refused, or None.
+    `log_bytes` is the size of the WAL segments on disk, including preallocated space. `log_full` is the reason why
+    writes are rejected, or None.
     """
 
     member_id: int

@@ -1,4 +1,4 @@
-"""All who wait for something of one member, so that none is forgotten whatever happens to it."""
+"""A single registry of a member's pending requests, so that every event reaches all of them."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ READ_RETRY_TICKS: Final = 3
 
 
 class Waiting:
-    """Proposals, changes of the members, reads and hand-overs.
+    """The pending proposals, membership changes, reads and leadership transfers.
 
     Args:
-        patience_ticks: how long an outcome may fail to come without a leader.
+        patience_ticks: how long a request waits for its outcome without a leader.
         first_read: see `Reads`.
     """
 
@@ -30,7 +30,7 @@ class Waiting:
         self.reads = Reads(member_id, first=first_read, patience_ticks=patience_ticks, retry_ticks=READ_RETRY_TICKS)
 
     def tick(self, *, leads: bool, is_led: bool) -> list[Settled]:
-        """Let a tick pass, and give up what waited too long; `is_led`: this member knows of a leader, or is it."""
+        """Advance one tick and fail the requests that have timed out. `is_led` means that a leader is known."""
         return [
             *self.proposals.tick(leads=leads),
             *self.changes.tick(leads=leads),
@@ -39,11 +39,11 @@ class Waiting:
         ]
 
     def stored(self, entries: Sequence[Entry]) -> list[Settled]:
-        """Give up those whose places these entries take, if they are another leader's."""
+        """Fail the requests whose entries were overwritten by these entries from another leader."""
         if not entries:
             return []
         return [*self.proposals.replaced(entries[0]), *self.changes.replaced(entries[0])]
 
     def restored(self, index: int) -> list[Settled]:
-        """Give up those whose places a leader's snapshot took."""
+        """Fail the requests whose entries were replaced by a leader's snapshot."""
         return [*self.proposals.covered(index), *self.changes.covered()]

@@ -1,6 +1,6 @@
-"""Owns a member's directory: `wal/` (segments of synced frames) and `snap/` (one snapshot); data is opaque to it.
+"""Raft's on-disk storage: `wal/` (segments of fsynced frames) and `snap/` (one snapshot). Entry data is opaque.
 
-Reads and writes disk through `disk.Disk` only, but for the key's file (`key_file`). `storage` is the door; `wal`
-appends, `replay` reads at start, `contents` says what records add up to and what may follow, `frame`, `segment` and
-`records` are the formats, `crypt` seals, `snapshot_file` holds the snapshots, `faults` the errors' words.
+All I/O goes through `disk.Disk`, except in `key_file`. `storage` is the entry point. `wal` appends, `replay` reads the
+log at startup, and `contents` checks the invariants. `frame`, `segment`, `records` and `snapshot_file` define the
+formats, `crypt` encrypts, and `faults` builds the errors.
 """

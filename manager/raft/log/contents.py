@@ -1,7 +1,7 @@
-"""What a log's records add up to, and which records may follow; pure.
+"""The WAL's invariants, and the state that its records add up to.
 
-Entries may replace a tail that was not committed, and a leader's snapshot may restart the log; nothing else is ever
-taken back. `Tail` refuses what breaks that before it is written, `Contents` when it is read.
+New entries may replace an uncommitted tail, and a leader's snapshot may restart the log. Nothing else is ever undone.
+`Tail` enforces this on write and `Contents` on read.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from swarmpy.manager.raft.types import NOBODY, Entry, HardState, Metadata, Snaps
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """The end of a log: what decides whether a frame may be appended."""
+    """The state at the end of the WAL, against which each new frame is validated."""
 
     last_index: int
     hard_state: HardState
@@ -23,13 +23,13 @@ class Tail:
 
     @property
     def committed(self) -> int:
-        """The last entry that is known, on disk, to be committed."""
+        """The highest index that is recorded on disk as committed."""
         return max(self.hard_state.commit, self.mark.index)
 
     def after(
         self, entries: Sequence[Entry], hard_state: HardState | None, mark: SnapshotMark | None, *, restarts: bool
     ) -> Tail | str:
-        """Return the tail behind a frame with these records, or what is wrong with them."""
+        """Return the tail after appending a frame with these records, or an error message if they are invalid."""
         last = self.last_index
         if entries:
             first, last = entries[0].index, entries[-1].index
@@ -51,7 +51,7 @@ class Tail:
         return self._forgets(hard) or Tail(last, hard, mark or self.mark)
 
     def _forgets(self, new: HardState) -> str | None:
-        """Return what `new` would take back of a promise, if anything."""
+        """Return an error message if `new` lowers the term or changes a vote, and None otherwise."""
         old = self.hard_state
         if new.term < old.term:
             return f"term {new.term}: term {old.term} is stored"
@@ -61,10 +61,10 @@ class Tail:
 
 
 class Contents:
-    """A `records.Sink` that adds the records up.
+    """A `records.Sink` that rebuilds the log's state from its records.
 
     Args:
-        last_index: of the last entry before the first one that is given.
+        last_index: the index just before the first entry to be read.
     """
 
     def __init__(self, last_index: int) -> None:
@@ -92,7 +92,7 @@ class Contents:
         self.last_index = index
 
     def on_mark(self, mark: SnapshotMark, *, restarts: bool) -> None:
-        """Note a snapshot: the entries stay for slow members, unless it takes the log's place."""
+        """Record a snapshot mark. Entries are kept for slow followers, unless the snapshot restarts the log."""
         if restarts:
             self.entries.clear()
             self.last_index = mark.index
@@ -107,11 +107,11 @@ class Contents:
             raise BadRecordError(f"entry {index} follows entry {self.last_index}")
         if index <= (committed := max(self.hard_state.commit, self.mark.index)):
             raise BadRecordError(f"entry {index} stands behind entry {self.last_index}, yet {committed} was committed")
-        # The entries before those held were in segments that are gone: then none of those held stays.
+        # If `index` is in a segment that has been deleted, all loaded entries are replaced.
         kept = max(0, index - self.entries[0].index) if self.entries else 0
         del self.entries[kept:]
 
     def gap(self) -> str | None:
-        """Return what is missing between the snapshot and the entries, if anything."""
+        """Return an error message if entries are missing between the snapshot and the log, and None otherwise."""
         first = self.entries[0].index if self.entries else self.last_index + 1
         return f"entries {self.mark.index + 1} to {first - 1} are missing" if first > self.mark.index + 1 else None

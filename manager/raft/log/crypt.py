@@ -1,7 +1,7 @@
-"""Encryption at rest: payloads sealed with AES-256-GCM, each bound to the place in the file where it stands.
+"""Encryption at rest with AES-256-GCM. Associated data binds each payload to its position in the file.
 
-What is sealed begins with the key's id and a random nonce. Checksums cover the sealed bytes, so that what a crash left
-behind is told from damage without any key.
+A ciphertext starts with the key id and a random nonce. Checksums cover the ciphertext, so a torn write can be
+distinguished from corruption without the key.
 """
 
 from __future__ import annotations
@@ -34,23 +34,23 @@ Buffer: TypeAlias = "bytes | memoryview"
 
 @dataclass(frozen=True, slots=True)
 class DataKey:
-    """A key of one member's log and snapshots; `secret` has `SECRET_BYTES` bytes and is never shown."""
+    """The key that encrypts one member's log and snapshots. `secret` has `SECRET_BYTES` bytes and is not in `repr`."""
 
     key_id: int
     secret: bytes = field(repr=False)
 
     @classmethod
     def of(cls, secret: bytes) -> DataKey:
-        """Return the key with the id that belongs to `secret`, so that a file with a flipped bit in it shows."""
+        """Return a key whose id is derived from `secret`, so that a corrupt key file can be detected."""
         return cls(_KEY_ID.unpack_from(hashlib.sha256(secret).digest())[0], secret)
 
 
 class SealError(Exception):
-    """Why sealed bytes do not open.
+    """Decryption failed.
 
     Args:
-        reason: what is wrong, as the rest of a sentence.
-        is_damage: the right key was there, so the bytes are not what was sealed.
+        reason: the problem, as a sentence fragment.
+        is_damage: the data is corrupt, as opposed to the key being wrong or missing.
     """
 
     def __init__(self, reason: str, *, is_damage: bool) -> None:
@@ -59,29 +59,29 @@ class SealError(Exception):
 
 
 class Sealer(Protocol):
-    """Encodes what is stored; safe for several threads."""
+    """Encrypts and decrypts stored data. Thread-safe."""
 
     @property
     def codec(self) -> int:
-        """How `seal` encodes."""
+        """The codec id of the output of `seal`."""
 
     @property
     def overhead_bytes(self) -> int:
-        """How much longer the sealed bytes are than the plain ones."""
+        """The number of bytes that `seal` adds."""
 
     def seal(self, plain: bytes, aad: bytes) -> bytes:
-        """Return `plain` encoded, to be opened with the same `aad` only."""
+        """Encrypt `plain`. Decryption requires the same associated data, `aad`."""
 
     def open(self, codec: int, sealed: Buffer, aad: Buffer) -> Buffer:
-        """Return what was sealed with one of `CODECS`.
+        """Decrypt data that was sealed with one of `CODECS`.
 
         Raises:
-            SealError: the key is not there, or the bytes or `aad` are others than were sealed.
+            SealError: the key is missing, or the data or `aad` fails authentication.
         """
 
 
 class Plain:
-    """Encrypts nothing and opens nothing encrypted; `key_file` is where a key would be looked for."""
+    """A `Sealer` that stores plaintext and rejects encrypted data. `key_file` is used in error messages."""
 
     codec: Final = CODEC_PLAIN
     overhead_bytes: Final = 0
@@ -101,12 +101,12 @@ class Plain:
 
 
 class AesGcm:
-    """Seals with the first key and opens with any; what was written before there was a key opens too.
+    """A `Sealer` that encrypts with the first key and decrypts with any. It also reads older plaintext.
 
     Args:
-        keys: the present key, then older ones.
-        random_bytes: where nonces come from; must not repeat itself from one run to the next.
-        key_file: where the keys were read from, for sentences.
+        keys: the current key, then older ones.
+        random_bytes: the nonce source; it must not repeat, even across restarts.
+        key_file: the keys' path, for error messages.
     """
 
     codec: Final = CODEC_AES_GCM
@@ -140,10 +140,10 @@ class AesGcm:
 
 
 def unseal(sealer: Sealer, codec: int, sealed: Buffer, aad: Buffer, *, path: Path, offset: int) -> Buffer:
-    """Return what is sealed at `offset` of `path`.
+    """Decrypt data that was read at `offset` of `path`.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, the key is wrong or missing; CORRUPT, the bytes are not what was sealed.
+        SwarmError: FAILED_PRECONDITION if the key is wrong or missing; CORRUPT if authentication fails.
     """
     try:
         return sealer.open(codec, sealed, aad)

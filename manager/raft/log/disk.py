@@ -1,7 +1,7 @@
-"""The file layer: the only place that touches the disk, small enough for a fake that crashes.
+"""The log's file system abstraction, kept small so that tests can substitute a fake that simulates crashes.
 
-Errors are plain `OSError`s; the rooms above say what they mean. Methods may be called from several threads, but
-one file is used by one thread at a time.
+Errors are plain `OSError`s, which the layers above interpret. Methods may be called from several threads, but each file
+is used by one thread at a time.
 """
 
 from __future__ import annotations
@@ -28,39 +28,39 @@ class File(Protocol):
         """Reserve space for `size_bytes` bytes from the start; new bytes read as zeros."""
 
     def datasync(self) -> None:
-        """Make all that was written, and the length, durable."""
+        """Make all written data and the file size durable (fdatasync)."""
 
     def close(self) -> None:
         """Give the descriptor back."""
 
 
 class Disk(Protocol):
-    """Directories and names. A name made, renamed or removed is durable only after `sync_dir()`."""
+    """Directory operations. A creation, rename or removal is durable only after `sync_dir()`."""
 
     def make_dir(self, path: Path) -> None:
-        """Make `path` (its parent exists) unless it is there, durably."""
+        """Durably create the directory unless it exists. Its parent must exist."""
 
     def list_dir(self, path: Path) -> Sequence[str]:
         """Return the names in `path`, sorted; none if there is no such directory."""
 
     def create(self, path: Path) -> File:
-        """Make an empty file, or empty the one that is there."""
+        """Create a file, or truncate an existing one."""
 
     def open(self, path: Path) -> File:
         """Open an existing file to read and write."""
 
     def rename(self, old: Path, new: Path) -> None:
-        """Give a file another name in its directory."""
+        """Rename a file within its directory."""
 
     def unlink(self, path: Path) -> None:
-        """Remove a file's name."""
+        """Remove a file."""
 
     def sync_dir(self, path: Path) -> None:
-        """Make the names in `path` durable."""
+        """Make the entries of the directory `path` durable (fsync)."""
 
 
 class OsFile:
-    """A descriptor."""
+    """A `File` backed by a file descriptor."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
@@ -96,7 +96,7 @@ class OsFile:
 
 
 class OsDisk:
-    """The machine's own file system."""
+    """A `Disk` backed by the real file system."""
 
     def make_dir(self, path: Path) -> None:
         if not path.is_dir():

@@ -1,4 +1,4 @@
-"""What can go wrong with the log, in words: damage, a newer format, a full disk, a disk that fails."""
+"""Errors of the log storage: corruption, unsupported formats, a full disk and I/O failures."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ WAY_OUT: Final = (
 
 
 class LogFailedError(SwarmError):
-    """A write or a sync failed, so nobody knows what is on the disk: the manager must stop, never try again."""
+    """A write or fsync failed, so the disk contents are unknown. The manager must stop rather than retry."""
 
     def __init__(self, path: Path, what: str, cause: OSError) -> None:
         super().__init__(
@@ -28,7 +28,7 @@ class LogFailedError(SwarmError):
 
 
 def damaged(path: Path, offset: int, what: str) -> SwarmError:
-    """Return the error for a file that holds what was never written so."""
+    """Return the error for a corrupt file."""
     return SwarmError(
         Code.CORRUPT,
         f"{path} is damaged at byte {offset}: {what}; nothing was changed. What to do: {WAY_OUT}",
@@ -36,14 +36,14 @@ def damaged(path: Path, offset: int, what: str) -> SwarmError:
 
 
 def locked(path: Path, reason: str) -> SwarmError:
-    """Return the error for contents whose key is wrong or missing; `reason` goes on after "is"."""
+    """Return the error for a wrong or missing encryption key. `reason` continues the sentence "<path> is"."""
     return precondition(
         f"{path} is {reason}; nothing was changed. Put back the key file that belongs to it. If it is lost: {WAY_OUT}"
     )
 
 
 def out_of_order(path: Path, what: str) -> SwarmError:
-    """Return the error for an append that would break the log, which is refused before anything is written."""
+    """Return the error for an append that would violate the log's invariants. Nothing has been written."""
     return SwarmError(Code.INTERNAL, f"the log in {path} refuses {what}: a fault in swarmpy, please report it")
 
 
@@ -57,7 +57,7 @@ def newer_format(path: Path, found: int, known: int) -> SwarmError:
 
 
 def unknown_codec(path: Path, codec: int) -> SwarmError:
-    """Return the error for contents that are encoded (encrypted, say) in a way this version does not know."""
+    """Return the error for data with a codec (such as a cipher) that this version does not know."""
     return SwarmError(
         Code.FAILED_PRECONDITION,
         f"{path} is written with codec {codec}, which this swarmpy does not know: start the version that wrote it",
@@ -70,7 +70,7 @@ def is_full(error: OSError) -> bool:
 
 
 def log_too_long(size_bytes: int) -> SwarmError:
-    """Return the error for a write that would make the log grow on while no snapshot cuts it short."""
+    """Return the error for a write that is rejected because the log has grown too large without a snapshot."""
     return SwarmError(
         Code.RESOURCE_EXHAUSTED,
         f"the log has grown to {size_bytes} bytes without a snapshot: writes are refused and reads are served until one"
@@ -80,7 +80,7 @@ def log_too_long(size_bytes: int) -> SwarmError:
 
 
 def disk_full(directory: Path, needed_bytes: int) -> SwarmError:
-    """Return the error for a write that is refused for want of space; nothing was written."""
+    """Return the error for a write that is rejected because the disk is full. Nothing has been written."""
     return SwarmError(
         Code.RESOURCE_EXHAUSTED,
         f"disk full on {directory}: {needed_bytes} more bytes are needed for the log; writes are refused and reads"

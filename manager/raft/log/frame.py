@@ -1,13 +1,13 @@
-"""Segment headers and frames as bytes; pure.
+"""The binary format of WAL segment headers and frames.
 
-A segment is one 512-byte header sector and then frames, each filled with zeros to a whole number of sectors, so
-that writing a frame never touches a sector that holds an earlier one. What follows the last frame is zeros.
+A segment is a 512-byte header sector followed by frames, and then zeros. Each frame is zero-padded to whole sectors, so
+writing one never touches a sector of an earlier frame.
 
-A frame's checksum starts from the checksum of the frame before it, and covers header, payload and fill. The header
-repeats that start, the log's salt and a number that only grows, so a frame found behind damage can be proved to be
-a later frame of this log: neither user data nor the leavings of another log pass for one.
+A frame's checksum is seeded with the previous frame's (the chain) and covers header, payload and padding. The header
+holds that seed, the log's salt and an increasing frame number. A frame found after a corrupt region can therefore be
+identified as a later frame of this log, rather than user data or a remnant of another log.
 
-A payload may be sealed, with the frame's header as what it is bound to; the checksum covers what is sealed.
+A payload may be encrypted, with the frame header as associated data. The checksum covers the ciphertext.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ class SegmentHeader:
 
     Args:
         version: the file's format version.
-        codec: how payloads are encoded unless a frame says otherwise.
-        chain: checksum of the last frame before this segment.
-        salt: the log's own random number.
-        number: the segment's place among the segments, from 1.
-        first_frame: number of the first frame in it.
-        first_index: the index that the next new entry had when the segment was begun.
-        head_bytes: size on disk of the first frame, written together with this header.
+        codec: the default encoding of payloads.
+        chain: the checksum of the last frame before this segment.
+        salt: the random number that identifies the log.
+        number: the segment's sequence number, from 1.
+        first_frame: the number of its first frame.
+        first_index: the next entry index at the time the segment was created.
+        head_bytes: the on-disk size of the first frame, which is written together with this header.
     """
 
     version: int
@@ -58,9 +58,9 @@ class SegmentHeader:
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A frame that proved whole. `size_bytes` includes header and fill; `crc` is the next frame's chain.
+    """A frame with a valid checksum. `size_bytes` includes header and padding; `crc` is the next frame's chain.
 
-    `payload` is encoded as `codec` says, bound to `head`.
+    `payload` is encoded with `codec`, using `head` as associated data.
     """
 
     codec: int
@@ -84,7 +84,7 @@ def frame_bytes(payload_bytes: int) -> int:
 
 
 def encode_segment_header(header: SegmentHeader) -> bytes:
-    """Return the sector; its last four bytes are a checksum, in this and every later format version."""
+    """Encode the header sector. Its last four bytes are a checksum, in this and every later format version."""
     h = header
     fields = _SEGMENT.pack(
         _SEGMENT_MAGIC, h.version, h.codec, h.chain, h.salt, h.number, h.first_frame, h.first_index, h.head_bytes
@@ -94,7 +94,7 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
 
 
 def decode_segment_header(sector: bytes) -> SegmentHeader | str:
-    """Return the header, or what is wrong with it."""
+    """Decode a segment header, or return an error message."""
     if len(sector) < SECTOR:
         return f"the segment header is cut short ({len(sector)} of {SECTOR} bytes)"
     if _CRC.unpack_from(sector, SECTOR - _CRC.size)[0] != crc32(sector[: SECTOR - _CRC.size]):
@@ -106,7 +106,7 @@ def decode_segment_header(sector: bytes) -> SegmentHeader | str:
 def encode_frame(
     payload: bytes, *, records: int, salt: int, number: int, chain: int, sealer: Sealer
 ) -> tuple[bytes, int]:
-    """Return the frame as it stands on disk, its payload sealed, and its checksum."""
+    """Encode a frame, encrypting its payload. Return its bytes and its checksum."""
     length = len(payload) + sealer.overhead_bytes
     head = _FRAME.pack(FRAME_MAGIC, sealer.codec, salt, number, chain, length, records)
     body = sealer.seal(payload, head)
@@ -116,7 +116,7 @@ def encode_frame(
 
 
 def decode_frame(view: memoryview, offset: int, *, salt: int) -> Frame | str:
-    """Return the frame at `offset`, proved by its own checksum, or why there is none."""
+    """Decode the frame at `offset` and verify its checksum, or return an error message."""
     if len(view) - offset < FRAME_HEADER_BYTES:
         return "the file ends within a frame's header"
     magic, codec, its_salt, number, chain, length, records = _FRAME.unpack_from(view, offset)
@@ -134,9 +134,9 @@ def decode_frame(view: memoryview, offset: int, *, salt: int) -> Frame | str:
 
 
 def find_frame(data: bytes, start: int, end: int, *, salt: int, least: int) -> int | None:
-    """Return the offset of the first whole frame numbered `least` or more that begins from `start` to `end`, or None.
+    """Return the offset of the first valid frame numbered `least` or higher between `start` and `end`, or None.
 
-    Data that a user stored may contain frames of this very log (a copy of a segment), but only earlier ones.
+    User data may contain frames of this same log (a copy of a segment), but only earlier ones.
     """
     view = memoryview(data)
     at = data.find(FRAME_MAGIC, start, end)

@@ -1,6 +1,6 @@
-"""The file that holds the key of a manager's log and snapshots, beside the log's directory.
+"""The key file for a manager's log and snapshots, stored next to the log's directory.
 
-Where managers are locked it is sealed by the node's key, which is not in the file.
+With autolock, the key is itself encrypted with the node key, which is not in this file.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from swarmpy.security.sealing import seal, unseal
 KEY_FILE: Final = "raft-key"
 FORMAT_VERSION: Final = 1
 NODE_KEY: Final = "node-key"
-"""The wrapping of a secret that the node's key seals."""
+"""The `wrapping` value of a secret that is encrypted with the node key."""
 
 
 class StoredKey(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What is in the file (MessagePack). `wrapping` names what `secret` is itself encrypted with; "" is nothing."""
+    """The key file's contents (MessagePack). `wrapping` names the key that encrypts `secret`; "" means plaintext."""
 
     version: int
     key_id: int
@@ -39,22 +39,22 @@ class _Version(msgspec.Struct, frozen=True):
 
 
 def key_file(directory: Path) -> Path:
-    """Return where the key of the log in `directory` is."""
+    """Return the path of the key file for the log in `directory`."""
     return directory.parent / KEY_FILE
 
 
 def load_or_make_key(
     path: Path, random_bytes: RandomBytes, *, must_exist: bool = False, node_key: bytes = b""
 ) -> DataKey:
-    """Return the key in `path`; make one, durably and for its owner only, if there is none.
+    """Load the key in `path`. If there is none, create it durably with mode 0600.
 
     Args:
-        must_exist: there is an encrypted log already, which a new key would be of no use for.
-        node_key: seals the key on disk, if there is one.
+        must_exist: an encrypted log already exists, so a new key would be useless.
+        node_key: if given, encrypts the key on disk.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, the key is missing, or a newer version wrote the file, or it cannot be read;
-            CORRUPT, it is damaged; RESOURCE_EXHAUSTED, the disk is full.
+        SwarmError: FAILED_PRECONDITION if the file is missing, unreadable or from a newer version; CORRUPT if it is
+            damaged; RESOURCE_EXHAUSTED if the disk is full.
     """
     try:
         return _decode(path, path.read_bytes(), node_key)[0]
@@ -69,10 +69,10 @@ def load_or_make_key(
 
 
 def seal_key(path: Path, random_bytes: RandomBytes, node_key: bytes) -> bool:
-    """Have the key in `path` sealed by the node's key, if it is not; return whether it was plain.
+    """Encrypt the key in `path` with the node key, if it is in plaintext. Return whether it was.
 
     Raises:
-        SwarmError: as `load_or_make_key`.
+        SwarmError: see `load_or_make_key`.
     """
     key, is_plain = _decode(path, path.read_bytes(), node_key)
     if is_plain:
@@ -90,7 +90,7 @@ _PUT_BACK: Final = f"put back the one that belongs to it. If it is lost: {WAY_OU
 
 
 def _decode(path: Path, data: bytes, node_key: bytes) -> tuple[DataKey, bool]:
-    """Return the key, and whether it is plain in the file."""
+    """Return the key, and whether it was stored in plaintext."""
     try:
         version = msgspec.msgpack.decode(data, type=_Version).version
         if version > FORMAT_VERSION:

@@ -1,6 +1,7 @@
-"""Records, the contents of a frame, as bytes; pure. The kinds are etcd's; the CRC kind is the frame's chain.
+"""The binary format of the records in a WAL frame. The kinds are etcd's, with the frame's chain in place of CRC
+records.
 
-A record is a head (kind, entry kind, body length) and a body. Numbers are little-endian.
+A record is a header (kind, entry kind, body length) and a body. Numbers are little-endian.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ METADATA: Final = 1
 ENTRY: Final = 2
 HARD_STATE: Final = 3
 SNAPSHOT: Final = 4
-RESTARTS: Final = 1  # in a mark's head, where entries have their kind
+RESTARTS: Final = 1  # a snapshot mark's flag, stored in the header's entry kind field
 
 _HEAD: Final = struct.Struct("<BB2xI")  # record kind, entry kind, body bytes
-_ENTRY: Final = struct.Struct("<BB2xIQQ")  # an entry's head with its term and index
+_ENTRY: Final = struct.Struct("<BB2xIQQ")  # an entry's header, with its term and index
 _PLACE: Final = struct.Struct("<QQ")
 _HARD_STATE: Final = struct.Struct("<QQQ")
 _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
@@ -30,7 +31,7 @@ HARD_STATE_BYTES: Final = _HEAD.size + _HARD_STATE.size
 
 
 class Sink(Protocol):
-    """What decoded records go to, in order."""
+    """The receiver of decoded records, called in log order."""
 
     def on_metadata(self, metadata: Metadata) -> None: ...
     def on_entry(self, entry: Entry) -> None: ...
@@ -39,7 +40,7 @@ class Sink(Protocol):
 
 
 class BadRecordError(Exception):
-    """A whole frame with contents that this version cannot have written."""
+    """A frame has a valid checksum, but contents that this version cannot have written."""
 
 
 def encode_metadata(metadata: Metadata) -> bytes:
@@ -53,13 +54,13 @@ def encode_hard_state(hard: HardState) -> bytes:
 
 
 def encode_mark(mark: SnapshotMark, *, restarts: bool = False) -> bytes:
-    """Return a snapshot mark record; with `restarts` no entry written before it counts any more."""
+    """Encode a snapshot mark record. With `restarts`, it invalidates all earlier entries."""
     body = msgspec.msgpack.encode(mark)
     return _HEAD.pack(SNAPSHOT, RESTARTS if restarts else 0, len(body)) + body
 
 
 def encode_entries(entries: Sequence[Entry]) -> list[bytes]:
-    """Return the pieces of the entries' records, to be joined."""
+    """Encode entry records as a list of byte strings for the caller to join."""
     pieces: list[bytes] = []
     for e in entries:
         pieces.append(_ENTRY.pack(ENTRY, e.kind, _PLACE.size + len(e.data), e.term, e.index))
@@ -68,10 +69,10 @@ def encode_entries(entries: Sequence[Entry]) -> list[bytes]:
 
 
 def decode(payload: Buffer, count: int, sink: Sink) -> None:
-    """Give `count` records of a frame to `sink`.
+    """Decode the `count` records of a frame and pass them to `sink`.
 
     Raises:
-        BadRecordError: the frame holds something else.
+        BadRecordError: the payload is malformed.
     """
     offset, on_entry = 0, sink.on_entry
     head, place, kinds, entry_kind = _HEAD.unpack_from, _PLACE.unpack_from, _ENTRY_KINDS, ENTRY

@@ -1,7 +1,7 @@
-"""Reads a log's segments at start and decides what each broken byte means; changes nothing on disk.
+"""Read-only WAL replay at startup, which distinguishes torn writes from corruption.
 
-Only the frame that was being written when the process or the machine stopped can be broken: it is the last one, it
-was never acknowledged, and it is dropped. A broken frame with a whole later one behind it is damage: refused.
+A crash can tear only the frame that was being written. That frame is the last one and was never acknowledged, so it is
+dropped. A broken frame followed by a valid later one is corruption, and replay fails.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ _NAME: Final = re.compile(r"([0-9a-f]{16})-[0-9a-f]{16}\.wal")
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """A segment file.
+    """A WAL segment file.
 
-    `first_index` is the index of the next new entry when it was begun, or when the log restarted in it: every entry
-    from there on that counts is in this segment or a later one.
+    `first_index` is the next entry index at the time the segment was created, or the log restarted in it. Every valid
+    entry from that index on is in this segment or a later one.
     """
 
     path: Path
@@ -53,7 +53,7 @@ class Segment:
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """Where the log goes on: the byte in the last segment, the next frame's number, and its chain."""
+    """The append position: the offset in the last segment, and the next frame's number and checksum seed."""
 
     offset: int
     next_frame: int
@@ -62,7 +62,7 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class Torn:
-    """What is to be cleared before the log goes on: bytes behind `End`, or a whole last segment."""
+    """A torn write to clean up before appending: the bytes from `offset` on, or the whole last segment."""
 
     path: Path
     offset: int
@@ -72,7 +72,7 @@ class Torn:
 
 @dataclass(frozen=True, slots=True)
 class Replayed:
-    """A log's contents. `entries` are those still held, in order, some of them below the mark."""
+    """The result of replaying a log. `entries` are the retained entries in order; some may precede the snapshot."""
 
     metadata: Metadata
     tail: Tail
@@ -103,7 +103,7 @@ def list_segments(disk: Disk, directory: Path) -> list[tuple[int, Path]]:
 
 
 def last_codec(disk: Disk, directory: Path) -> int:
-    """Return the codec of the newest frame in `directory`; plain if there is none that is whole."""
+    """Return the codec of the newest valid frame in `directory`, or `CODEC_PLAIN` if there is none."""
     for _, path in list_segments(disk, directory)[-1:]:
         with _opened(disk, path) as file:
             return _last_codec_of(file)
@@ -111,7 +111,7 @@ def last_codec(disk: Disk, directory: Path) -> int:
 
 
 def _last_codec_of(file: File) -> int:
-    """Read as far as there are frames: most of a last segment is room for what is to come."""
+    """Return the codec of a segment's last frame, without reading the preallocated space after it."""
     header = decode_segment_header(file.pread(SECTOR, 0))
     if not isinstance(header, SegmentHeader):
         return CODEC_PLAIN
@@ -123,7 +123,7 @@ def _last_codec_of(file: File) -> int:
         offset += end
         if not end and (len(piece) < piece_bytes or not piece.startswith(FRAME_MAGIC)):
             break
-        piece_bytes = _PIECE_BYTES if end else 2 * piece_bytes  # the next frame is larger
+        piece_bytes = _PIECE_BYTES if end else 2 * piece_bytes  # the next frame did not fit in the buffer
     return codec
 
 
@@ -144,7 +144,7 @@ def replay(disk: Disk, directory: Path, sealer: Sealer) -> Replayed:
 
 
 class _Reader:
-    """Goes through the segments in order, keeping what the records say and where the frames stand."""
+    """Reads the segments in order, accumulating their records and tracking the append position."""
 
     def __init__(self, disk: Disk, sealer: Sealer) -> None:
         self._disk, self._sealer = disk, sealer
@@ -201,9 +201,9 @@ class _Reader:
         return header
 
     def _read_frames(self, data: bytes, path: Path, first_index: int) -> int:
-        """Read up to the first byte that is not the next frame; `_end` and `_stop` say where and why.
+        """Read frames up to the first invalid one, and record its position in `_end` and the reason in `_stop`.
 
-        Returns the segment's first index: `first_index`, or where the log restarted.
+        Return the segment's first index: `first_index`, or the index at which the log restarted.
         """
         view, contents, restarts = memoryview(data), self._contents, self._contents.restarts
         offset, number, chain = self._end.offset, self._end.next_frame, self._end.chain
@@ -229,7 +229,7 @@ class _Reader:
         return first_index
 
     def _drop_segment(self, path: Path, previous: End, *, was_used: bool) -> None:
-        """Drop a last segment whose first frame is broken; that frame repeats only what earlier ones say."""
+        """Mark a last segment with a torn first frame for removal. That frame only repeats earlier state."""
         if was_used:
             raise damaged(path, SECTOR, f"{self._stop}, yet frames were written behind it")
         if not self._segments:
@@ -251,9 +251,9 @@ class _Reader:
 
 
 def _written_bytes(data: bytes) -> int:
-    """Return a length behind which there is nothing but zeros: most of a last segment is room for what is to come.
+    """Return an offset after which `data` is all zeros. Most of the last segment is preallocated space.
 
-    Zeros are compared piece by piece: to look for something else among them takes twenty times as long.
+    Comparing whole blocks is twenty times faster than searching for a non-zero byte.
     """
     end = len(data)
     while end and data[max(0, end - len(_ZEROS)) : end] == _ZEROS[: min(end, len(_ZEROS))]:

@@ -1,4 +1,4 @@
-"""How a segment begins, as bytes, and how what a crash left at its end is cleared."""
+"""Encoding of the start of a WAL segment, and cleanup of a torn write at its end."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def segment_start(
 ) -> tuple[bytes, int]:
     """Return a segment's header and first frame, and the frame's checksum.
 
-    That frame holds all that earlier segments say besides entries, so that they can go. It never says that the log
-    restarts: it only repeats.
+    That frame repeats the metadata, snapshot mark and hard state, so that earlier segments can be deleted. Its mark
+    never has the restart flag.
     """
     records = (rec.encode_metadata(metadata), rec.encode_mark(tail.mark), rec.encode_hard_state(tail.hard_state))
     head, crc = fr.encode_frame(
@@ -33,7 +33,7 @@ def segment_start(
 
 
 def clear(file: File, offset: int) -> None:
-    """Make what a torn frame left behind `offset` read as never written."""
+    """Zero the remains of a torn frame, from `offset` to the end of the file."""
     size = file.size()
     for at in range(offset, size, _WIPE_BYTES):
         part = file.pread(min(_WIPE_BYTES, size - at), at)

@@ -1,10 +1,11 @@
-"""A snapshot as a file: a header, opaque chunks and a footer, all in one chain of checksums.
+"""The snapshot file format: a header, opaque chunks and a footer, with chained checksums.
 
-The file is written under a temporary name, synced and then renamed, so a file with its proper name is whole; a
-chunk that proves otherwise is damage. Each piece's checksum starts from that of the piece before it.
+The file is written under a temporary name, fsynced and renamed. A file with its final name is therefore complete, and a
+bad chunk in it is corruption. Each part's checksum is seeded with the previous part's.
 
-With a key, the members and every chunk are sealed, and so is an empty end: each bound to its head, and all to how the
-sealed members begin (a nonce of their own), so that no piece of one snapshot passes for another's.
+With a key, the membership, every chunk and an empty footer body are encrypted. The associated data is each part's
+header plus the start of the encrypted membership, which has a unique nonce, so parts cannot be swapped between
+snapshots.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ SUFFIX: Final = ".snap"
 TEMPORARY: Final = ".tmp"
 FORMAT_VERSION: Final = 1
 MAX_CHUNK_BYTES: Final = 64 * 1024 * 1024
-_SYNC_EVERY_BYTES: Final = 1024 * 1024  # the log's own syncs wait behind these, so they are short
+_SYNC_EVERY_BYTES: Final = 1024 * 1024  # keeps each fsync short, because WAL fsyncs queue behind it
 _MAGIC: Final = b"SWARMSNP"
 _HEADER: Final = struct.Struct("<8sBB2xIQQ")  # magic, version, codec | members' bytes, index, term
 _CHUNK: Final = struct.Struct("<4sIQ")  # magic, bytes, number
@@ -43,15 +44,15 @@ def snapshot_name(mark: SnapshotMark) -> str:
 
 
 class SnapshotWriter:
-    """Writes one snapshot; ends with `finish` or `abort`. Every call may block for a write and a short sync.
+    """Writes one snapshot file; end with `finish` or `abort`. Every call may block for a write and a short fsync.
 
     Args:
-        serial: tells this writer's temporary file from those of others of the same snapshot.
-        finished: takes the temporary name of the whole, durable file, which is not renamed then.
+        serial: distinguishes the temporary files of several writers of the same snapshot.
+        finished: if given, the durable file is not renamed; this callback receives its temporary path instead.
 
     Raises:
-        SwarmError: RESOURCE_EXHAUSTED, the disk is full.
-        LogFailedError: a write or sync failed.
+        SwarmError: RESOURCE_EXHAUSTED if the disk is full.
+        LogFailedError: a write or fsync failed.
     """
 
     def __init__(
@@ -77,7 +78,7 @@ class SnapshotWriter:
         self._is_temporary = True
         try:
             self._begin(mark)
-        except Exception:  # nobody has this writer yet, so nobody else can give it up
+        except Exception:  # the caller never gets this writer, so cannot abort it
             self.abort()
             raise
 
@@ -99,7 +100,7 @@ class SnapshotWriter:
         self._data_bytes += len(chunk)
 
     def finish(self) -> None:
-        """Make the snapshot durable: under its name, or for whoever asked to be told."""
+        """Make the snapshot durable, then rename it or pass it to the `finished` callback."""
         self._seal(_FOOTER.pack(_FOOTER_MAGIC, self._sealer.overhead_bytes, self._chunks, self._data_bytes), b"")
         file = self._open_file()
         try:
@@ -116,7 +117,7 @@ class SnapshotWriter:
             self._finished(self._temporary)
 
     def abort(self) -> None:
-        """Remove what was written; does nothing once it is finished, or removed."""
+        """Remove the temporary file. Does nothing after `finish` or a previous `abort`."""
         try:
             if self._file is not None:
                 self._close()
@@ -157,11 +158,11 @@ class SnapshotWriter:
 
 
 class SnapshotReader:
-    """Reads a snapshot, piece by piece, each proved before it is given out; a file that is removed stays readable.
+    """Reads a snapshot, verifying each chunk before returning it. It keeps working if the file is deleted.
 
     Raises:
         FileNotFoundError: there is no such file.
-        SwarmError: CORRUPT; FAILED_PRECONDITION, a newer version wrote it, or its key is wrong or missing.
+        SwarmError: CORRUPT; FAILED_PRECONDITION if a newer version wrote it, or its key is wrong or missing.
     """
 
     def __init__(self, disk: Disk, path: Path, sealer: Sealer) -> None:
@@ -186,7 +187,7 @@ class SnapshotReader:
         """Yield the chunks in order.
 
         Raises:
-            SwarmError: CORRUPT, as soon as a byte is not as written; what came before it is sound.
+            SwarmError: CORRUPT at the first damaged chunk; the chunks before it are valid.
         """
         count = data_bytes = 0
         while True:

@@ -1,7 +1,7 @@
-"""A member's directory: the log and the snapshots, kept in step.
+"""A member's storage directory, which keeps the WAL and the snapshots consistent.
 
-A snapshot counts once its mark is in the log. Only then do older snapshots and the segments it covers go. One that a
-leader sent takes the place of the whole log with the same frame that makes it count.
+A snapshot becomes current once its mark is in the WAL. Only then are older snapshots and the segments that it covers
+deleted. For a snapshot from the leader, the same frame also discards the whole log.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ NO_MEMBERS: Final = ConfState()
 
 
 def exists(disk: Disk, directory: Path) -> bool:
-    """Return whether a log was begun in `directory`."""
+    """Return whether `directory` contains a log."""
     return bool(list_segments(disk, directory / LOG_DIR))
 
 
@@ -46,15 +46,15 @@ def create(
     segment_bytes: int = DEFAULT_SEGMENT_BYTES,
     sealer: Sealer | None = None,
 ) -> None:
-    """Begin a member's log in `directory` (its parent exists).
+    """Create a member's log in `directory`, whose parent must exist.
 
     Args:
-        conf: the cluster's first members; nobody for one that joins: it waits for a leader that tells it of them.
-        salt: a random 64-bit number that tells this log's frames from all others.
-        sealer: encrypts what is stored; None leaves it plain.
+        conf: the initial membership; empty for a joining member, which learns it from the leader.
+        salt: a random 64-bit number that distinguishes this log's frames from those of other logs.
+        sealer: encrypts stored data; None stores plaintext.
 
     Raises:
-        SwarmError: ALREADY_EXISTS if there is one; RESOURCE_EXHAUSTED if the disk is full.
+        SwarmError: ALREADY_EXISTS if there is a log; RESOURCE_EXHAUSTED if the disk is full.
     """
     if exists(disk, directory):
         raise SwarmError(
@@ -70,9 +70,9 @@ def create(
 
 
 class Storage:
-    """The open directory of one member.
+    """One member's open WAL and snapshots.
 
-    `snapshot_writer`, `receive_snapshot`, `snapshot_reader` and what they return may run on other threads.
+    `snapshot_writer`, `receive_snapshot`, `snapshot_reader` and the objects they return may be used on other threads.
     """
 
     def __init__(self, disk: Disk, directory: Path, log: WriteAheadLog, sealer: Sealer) -> None:
@@ -90,14 +90,14 @@ class Storage:
         segment_bytes: int = DEFAULT_SEGMENT_BYTES,
         sealer: Sealer | None = None,
     ) -> tuple[Storage, Replayed]:
-        """Open the log of `metadata`'s member and clear what a crash left behind.
+        """Open and replay the log of the member in `metadata`, cleaning up after any crash.
 
         Args:
-            sealer: holds the key of what is encrypted here, and encrypts what is written from now on.
+            sealer: decrypts existing data and encrypts new writes.
 
         Raises:
-            SwarmError: NOT_FOUND, CORRUPT, or FAILED_PRECONDITION for another cluster's or member's directory, a
-                newer version's, or a key that is wrong or missing.
+            SwarmError: NOT_FOUND; CORRUPT; FAILED_PRECONDITION if the directory belongs to another cluster or member, a
+                newer version wrote it, or the key is wrong or missing.
         """
         sealer = sealer or Plain(key_file(directory))
         state = replay(disk, directory / LOG_DIR, sealer)
@@ -114,12 +114,12 @@ class Storage:
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state that is durable."""
+        """The persisted hard state."""
         return self._log.hard_state
 
     @property
     def mark(self) -> SnapshotMark:
-        """The newest snapshot that counts; index 0 if there is none."""
+        """The mark of the current snapshot; its index is 0 if there is none."""
         return self._log.mark
 
     @property
@@ -139,29 +139,29 @@ class Storage:
         self._log.append(entries, hard_state)
 
     def prepare_next(self) -> None:
-        """Preallocate ahead of need; see `WriteAheadLog.prepare_next`."""
+        """Preallocate the next segment; see `WriteAheadLog.prepare_next`."""
         self._log.prepare_next()
 
     def snapshot_writer(self, mark: SnapshotMark) -> SnapshotWriter:
-        """Begin to write the file of a snapshot of this member's own, for `adopt_snapshot`."""
+        """Return a writer for a locally created snapshot. Call `adopt_snapshot` once it is finished."""
         return SnapshotWriter(self._disk, self._snapshots, mark, self._sealer, serial=next(self._serials))
 
     def receive_snapshot(self, mark: SnapshotMark) -> SnapshotWriter:
-        """Begin to write the file of a snapshot that a leader sends.
+        """Return a writer for a snapshot from the leader.
 
-        Once it is finished it must be given to `install_snapshot` or `discard_snapshot`.
+        Once it is finished, call `install_snapshot` or `discard_snapshot`.
         """
 
         def keep(path: Path) -> None:
             self._received[path] = mark
 
-        # Until then it keeps its own temporary name: nobody else finds it, and after a crash it is removed.
+        # Until then it keeps its temporary name, so readers do not find it and it is removed after a crash.
         return SnapshotWriter(
             self._disk, self._snapshots, mark, self._sealer, serial=next(self._serials), finished=keep
         )
 
     def snapshot_reader(self) -> SnapshotReader | None:
-        """Open the newest snapshot that counts, which stays readable whatever comes; None if there is none yet."""
+        """Open the current snapshot, or return None if there is none. It stays readable even if it is replaced."""
         while (mark := self.mark).index > 0:
             path = self._snapshots / snapshot_name(mark)
             try:
@@ -169,7 +169,7 @@ class Storage:
             except FileNotFoundError as error:
                 if mark == self.mark:
                     raise damaged(path, 0, "the file is missing") from error
-                continue  # a newer one counts by now
+                continue  # a newer snapshot has just replaced it
             if reader.mark != mark:
                 reader.close()
                 raise damaged(path, 0, f"it holds the state at {reader.mark}, the log's mark says {mark}")
@@ -177,11 +177,11 @@ class Storage:
         return None
 
     def adopt_snapshot(self, mark: SnapshotMark, hard_state: HardState, *, keep_from: int) -> None:
-        """Let a finished snapshot count; then drop older ones and the segments below entry `keep_from`.
+        """Make a finished local snapshot current, then delete older ones and the segments before entry `keep_from`.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, a newer one counts already; RESOURCE_EXHAUSTED, no room for its mark.
-                Nothing was changed.
+            SwarmError: FAILED_PRECONDITION if it is not newer than the current one; RESOURCE_EXHAUSTED if there is no
+                space for its mark. Nothing is changed in either case.
         """
         if mark.index <= self.mark.index:
             raise precondition(
@@ -192,18 +192,18 @@ class Storage:
         self._settle(hard_state, keep_from)
 
     def make_room_for_snapshot(self, mark: SnapshotMark) -> None:
-        """Make sure that `install_snapshot` will have room; see `make_room`."""
+        """Reserve the WAL space that `install_snapshot` needs; see `make_room`."""
         self._log.make_room_for_mark(mark)
 
     def install_snapshot(self, mark: SnapshotMark, hard_state: HardState) -> None:
-        """Let a received snapshot take the place of the log: no entry is left, and it goes on behind `mark`.
+        """Replace the whole log with a received snapshot. The log continues after `mark`.
 
         Args:
-            hard_state: what is stored with it; its commit index is the mark's.
+            hard_state: stored with the mark; its commit index is the mark's index.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, no room for its mark; INTERNAL, it was not received, or entries behind it
-                are committed already. Nothing was changed.
+            SwarmError: RESOURCE_EXHAUSTED if there is no space for the mark; INTERNAL if the snapshot was not received,
+                or later entries are already committed. Nothing is changed in either case.
         """
         received = self._find_received(mark)
         if received is None:
@@ -222,7 +222,9 @@ class Storage:
         self._settle(hard_state, mark.index + 1)
 
     def discard_snapshot(self, mark: SnapshotMark) -> None:
-        """Remove a file at `mark` that nobody wants: a received one, or a finished one that came too late to count."""
+        """Remove an unneeded snapshot file: a received one, or a local one that was superseded
+        before it was adopted.
+        """
         received, path = self._find_received(mark), self._snapshots / snapshot_name(mark)
         if received is not None:
             self._unlink(received)
@@ -237,15 +239,15 @@ class Storage:
         return next((path for path, its_mark in list(self._received.items()) if its_mark == mark), None)
 
     def _settle(self, hard_state: HardState, keep_from: int) -> None:
-        """Put a frame behind a new mark, so that it stands even if the last frame is found broken; then clear up."""
+        """Write another frame after a new mark, so that the mark survives a torn last frame. Then delete old files."""
         self._log.append((), hard_state)
         self._drop_snapshots((SUFFIX,))
         self._log.compact(keep_from - 1)
 
     def _drop_snapshots(self, suffixes: tuple[str, ...]) -> None:
-        """Remove all files with these suffixes but the newest snapshot that counts.
+        """Remove all files with these suffixes, except the current snapshot.
 
-        Temporary ones belong to writers at work, except at start.
+        Temporary files may be removed only at startup; later they belong to active writers.
         """
         names = self._disk.list_dir(self._snapshots)
         newest = snapshot_name(self.mark)

@@ -1,7 +1,7 @@
-"""The write-ahead log: appends frames to preallocated segments, one synced frame at a time.
+"""The write-ahead log, which appends one fsynced frame at a time to preallocated segments.
 
-Every write has its room made sure of beforehand (`make_room`), so a full disk is met before anything is begun.
-Every write and sync that fails is final: the log refuses all further work and its owner must stop.
+Space is reserved before each write (`make_room`), so a full disk is detected before anything is written. A failed write
+or fsync is fatal: the log rejects all further operations and its owner must stop.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from swarmpy.manager.raft.log.segment import clear, segment_start
 from swarmpy.manager.raft.types import NOBODY, Entry, HardState, Metadata, SnapshotMark
 
 DEFAULT_SEGMENT_BYTES: Final = 16 * 1024 * 1024
-CONTROL_RESERVE_BYTES: Final = 8 * fr.SECTOR  # kept for snapshot marks and votes when proposals find no room
-_MARK_RESERVE_BYTES: Final = 4 * fr.SECTOR  # of it, not for votes: the frames of a snapshot, which frees segments
+CONTROL_RESERVE_BYTES: Final = 8 * fr.SECTOR  # reserved for snapshot marks and votes when the disk is full
+_MARK_RESERVE_BYTES: Final = 4 * fr.SECTOR  # the part only for snapshot marks, which free segments
 _SPARE: Final = "next.tmp"
 _log: Final = structlog.get_logger()
 
@@ -40,7 +40,7 @@ class Spare:
 
 
 class WriteAheadLog:
-    """The open log of one member. Not safe for several threads; `append` blocks for one sync."""
+    """One member's open WAL. Not thread-safe; `append` blocks for one fsync."""
 
     def __init__(
         self, disk: Disk, directory: Path, segment_bytes: int, state: Replayed, file: File, sealer: Sealer
@@ -63,13 +63,13 @@ class WriteAheadLog:
         salt: int,
         segment_bytes: int,
     ) -> None:
-        """Begin a log in `directory`; it is there either wholly or not at all."""
+        """Atomically create a new log in `directory`."""
         path = directory / segment_name(1, mark.index + 1)
         hard = HardState(mark.term, NOBODY, mark.index)
         head, crc = segment_start(
             metadata, Tail(mark.index, hard, mark), salt=salt, number=1, first_frame=1, chain=0, sealer=sealer
         )
-        # A second frame, so that even here a broken last frame leaves one behind that says whose log this is.
+        # Write a second frame, so that the metadata survives even if the last frame is found torn.
         second, _ = fr.encode_frame(
             rec.encode_hard_state(hard), records=1, salt=salt, number=2, chain=crc, sealer=sealer
         )
@@ -87,14 +87,14 @@ class WriteAheadLog:
         except OSError as error:
             if not is_full(error):
                 raise LogFailedError(path, "creating", error) from error
-            _remove_leavings(disk, directory)  # a full disk should not be fuller than before
+            _remove_leavings(disk, directory)  # free what was already allocated
             raise disk_full(directory, segment_bytes) from error
 
     @classmethod
     def resume(
         cls, disk: Disk, directory: Path, state: Replayed, sealer: Sealer, *, segment_bytes: int
     ) -> WriteAheadLog:
-        """Go on with a log that was replayed, after clearing what a crash left behind."""
+        """Open a replayed log for appending, after cleaning up any torn write."""
         _remove_leavings(disk, directory)
         torn, last = state.torn, state.segments[-1]
         if torn is not None:
@@ -106,7 +106,7 @@ class WriteAheadLog:
             file = disk.open(last.path)
             if torn is not None and not torn.drop_file:
                 clear(file, torn.offset)
-            # Also for a whole frame that a killed process left in memory only: it is believed from now on.
+            # Always fsync: a killed process may have left a valid frame in the page cache only.
             file.datasync()
             disk.sync_dir(directory)
         except OSError as error:
@@ -122,12 +122,12 @@ class WriteAheadLog:
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state that is durable."""
+        """The persisted hard state."""
         return self._tail.hard_state
 
     @property
     def mark(self) -> SnapshotMark:
-        """The snapshot that counts."""
+        """The mark of the current snapshot."""
         return self._tail.mark
 
     @property
@@ -140,23 +140,23 @@ class WriteAheadLog:
         return len(self._segments)
 
     def make_room(self, entries: int, data_bytes: int, *, control: bool = False) -> None:
-        """Make sure that the next `append` fits: a frame of so many entries, with a hard state.
+        """Reserve space for the next `append`: one frame with these entries and a hard state.
 
-        Entries that were made room for before and are not appended yet belong to that frame: count them in.
+        The counts must include earlier reservations that have not been appended yet.
 
         Args:
-            entries: how many entries the frame will hold.
-            data_bytes: their data together.
-            control: the frame keeps the log itself going, so it may use the reserve.
+            entries: the number of entries in the frame.
+            data_bytes: the total size of their data.
+            control: the frame holds control records, such as a vote, and may use the reserved space.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the disk is full; nothing was changed.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full; nothing was changed.
         """
         payload = entries * rec.ENTRY_OVERHEAD_BYTES + data_bytes + rec.HARD_STATE_BYTES
         self._fit(self._frame_bytes(payload), _MARK_RESERVE_BYTES if control else CONTROL_RESERVE_BYTES)
 
     def make_room_for_mark(self, mark: SnapshotMark) -> None:
-        """Make sure that the two frames of a snapshot's mark fit; as `make_room` with `control`."""
+        """Reserve space for the two frames of a snapshot mark, which may use all of the reserved space."""
         with_mark = self._frame_bytes(rec.HARD_STATE_BYTES + len(rec.encode_mark(mark)))
         self._fit(with_mark + self._frame_bytes(rec.HARD_STATE_BYTES), 0)
 
@@ -168,18 +168,18 @@ class WriteAheadLog:
         *,
         restarts: bool = False,
     ) -> None:
-        """Write one frame and sync it; when this returns, all of it is durable.
+        """Write one frame and fsync it. All of it is durable on return.
 
         Args:
-            entries: follow the last one, or replace a tail that was not committed.
-            hard_state: stored behind them, if given.
-            mark: of a snapshot whose file is durable.
-            restarts: that snapshot takes the place of the whole log.
+            entries: must follow the last entry, or replace an uncommitted tail.
+            hard_state: stored after the entries, if given.
+            mark: the mark of a snapshot whose file is durable.
+            restarts: that snapshot replaces the whole log.
 
         Raises:
-            LogFailedError: the write or the sync failed.
-            SwarmError: RESOURCE_EXHAUSTED, when `make_room` was not asked first; INTERNAL, the records contradict what
-                is stored. Nothing was written then.
+            LogFailedError: the write or the fsync failed.
+            SwarmError: RESOURCE_EXHAUSTED if `make_room` was not called first; INTERNAL if the records contradict the
+                stored ones. Nothing is written in either case.
         """
         self._check()
         tail = self._tail.after(entries, hard_state, mark, restarts=restarts)
@@ -202,7 +202,7 @@ class WriteAheadLog:
         return fr.frame_bytes(payload_bytes + self._sealer.overhead_bytes)
 
     def _fit(self, size_bytes: int, reserve_bytes: int) -> None:
-        """Go on in a new segment unless so many bytes fit into this one and leave the reserve."""
+        """Start a new segment unless `size_bytes` plus the reserve fit in the current one."""
         self._check()
         if size_bytes + reserve_bytes > self._segments[-1].size_bytes - self._end.offset:
             self._next_segment(size_bytes)
@@ -251,7 +251,7 @@ class WriteAheadLog:
         return self._spare
 
     def _next_segment(self, frame_bytes: int) -> None:
-        """Go on in a new segment, whose header and first frame are durable before its name is."""
+        """Start a new segment. Its header and first frame are made durable before it is renamed into place."""
         end, number = self._end, self._segments[-1].number + 1
         first_index = self._tail.last_index + 1
         start, crc = segment_start(
@@ -280,20 +280,20 @@ class WriteAheadLog:
         self._end = End(len(start), end.next_frame + 1, crc)
 
     def compact(self, index: int) -> int:
-        """Remove the segments that hold nothing above `index`, oldest first; return how many.
+        """Delete the segments that have no entries above `index`, oldest first, and return their number.
 
-        A frame that does not matter must stand behind the newest mark by now: what is removed is needed should the
-        last frame be found broken.
+        A redundant frame must already follow the newest mark. Otherwise a torn last frame would lose the mark, and the
+        deleted segments would be needed again.
         """
         self._check()
         if index > self.mark.index:
             raise out_of_order(self._dir, f"to forget entry {index}: the last snapshot is at {self.mark.index}")
-        # Not up to the first one that is above: where a tail was replaced, a later segment may begin lower.
+        # Search all segments: after a tail was replaced, a later segment may start at a lower index.
         kept = max((n for n, segment in enumerate(self._segments) if segment.first_index <= index + 1), default=0)
         for segment in self._segments[:kept]:
             try:
                 self._disk.unlink(segment.path)
-                # One by one: a crash must not leave a hole between segments.
+                # Sync after each deletion, so that a crash cannot leave a gap between segments.
                 self._disk.sync_dir(self._dir)
             except OSError as error:
                 raise self.fail(segment.path, "removing", error) from error
@@ -301,7 +301,7 @@ class WriteAheadLog:
         return kept
 
     def close(self) -> None:
-        """Give the descriptors back; what was appended is durable already."""
+        """Close the files. Everything appended is already durable."""
         self._file.close()
         self._drop_spare()
 
@@ -318,13 +318,13 @@ class WriteAheadLog:
         return disk_full(self._dir, size_bytes) if is_full(error) else self.fail(path, what, error)
 
     def fail(self, path: Path, what: str, error: OSError) -> LogFailedError:
-        """Refuse all further work, here and beside the log, and return the error that says why."""
+        """Mark the log as failed, so that it rejects all further operations, and return the error."""
         self._broken = LogFailedError(path, what, error)
         return self._broken
 
 
 def _remove_leavings(disk: Disk, directory: Path) -> None:
-    """Remove what was not finished."""
+    """Remove leftover temporary files."""
     for name in disk.list_dir(directory):
         if name.endswith(".tmp"):
             try:

@@ -1,5 +1,5 @@
-"""Owns the way between members: gRPC streams over mutual TLS, each end named by its certificate.
+"""The Raft transport: gRPC streams over mutual TLS, with each peer identified by its certificate.
 
-`links` dials the others from the Raft thread, `servicer` is the other end, on the manager's one server; `snapshots`
-carries what is too large for a message. `wire` alone knows both Raft's words and protobuf, `hello` who may speak.
+`links` dials peers from the Raft thread, and `servicer` accepts their streams on the manager's gRPC server. `snapshots`
+transfers snapshots, `wire` converts messages to and from protobuf, and `hello` has the handshake.
 """

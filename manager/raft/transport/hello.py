@@ -1,4 +1,4 @@
-"""Who speaks, and whether this member may speak with it."""
+"""The peer handshake: construction, parsing and authorization of hello messages."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ MOST_PLACES: Final = 64
 def make_hello(
     me: Metadata, to: int, feature_level: int, *, addr: str = "", places: Mapping[int, str] = MappingProxyType({})
 ) -> pb.RaftHello:
-    """Return what this member says first.
+    """Build this member's hello message.
 
     Args:
-        addr: `host:port` at which it is reached; empty says nothing of that.
-        places: the same of other members.
+        addr: this member's advertised `host:port`, or empty.
+        places: the addresses of other members, by id.
     """
     return pb.RaftHello(
         cluster_id=me.cluster_id,
@@ -45,10 +45,10 @@ def make_hello(
 
 
 def read_hello(data: bytes) -> pb.RaftHello:
-    """Return what the other end says in its first batch.
+    """Parse the hello in a peer's first batch.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it says something else.
+        SwarmError: INVALID_ARGUMENT if the batch has no valid hello.
     """
     try:
         batch = pb.RaftBatch.FromString(data)
@@ -65,7 +65,7 @@ def read_hello(data: bytes) -> pb.RaftHello:
 
 
 def check_hello(hello: pb.RaftHello, me: Metadata) -> None:
-    """Refuse another cluster, a message meant for another member, and a protocol that this member does not speak.
+    """Reject a hello from another cluster, for another member, or with an incompatible protocol version.
 
     Raises:
         SwarmError: FAILED_PRECONDITION, NOT_SUPPORTED.
@@ -90,10 +90,10 @@ def check_hello(hello: pb.RaftHello, me: Metadata) -> None:
 
 
 def check_caller(hello: pb.RaftHello, name: NodeName, me: Metadata, peers: Mapping[int, Peer]) -> None:
-    """Refuse a caller whose certificate is not that of the member it says it is.
+    """Reject a caller whose certificate does not belong to the member that it claims to be.
 
     Raises:
-        SwarmError: PERMISSION_DENIED, or UNAVAILABLE for a member that is not known here (yet).
+        SwarmError: PERMISSION_DENIED, or UNAVAILABLE for a member that is not (yet) known here.
     """
     if name.cluster_id != me.cluster_id or name.role is not NodeRole.MANAGER:
         raise SwarmError(Code.PERMISSION_DENIED, f"node {name.node_id} is no manager of this cluster")

@@ -1,4 +1,4 @@
-"""A stream that another member dialled, between the main loop, which serves it, and the Raft thread."""
+"""The state of an inbound peer stream, shared by the main loop, which serves it, and the Raft thread."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ MOST_ANSWERS: Final = 1024
 
 
 class Inbound:
-    """One such stream. All of it belongs to the main loop, but `consumed_bytes`, which only the Raft thread raises.
+    """An inbound peer stream. The main loop writes all fields except `consumed_bytes`, which the Raft thread does.
 
     Args:
-        member_id: who dialled it.
-        addr: where that member says it is reached (host:port); empty if it does not say.
+        member_id: the member that opened the stream.
+        addr: its advertised host:port, or empty.
     """
 
     def __init__(self, member_id: int, addr: str = "") -> None:
@@ -29,29 +29,29 @@ class Inbound:
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     async def room(self, size_bytes: int) -> None:
-        """Count a batch, and wait until the Raft thread has taken most of what was handed to it."""
+        """Count a received batch, and wait while the Raft thread has too much unread data (backpressure)."""
         self._taken_bytes += size_bytes
         while True:
             self._room.clear()
-            self.is_waiting = True  # said before the look: whoever consumes after the look sees it
+            self.is_waiting = True  # set before the check, so that no wake-up is lost
             if self._taken_bytes - self.consumed_bytes <= MOST_UNREAD_BYTES:
                 self.is_waiting = False
                 return
             await self._room.wait()
 
     def consumed(self) -> None:
-        """Learn that the Raft thread took something while `room` waited."""
+        """Wake `room` after the Raft thread has consumed data."""
         self._room.set()
 
     def answer(self, data: bytes) -> None:
-        """Send a batch back; the oldest is lost if the other end does not take them."""
+        """Queue a response batch. If the queue is full, the oldest one is dropped."""
         if len(self._answers) >= MOST_ANSWERS:
             self._answers.popleft()
         self._answers.append(data)
         self._more.set()
 
     async def next_answer(self) -> bytes:
-        """Wait for a batch to send back."""
+        """Wait for the next response batch to send."""
         while not self._answers:
             self._more.clear()
             await self._more.wait()

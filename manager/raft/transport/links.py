@@ -1,4 +1,4 @@
-"""The streams that this member dials, one to each other member; all of it on the Raft thread's loop."""
+"""Outbound streams, one to each peer. Everything here runs on the Raft thread's loop."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ _Call: TypeAlias = "grpc.aio.StreamStreamCall[bytes, bytes]"
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """How a member reaches the others.
+    """Settings for connecting to other members.
 
     Args:
-        identity: returns this node's present key and certificate.
-        feature_level: what this member's release can do; the others are told.
-        addr: `host:port` at which this member is reached; the others are told.
-        hello_s: time within which a dialled member must have answered.
-        retry_s: pause after a first failure to reach a member; it doubles from there.
-        retry_most_s: longest pause.
+        identity: returns this node's current key and certificate.
+        feature_level: this member's feature level, advertised to peers.
+        addr: this member's `host:port`, advertised to peers.
+        hello_s: the handshake timeout.
+        retry_s: the initial reconnect delay, which doubles after each failure.
+        retry_most_s: the max reconnect delay.
     """
 
     identity: Callable[[], Identity]
@@ -50,10 +50,10 @@ class Network:
 
 
 class Listener(Protocol):
-    """What happens on the links, told on the Raft thread's loop."""
+    """Callbacks for events on outbound streams, called on the Raft thread's loop."""
 
     def arrived(self, messages: Sequence[Message]) -> None:
-        """Messages came: answers to what was sent."""
+        """Response messages arrived from a member."""
 
     def dropped(self, member_id: int) -> None:
         """Messages to a member were lost."""
@@ -66,11 +66,11 @@ class Listener(Protocol):
 
 
 class Link:
-    """The way to one member: dialled again whenever it breaks, until `run` is cancelled.
+    """The outbound stream to one member. It reconnects with backoff until `run` is cancelled.
 
     Args:
-        addresses: where the member may be, tried in turn; TLS sees to it that it is found at no other node's.
-        heard: told what the member says of where others are, as (member, `host:port`).
+        addresses: the candidate addresses, tried in turn. TLS ensures that only the right node is accepted.
+        heard: called with (member id, `host:port`) for each peer address in the member's hello.
     """
 
     def __init__(
@@ -93,15 +93,15 @@ class Link:
         self._failures = 0
         self._pausing: asyncio.Timeout | None = None
         self.channel: grpc.aio.Channel | None = None  # while the stream is up
-        self.hello: pb.RaftHello | None = None  # what the other said last
+        self.hello: pb.RaftHello | None = None  # the peer's hello on the current stream
 
     @property
     def address(self) -> str:
-        """Where the member is dialled now."""
+        """The address currently being dialed."""
         return self._addresses[self._turn % len(self._addresses)]
 
     def send(self, message: Message) -> bool:
-        """Send a message, if the stream is up; whether it is on its way."""
+        """Queue a message if the stream is up, and return whether it is."""
         if self.channel is None:
             return False
         if not self._outbox.put(message):
@@ -123,7 +123,7 @@ class Link:
             await self._pause(pause_s * self._rng.uniform(0.5, 1.0))
 
     def hurry(self) -> None:
-        """Dial at once, if the next attempt is waited for: the member was just heard of."""
+        """Cut the backoff short and reconnect now, because the member was just heard from."""
         if self._pausing is not None and not self._pausing.expired():
             self._pausing.reschedule(0.0)
 
@@ -190,7 +190,7 @@ class Link:
             self._listener.lost(self._member_id)
 
     def _note(self, error: Exception) -> None:
-        """Say once an outage why a member cannot be reached."""
+        """Log why a member is unreachable, once per outage."""
         reason = error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error) or "no answer in time"
         if self._failures == 0:
             _log.warning("raft peer lost", member=self._member_id, address=self.address, reason=reason)

@@ -1,4 +1,4 @@
-"""Messages on their way to one member: bounded, and taken in batches."""
+"""The bounded, batching queue of outgoing messages to one member."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ MESSAGE_OVERHEAD_BYTES = 64
 
 
 class Outbox:
-    """A queue for one loop. When it is full, the entries in it are lost first: Raft sends them again.
+    """A send queue for one loop. When it is full, messages with entries are dropped first, since Raft resends them.
 
     Args:
-        most: messages in it.
-        most_bytes: their size together, roughly.
-        batch_bytes: size of a batch, unless one message alone is larger.
+        most: the max number of messages.
+        most_bytes: their approximate max total size.
+        batch_bytes: the max size of a batch, unless a single message is larger.
     """
 
     def __init__(self, *, most: int = 1024, most_bytes: int = 96 * 1024 * 1024, batch_bytes: int = 128 * 1024) -> None:
@@ -29,7 +29,7 @@ class Outbox:
         return len(self._messages)
 
     def put(self, message: Message) -> bool:
-        """Add a message; False if entries were lost for want of room."""
+        """Add a message. Return False if the queue was full and entries were dropped."""
         size_bytes = MESSAGE_OVERHEAD_BYTES + sum(len(entry.data) + MESSAGE_OVERHEAD_BYTES for entry in message.entries)
         lost = self._is_full(size_bytes)
         if lost:
@@ -58,7 +58,7 @@ class Outbox:
         return batch
 
     def clear(self) -> None:
-        """Lose everything."""
+        """Drop all queued messages."""
         self._messages.clear()
         self._size_bytes = 0
 

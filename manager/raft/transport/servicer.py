@@ -1,6 +1,6 @@
-"""The end of the members' streams that is dialled: on the manager's one server, and so on the main loop.
+"""The server side of peer streams, which runs on the manager's gRPC server and therefore on the main loop.
 
-It only looks at who calls. Batches go to the Raft thread as they came, and what that answers goes back.
+It only authenticates the caller. Batches are passed undecoded to the Raft thread, and its responses are sent back.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ HELLO_S: Final = 5.0
 
 
 class Member(Protocol):
-    """The member that is served: `RaftThread`."""
+    """The servicer's interface to the local Raft member, implemented by `Gate`."""
 
     @property
     def metadata(self) -> Metadata: ...
@@ -35,26 +35,26 @@ class Member(Protocol):
         """Raise SwarmError unless the caller is a member that this one knows."""
 
     def places(self) -> Mapping[int, str]:
-        """Return where the other members are (`host:port`), as far as this one knows."""
+        """Return the known `host:port` of each member, by id."""
 
     def opened(self, inbound: Inbound) -> None:
-        """A member's stream is up; it replaces an earlier one of that member."""
+        """Register a member's new stream, which replaces any earlier one."""
 
     def arrived(self, inbound: Inbound, data: bytes) -> None:
-        """A batch came."""
+        """Pass on an encoded batch that was received on a stream."""
 
     def closed(self, inbound: Inbound) -> None:
-        """The stream ended."""
+        """Unregister a stream that has ended."""
 
     def receiving(self, message: Message) -> AbstractAsyncContextManager[SnapshotSink | None]:
-        """Begin to store a snapshot; None if this member has more already. Leaving it hands `message` to the core."""
+        """Provide a sink for an incoming snapshot, or None if it is not needed. On exit, pass `message` to the core."""
 
 
 class RaftServicer:
-    """Serves the `Raft` service for one member.
+    """Serves the `Raft` gRPC service for one member.
 
     Args:
-        peer: returns whose certificate a call shows.
+        peer: returns the node name in a call's client certificate.
         feature_level, addr: see `Network`.
     """
 
@@ -97,7 +97,7 @@ class RaftServicer:
             self._member.closed(inbound)
 
     async def install_snapshot(self, requests: AsyncIterator[pb.SnapshotChunk], context: Any) -> None:
-        """Store a snapshot that a leader sends, and let the core have it."""
+        """Store a snapshot from the leader and pass it to the core."""
         await receive(requests, context.write, self._member.receiving, lambda hello: self._admit(hello, context))
 
     def _admit(self, hello: pb.RaftHello, context: Any) -> None:

@@ -1,4 +1,4 @@
-"""Snapshots from member to member: piece by piece, as they stand in the file. A transfer that breaks begins anew."""
+"""Chunked snapshot transfer between members. An interrupted transfer restarts from the beginning."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ _log: Final = structlog.get_logger()
 
 
 class SnapshotSink(Protocol):
-    """Where a received snapshot goes."""
+    """The destination of a received snapshot."""
 
     async def write(self, chunk: bytes) -> None: ...
 
     async def finish(self) -> None:
-        """Make it durable."""
+        """Make the snapshot durable."""
 
 
 class Progress:
-    """Says in the log how far a transfer is, now and then."""
+    """Logs the progress of a snapshot transfer periodically."""
 
     def __init__(self, verb: str, member_id: int, mark: SnapshotMark, clock: Clock) -> None:
         self._log = _log.bind(member=member_id, index=mark.index)
@@ -56,11 +56,11 @@ class Progress:
 async def send(
     channel: grpc.aio.Channel, hello: pb.RaftHello, message: Message, chunks: AsyncIterator[bytes], progress: Progress
 ) -> bool:
-    """Send a snapshot and then `message`; return whether the other had need of it.
+    """Send a snapshot and its `message`. Return whether the receiver needed the snapshot.
 
     Raises:
-        SwarmError: CORRUPT, the file is damaged; UNAVAILABLE, nothing moved for `STALLED_S`.
-        grpc.aio.AioRpcError: the other end refused, or the stream broke.
+        SwarmError: CORRUPT if the file is damaged; UNAVAILABLE if the transfer stalls for `STALLED_S`.
+        grpc.aio.AioRpcError: the receiver rejected it, or the stream broke.
     """
     install: Any = channel.stream_stream(
         INSTALL,
@@ -71,7 +71,7 @@ async def send(
     try:
         await _put(call, pb.SnapshotChunk(start=pb.SnapshotStart(hello=hello, message=to_proto(message))))
         if not (await _answer(call)).needed:
-            await _moving(call.read())  # its end: the other has taken the message
+            await _moving(call.read())  # wait for EOF, which means that the message was processed
             return False
         async for chunk in chunks:
             for start in range(0, len(chunk) or 1, PIECE_BYTES):
@@ -92,10 +92,10 @@ async def receive(
     receiving: Callable[[Message], AbstractAsyncContextManager[SnapshotSink | None]],
     admit: Callable[[pb.RaftHello], None],
 ) -> None:
-    """Store what `send` sends.
+    """Receive and store a snapshot from `send`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, RESOURCE_EXHAUSTED (disk full), UNAVAILABLE; what was stored of it is removed.
+        SwarmError: INVALID_ARGUMENT, RESOURCE_EXHAUSTED (disk full) or UNAVAILABLE. The partial file is removed.
     """
     start = (await _moving(anext(requests))).start
     admit(start.hello)
@@ -130,7 +130,7 @@ async def _put(call: Any, chunk: pb.SnapshotChunk) -> None:
     try:
         await _moving(call.write(chunk))
     except asyncio.InvalidStateError:
-        await _answer(call)  # the other end had ended the call before: why, this raises
+        await _answer(call)  # the peer already ended the call; this raises its error
 
 
 async def _answer(call: Any) -> pb.InstallSnapshotResponse:
@@ -141,7 +141,7 @@ async def _answer(call: Any) -> pb.InstallSnapshotResponse:
 
 
 async def _moving(step: Any) -> Any:
-    """Wait for a step of a transfer; the other end may not stand still for ever."""
+    """Await one step of a transfer, with a timeout of `STALLED_S`."""
     try:
         async with asyncio.timeout(STALLED_S):
             return await step

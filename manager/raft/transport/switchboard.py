@@ -1,4 +1,4 @@
-"""Brings each message to its member: requests on the stream that this one dialled, answers on the other's."""
+"""Routing of Raft messages: requests go on the outbound stream to a peer, responses on its inbound stream."""
 
 from __future__ import annotations
 
@@ -26,25 +26,25 @@ from swarmpy.manager.raft.transport.wire import decode_batch, encode_batch
 from swarmpy.manager.raft.types import RESPONSES, Message, Metadata
 
 _log: Final = structlog.get_logger()
-Answer = tuple[Inbound, bytes | None]  # None: it may send more
+Answer = tuple[Inbound, bytes | None]  # None is a flow control wake-up for the stream's reader
 SNAPSHOT_RETRY_S: Final = 1.0
 
 
 class Events(Listener, Protocol):
-    """What the switchboard tells, on the Raft thread's loop."""
+    """The callbacks of the `Switchboard`, called on the Raft thread's loop."""
 
     def snapshot_sent(self, member_id: int, *, ok: bool) -> None:
         """A snapshot's transfer ended."""
 
 
 class Switchboard:
-    """The ways to the other members, as the Raft thread sees them.
+    """Manages the Raft thread's streams to and from all peers, and routes messages over them.
 
     Args:
-        network: how to reach them; None for a member that is to stay alone.
-        answers: the lane to the main loop, which serves the streams that others dialled.
-        spawn: runs a coroutine as a task of the Raft thread, until it ends or the thread does.
-        file_thread: where a snapshot's file is read.
+        network: the connection settings; None for a member that runs alone.
+        answers: the queue to the main loop, which serves the inbound streams.
+        spawn: runs a coroutine as a task on the Raft thread, and returns a function that cancels it.
+        file_thread: the executor that reads snapshot files.
     """
 
     def __init__(
@@ -62,12 +62,12 @@ class Switchboard:
         self._me, self._network, self._events, self._answers = me, network, events, answers
         self._spawn, self._files, self._clock, self._rng = spawn, file_thread, clock, rng
         self._links: dict[int, tuple[Peer, Link, Callable[[], object]]] = {}
-        self._told: dict[int, str] = {}  # where members were when they last dialled this one
-        self._rumours: dict[int, str] = {}  # where others say that they are: true or long past
+        self._told: dict[int, str] = {}  # addresses that members advertised when they last connected
+        self._rumours: dict[int, str] = {}  # addresses reported by other members; possibly stale
         self._inbound: dict[int, Inbound] = {}
 
     def set_peers(self, peers: Mapping[int, Peer]) -> None:
-        """Dial those who are new or have moved, and leave those who are gone."""
+        """Connect to new and moved peers, and disconnect from removed ones."""
         if self._network is None:
             return
         for member_id, (peer, _, cancel) in list(self._links.items()):
@@ -99,7 +99,9 @@ class Switchboard:
         self._links[member_id] = (peer, link, self._spawn(link.run()))
 
     def _hear(self, member_id: int, addr: str) -> None:
-        """Learn from a member where it is, and dial it there unless that is being done: it is nowhere else any more."""
+        """Record the address that a member itself advertised, and reconnect there if it differs
+        from the current one.
+        """
         self._told[member_id] = addr
         self._rumours.pop(member_id, None)
         if self._links[member_id][1].address == addr:
@@ -108,9 +110,9 @@ class Switchboard:
             self._redial(member_id, addr)
 
     def hear_of(self, member_id: int, addr: str) -> None:
-        """Learn from another member where one is: of use only while neither reaches the other.
+        """Record a member's address as reported by another member. It is used only while no stream connects the two.
 
-        It may be older than what is known, so that is tried in turn with it.
+        It may be stale, so it is tried in turn with the known addresses.
         """
         lost = member_id in self._links and member_id not in self._inbound and not self.is_connected(member_id)
         if lost and addr not in ("", self._links[member_id][1].address, self._rumours.get(member_id)):
@@ -128,7 +130,7 @@ class Switchboard:
         return member_id in self._links and self._links[member_id][1].channel is not None
 
     def send(self, messages: Sequence[Message]) -> bool:
-        """Send each message its way, if there is one; return whether any went out on a stream of this loop."""
+        """Route each message, dropping those without a stream. Return whether any was queued on an outbound stream."""
         answers: dict[int, list[Message]] = {}
         sent = False
         for message in messages:
@@ -143,21 +145,23 @@ class Switchboard:
         return sent
 
     def opened(self, inbound: Inbound) -> None:
-        """Learn of a stream that a member dialled; answers go there until a request comes on another one."""
+        """Register an inbound stream. Responses to its member use it until a request arrives on another one."""
         self._inbound[inbound.member_id] = inbound
         if inbound.member_id in self._links:
             self._hear(inbound.member_id, inbound.addr or self._links[inbound.member_id][1].address)
 
     def closed(self, inbound: Inbound) -> None:
-        """Learn that such a stream ended."""
+        """Unregister an inbound stream, and report the member as lost if its outbound stream is down too."""
         if self._inbound.get(inbound.member_id) is inbound:
             del self._inbound[inbound.member_id]
             if not self.is_connected(inbound.member_id):
                 self._events.lost(inbound.member_id)
 
     def take(self, inbound: Inbound, data: bytes) -> list[Message]:
-        """Return the messages of a batch that came on such a stream; none if its sender may not send them."""
-        # Of two streams of one member, the dead one may be the last that was heard to open: its hello was held up.
+        """Decode a batch from an inbound stream, dropping messages that are invalid or have the wrong sender or
+        recipient.
+        """
+        # Prefer the stream that carries data: a dead one may have been registered later if its hello was delayed.
         self._inbound[inbound.member_id] = inbound
         inbound.consumed_bytes += len(data)
         if inbound.is_waiting:
@@ -170,7 +174,7 @@ class Switchboard:
         return [m for m in messages if m.sender == inbound.member_id and m.to == self._me.member_id]
 
     def send_snapshot(self, message: Message, reader: SnapshotReader) -> None:
-        """Stream a snapshot to `message.to`, and say what came of it."""
+        """Stream a snapshot to `message.to` in the background, and report the result to `Events.snapshot_sent`."""
         self._spawn(self._stream(message, reader))
 
     async def _stream(self, message: Message, reader: SnapshotReader) -> None:
@@ -179,13 +183,13 @@ class Switchboard:
             async with aclosing(files.read(self._files, reader)) as chunks:
                 ok = await self._try(message, reader, chunks)
             if not ok:
-                await self._clock.sleep(SNAPSHOT_RETRY_S)  # it is asked for again at once otherwise
+                await self._clock.sleep(SNAPSHOT_RETRY_S)  # otherwise the core would retry immediately
         finally:
             reader.close()
             self._events.snapshot_sent(message.to, ok=ok)
 
     async def _try(self, message: Message, reader: SnapshotReader, chunks: AsyncIterator[bytes]) -> bool:
-        """Send a snapshot once; whether that went well. A disk that fails ends the thread."""
+        """Try once to send a snapshot, and return whether it succeeded. A disk failure ends the Raft thread."""
         assert self._network is not None, "without a network there is nobody to send to"
         progress = snapshots.Progress("sent", message.to, reader.mark, self._clock)
         try:

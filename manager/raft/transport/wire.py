@@ -1,7 +1,6 @@
-"""Raft's words on the wire: messages to protobuf and back. Nothing here trusts what it reads.
+"""Conversion of Raft messages to and from protobuf. All input is treated as untrusted.
 
-What cannot be, such as an APPEND whose terms go down, is refused here, so that the core only meets messages that a
-member could have sent.
+Impossible messages, such as an APPEND with decreasing terms, are rejected here and never reach the core.
 """
 
 from __future__ import annotations
@@ -21,15 +20,15 @@ _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 def encode_batch(messages: Iterable[Message]) -> bytes:
-    """Return a batch of messages as it goes out."""
+    """Serialize a batch of messages."""
     return pb.RaftBatch(messages=[to_proto(message) for message in messages]).SerializeToString()
 
 
 def decode_batch(data: bytes) -> list[Message]:
-    """Return the messages of a batch.
+    """Parse and validate a batch of messages.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, these are not messages that a member sends.
+        SwarmError: INVALID_ARGUMENT if the batch or a message is invalid.
     """
     try:
         batch = pb.RaftBatch.FromString(data)
@@ -61,10 +60,10 @@ def to_proto(message: Message) -> pb.RaftMessage:
 
 
 def from_proto(message: pb.RaftMessage) -> Message:
-    """Return the message.
+    """Convert and validate a protobuf message.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, no member sends such a message.
+        SwarmError: INVALID_ARGUMENT if the message is invalid.
     """
     kind = _KINDS.get(message.kind)
     if kind is None:
