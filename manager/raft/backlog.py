@@ -1,6 +1,4 @@
-"""Accounting of committed but unapplied entries, so that a slow state machine causes backpressure,
-not memory growth.
-"""
+"""Accounting of committed but unapplied entries, so that a slow state machine causes backpressure."""
 
 from __future__ import annotations
 

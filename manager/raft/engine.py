@@ -256,9 +256,7 @@ class Engine:
         self._streams.send_snapshot(message, reader)
 
     def deliver(self, delivery: Delivery) -> None:
-        """See `Outlet.deliver`. A snapshot is opened now, since a newer one may replace it before the main loop reads
-        it.
-        """
+        """See `Outlet.deliver`. Opens a snapshot now, as it may be replaced before the main loop reads it."""
         # Other status changes can wait for the next tick, but the caller of a membership change must see it.
         has_changed = any(entry.kind is EntryKind.CONF_CHANGE for entry in delivery.entries)
         if has_changed or delivery.leadership is not None or not delivery.entries:

@@ -100,9 +100,7 @@ class EntryLog:
     def between(
         self, first: int, last: int, *, max_entries: int | None = None, max_bytes: int | None = None
     ) -> tuple[Entry, ...]:
-        """Return entries `first` to `last` inclusive, truncated to the limits but at least one if the range is not
-        empty.
-        """
+        """Return entries `first` to `last` inclusive, truncated to the limits but never to zero entries."""
         if first > last:
             return ()
         assert first >= self.first_index and last <= self.last_index, f"no entries {first} to {last}"
@@ -114,9 +112,7 @@ class EntryLog:
         return tuple(self._entries[start:stop])
 
     def start_of_last(self, last: int, max_entries: int, max_bytes: int) -> int:
-        """Return the start of the longest run of entries ending at `last` within both limits; `last + 1` if it is
-        empty.
-        """
+        """Return the start of the longest run that ends at `last` and fits both limits, or `last + 1`."""
         first, size_bytes = last + 1, 0
         while first > max(self.first_index, last + 1 - max_entries):
             size_bytes += len(self._entries[first - 1 - self.first_index].data) + ENTRY_OVERHEAD_BYTES

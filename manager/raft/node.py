@@ -376,9 +376,7 @@ class RaftNode:
         return self._snapshots.mark_at(index, applied=self.applied_index)
 
     def snapshot_writer(self, mark: SnapshotMark) -> SnapshotWriter:
-        """Return a writer for a local snapshot. This method and the writer may be used on another thread, one at a
-        time.
-        """
+        """Return a writer for a local snapshot. It may be created and used on any one thread at a time."""
         return self._snapshots.writer(mark)
 
     def snapshot_receiver(self, mark: SnapshotMark) -> SnapshotWriter:

@@ -38,9 +38,7 @@ class Delivery:
 
 
 class Outlet(Protocol):
-    """The receiver of a `RaftNode`'s output. Its methods must not block or feed input back to the
-    node synchronously.
-    """
+    """The receiver of a `RaftNode`'s output. Methods must not block or synchronously feed it input."""
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages to other members. Any may be lost, but those of one call to one member stay in order."""

@@ -125,9 +125,7 @@ class Containers:
         return await self._change(self._stub.Start, pb.ContainerRequest(ref=ref), START_TIMEOUT_S)
 
     async def stop(self, ref: str, *, timeout_s: float | None = None, signal: str = "") -> Container:
-        """Stop a container and wait for it to exit. `timeout_s` None uses its stop timeout; a negative one is
-        unlimited.
-        """
+        """Stop a container and wait for it to exit. `timeout_s` None uses its own; negative is unlimited."""
         return await self._change(self._stub.Stop, _stopping(ref, timeout_s, signal), STOP_TIMEOUT_S)
 
     async def restart(self, ref: str, *, timeout_s: float | None = None, signal: str = "") -> Container:

@@ -65,9 +65,7 @@ class RemovedImages(Model, frozen=True):
 
 
 class FileTree(Model, frozen=True):
-    """Settings for importing a root file system. `changes` are Dockerfile instructions; `platform` defaults to the
-    node's.
-    """
+    """Root file system import settings. `changes` are Dockerfile instructions; `platform` defaults to the node's."""
 
     changes: tuple[str, ...] = ()
     message: str = ""

@@ -31,7 +31,7 @@ class File(Protocol):
         """Make all written data and the file size durable (fdatasync)."""
 
     def close(self) -> None:
-        """Give the descriptor back."""
+        """Close the file descriptor."""
 
 
 class Disk(Protocol):

@@ -1,7 +1,7 @@
-"""The binary format of the records in a WAL frame. The kinds are etcd's, with the frame's chain in place of CRC
-records.
+"""The binary format of the records in a WAL frame.
 
-A record is a header (kind, entry kind, body length) and a body. Numbers are little-endian.
+A record is a header (kind, entry kind, body length) and a body. Numbers are little-endian. The kinds are etcd's, with
+the frame's checksum chain in place of CRC records.
 """
 
 from __future__ import annotations

@@ -158,9 +158,7 @@ class Switchboard:
                 self._events.lost(inbound.member_id)
 
     def take(self, inbound: Inbound, data: bytes) -> list[Message]:
-        """Decode a batch from an inbound stream, dropping messages that are invalid or have the wrong sender or
-        recipient.
-        """
+        """Decode an inbound batch, dropping it if invalid and skipping messages with a wrong sender or recipient."""
         # Prefer the stream that carries data: a dead one may have been registered later if its hello was delayed.
         self._inbound[inbound.member_id] = inbound
         inbound.consumed_bytes += len(data)
