@@ -1,8 +1,9 @@
-"""The data plane process: DNS and balancer of a node. User traffic never waits for control work.
+"""The data plane process: a node's DNS server and load balancer. User traffic never waits for control work.
 
-Owns `dataplane/` in the state directory (the last endpoints), `run/dataplane.sock`, and every port that users'
-traffic comes in by. Reads what the worker sends on that socket; writes nothing else. See worker/DESIGN.md.
+It owns `dataplane/` in the state directory (the last known endpoints), `run/dataplane.sock`, and every port that
+receives user traffic. Its input is what the worker sends on that socket, and it writes no other state. See
+worker/DESIGN.md.
 
-`endpoints`, `protocol`, `dns.wire`, `dns.zone`, `dns.answers` are pure; `plane` puts the parts together;
+`endpoints`, `protocol`, `dns.wire`, `dns.zone` and `dns.answers` are pure. `plane` wires the components together.
 `client` is the worker's end of the socket.
 """

@@ -1,4 +1,4 @@
-"""Asking a name server as a program would: by UDP, and again by TCP where the answer does not fit."""
+"""A minimal DNS client: queries over UDP and retries over TCP if the response is truncated."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from swarmpy.worker.machine.namespace import open_in
 DNS_PORT: Final = 53
 TRIES: Final = 3
 TRY_S: Final = 2.0
-_TRUNCATED: Final = 0x02  # in the third byte of an answer
+_TRUNCATED: Final = 0x02  # TC bit, in the third byte of a response
 _MOST_BYTES: Final = 65535
 
 
 class NameServer(NamedTuple):
-    """Where a name server is; with `netns` as seen from in there."""
+    """The address of a DNS server. If `netns` is set, it is reached from that network namespace."""
 
     host: str
     port: int
@@ -29,10 +29,10 @@ class NameServer(NamedTuple):
 
 
 async def ask(query: bytes, server: NameServer) -> bytes:
-    """Return the answer to a query, both in DNS's own format.
+    """Send a DNS query and return the response, both in wire format.
 
     Raises:
-        SwarmError: UNAVAILABLE, there is none.
+        SwarmError: UNAVAILABLE if the server does not respond.
     """
     try:
         answer = await _by_udp(query, server)

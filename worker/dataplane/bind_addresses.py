@@ -1,4 +1,4 @@
-"""Where a listener is bound: where it is wanted, or as near to that as other programs leave room."""
+"""Binding of published ports, with fallback addresses when another program holds the port."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ LOOPBACK: Final = "127.0.0.1"
 
 
 class Bound(NamedTuple):
-    """What one listener has: its sockets by where clients connect, and by that where each is bound.
+    """The sockets of one listener and the addresses they are bound to, both keyed by the address clients connect to.
 
-    `note` is what people are to know of it; empty if all is as asked.
+    `note` is a warning for the user. It is empty if the listener is bound as requested.
     """
 
     sockets: dict[ListenKey, socket.socket]
@@ -26,12 +26,13 @@ class Bound(NamedTuple):
 
 
 async def bind(sockets: SocketProvider, key: ListenKey, data_address: str) -> Bound:
-    """Return the sockets of a published port; the caller owns them.
+    """Bind a published port and return its sockets, which the caller owns.
 
-    A port on every address that another program has on one of them is had on the node's own, and on localhost.
+    If the wildcard bind fails because another program holds the port on one address, bind to `data_address` and
+    localhost instead.
 
     Raises:
-        SwarmError: it cannot be had now; the sentence says why and what to do.
+        SwarmError: the port cannot be bound now. The message gives the cause and the fix.
     """
     try:
         return bound({key: await sockets.bind(port_of(key))})
@@ -42,14 +43,14 @@ async def bind(sockets: SocketProvider, key: ListenKey, data_address: str) -> Bo
     found = {own: await sockets.bind(port_of(own))}
     if data_address != LOOPBACK:
         local = key._replace(address=LOOPBACK)
-        with contextlib.suppress(SwarmError):  # it may be what the other program has
+        with contextlib.suppress(SwarmError):  # the other program may hold exactly this address
             found[local] = await sockets.bind(port_of(local))
     where = " and ".join(place.address for place in found)
     return bound(found, f"port {key.port} is published on {where} alone: another program has it on another address")
 
 
 def bound(sockets: dict[ListenKey, socket.socket], note: str = "") -> Bound:
-    """Return what is bound where clients connect."""
+    """Return a `Bound` for sockets that are bound directly to the addresses clients connect to."""
     return Bound(sockets, {key: port_of(key) for key in sockets}, note)
 
 

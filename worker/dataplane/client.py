@@ -31,9 +31,9 @@ _READ_BYTES: Final = 256 * 1024
 
 
 class DataPlaneClient:
-    """One connection to the data plane; made by `connect`, ended by `close` or by the other side.
+    """A connection to the data plane, opened with `connect`.
 
-    Exactly one task iterates `events()`; the answers of `counters()` come in through it too.
+    Exactly one task must iterate `events()`, which also receives the responses to `counters()`.
     """
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -46,10 +46,10 @@ class DataPlaneClient:
 
     @classmethod
     async def connect(cls, path: Path, *, node_id: str, cluster_id: str, timeout_s: float = 5.0) -> DataPlaneClient:
-        """Connect to `path`, say who is calling, and wait for the data plane's Hello (then in `.hello`).
+        """Connect to `path`, send the node's identity, and wait for the data plane's `Hello` (stored in `.hello`).
 
         Raises:
-            SwarmError: UNAVAILABLE, no data plane answers at `path` within `timeout_s`.
+            SwarmError: UNAVAILABLE if no data plane responds within `timeout_s`.
         """
         try:
             async with asyncio.timeout(timeout_s):
@@ -77,18 +77,18 @@ class DataPlaneClient:
                     self._pending.append(message)
 
     async def send_endpoints(self, payload: bytes) -> None:
-        """Hand on a manager's encoded `EndpointsUpdate`; returns once the socket has taken it.
+        """Forward a manager's encoded `EndpointsUpdate`. Return once it is written to the socket.
 
         Raises:
-            SwarmError: UNAVAILABLE, the connection is gone; connect again and send a complete update.
+            SwarmError: UNAVAILABLE if the connection is lost. Reconnect and send a complete update.
         """
         await self._send(Endpoints(payload=payload))
 
     async def counters(self, *, timeout_s: float = 5.0) -> Counters:
-        """Return the data plane's counters; `events()` must be under way in another task.
+        """Return the data plane's counters. Another task must be iterating `events()`.
 
         Raises:
-            SwarmError: UNAVAILABLE, the connection ended; DEADLINE_EXCEEDED after `timeout_s`.
+            SwarmError: UNAVAILABLE if the connection is lost; DEADLINE_EXCEEDED after `timeout_s`.
         """
         answer: asyncio.Future[Counters] = asyncio.get_running_loop().create_future()
         self._asking.append(answer)
@@ -102,10 +102,10 @@ class DataPlaneClient:
             ) from error
 
     async def events(self) -> AsyncGenerator[Event, None]:
-        """Yield what the data plane says until the connection ends.
+        """Yield the data plane's events until the connection closes.
 
         Raises:
-            SwarmError: CORRUPT, the data plane speaks another protocol.
+            SwarmError: CORRUPT if the data plane speaks a different protocol.
         """
         try:
             while True:
@@ -115,7 +115,7 @@ class DataPlaneClient:
                         self._answer(message)
                         continue
                     if isinstance(message, TaskServed):
-                        continue  # said to who tells of tasks (`swarmpy.worker.dataplane.names`)
+                        continue  # meant for `swarmpy.worker.dataplane.names`
                     if isinstance(message, Hello):
                         self.hello = message
                     yield message
@@ -130,7 +130,7 @@ class DataPlaneClient:
             self._asking.clear()
 
     def _answer(self, counters: Counters) -> None:
-        # Answers come in the order of the questions, also for one that was given up.
+        # Responses arrive in request order, including those to requests that timed out.
         if self._asking:
             waiting = self._asking.pop(0)
             if not waiting.done():
@@ -153,12 +153,12 @@ class DataPlaneClient:
             raise _gone(error) from error
 
     async def close(self) -> None:
-        """End the connection; safe to call twice."""
+        """Close the connection. Idempotent."""
         self._writer.close()
         try:
             await self._writer.wait_closed()
         except OSError:
-            return  # it was broken already, which is as closed as it gets
+            return  # the connection was already broken
 
 
 def _gone(error: OSError | None) -> SwarmError:

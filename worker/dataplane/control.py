@@ -1,7 +1,7 @@
-"""The control socket's server: one worker at a time, and nothing queued without bound for a slow one.
+"""The server for the data plane's control socket. It serves one worker at a time.
 
-What a worker is told are states, not events, so for one that does not read only the newest are kept: it gets
-them when it reads again.
+Messages to the worker describe state, not events. Nothing is queued for a worker that stops reading: it is sent the
+latest state when it resumes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ log = structlog.get_logger()
 
 
 class Served(Protocol):
-    """What a worker may ask of the data plane."""
+    """The data plane operations that a worker can invoke."""
 
     def configure(self, message: Configure) -> None: ...
 
@@ -58,10 +58,10 @@ class Served(Protocol):
 
 
 class ControlServer:
-    """Accepts workers on a UNIX socket; the last one to say who it is replaces the one before.
+    """Accepts worker connections on a UNIX socket. The latest one to send `Configure` replaces the previous one.
 
-    So does the last one to tell of tasks' namespaces, for which a worker has a connection of its own: those there
-    are outside of a cluster, too.
+    A worker reports task namespaces on a second connection, because they also exist outside a cluster. There too, the
+    latest connection replaces the previous one.
     """
 
     def __init__(self) -> None:
@@ -72,13 +72,13 @@ class ControlServer:
         self._served: Served | None = None
 
     async def start(self, path: Path, served: Served) -> None:
-        """Listen at `path` (mode 0660), taking the place of what a dead process left there."""
+        """Listen at `path` (mode 0660), replacing any stale socket file."""
         self._served = served
         sock = _listening(path)
         self._server = await asyncio.get_running_loop().create_unix_server(self._accept, sock=sock)
 
     def tell(self, message: ToWorker) -> None:
-        """Send a message to the worker, if there is one; what it cannot take now it hears later."""
+        """Send a message to the worker, if one is connected. A worker that is not reading gets the state later."""
         if isinstance(message, TaskServed):
             if self._naming is not None:
                 self._naming.answer(message)
@@ -86,7 +86,7 @@ class ControlServer:
             self._current.tell(message)
 
     def busy_changed(self) -> None:
-        """Have the worker hear of the new `Applied` soon; many changes come to one message."""
+        """Schedule an `Applied` message to the worker. Bursts of changes are coalesced."""
         if self._current is not None:
             self._current.busy_changed()
 
@@ -115,7 +115,7 @@ class ControlServer:
             self._naming = None
 
     async def close(self) -> None:
-        """Stop accepting and end every connection."""
+        """Stop accepting and close all connections."""
         for connection in tuple(self._open):
             connection.close()
         if self._server is not None:
@@ -143,11 +143,11 @@ class _Connection(asyncio.Protocol):
         self._transport: asyncio.Transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's is one in form only
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's transport is only duck-typed
 
     def data_received(self, data: bytes) -> None:
         if self._transport.is_closing():
-            return  # replaced: what was still on its way is void
+            return  # this connection was replaced; discard in-flight data
         try:
             for message in self._decoder.feed(data):
                 self._handle(message)
@@ -182,7 +182,7 @@ class _Connection(asyncio.Protocol):
             self._transport.write(encode(message))
 
     def answer(self, message: TaskServed) -> None:
-        """Answer what this connection has said of a task; one that does not read goes without."""
+        """Reply to a task namespace message. The reply is dropped if the worker is not reading."""
         if not self._paused and not self._transport.is_closing():
             self._transport.write(encode(message))
 
@@ -195,7 +195,7 @@ class _Connection(asyncio.Protocol):
         applied = self._served.applied()
         if applied != self._said and not self._paused:
             self._say(applied)
-            # A service that drains may report often; the next report waits, this one did not.
+            # Rate-limit a draining service: the first report goes out at once, the next one waits.
             self._timer = asyncio.get_running_loop().call_later(BUSY_INTERVAL_S, self._say_busy)
 
     def _say_applied(self) -> None:

@@ -1,4 +1,4 @@
-"""The table of services and their backends, and what an update changes in it. Pure."""
+"""The endpoint table: services, their backends, and the diff that each update produces. Pure."""
 
 from __future__ import annotations
 
@@ -18,12 +18,14 @@ _ORDER: Final = attrgetter("slot", "task_id")
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What one update changed.
+    """The diff produced by one update of the endpoint table.
 
-    `changed` are services that are new, differ, or have other backends; never also in `removed`. Those of
-    them that are new or differ themselves are `redefined`.
-    `withdrawn` and `added` are task ids that left or came; a backend that only differs is in neither.
-    `moves` is what it changed for tasks on networks.
+    Attributes:
+        changed: services that are new, modified, or have different backends. Disjoint from `removed`.
+        redefined: the subset of `changed` whose own definition is new or modified.
+        withdrawn: IDs of tasks that are no longer backends.
+        added: IDs of tasks that became backends. A modified backend is neither added nor withdrawn.
+        moves: changes to networks and tasks' network attachments.
     """
 
     changed: frozenset[str] = frozenset()
@@ -38,12 +40,12 @@ class Change:
 
     @property
     def serving(self) -> bool:
-        """Whether services or backends changed, not networks alone."""
+        """Whether any service or backend changed, as opposed to only networks."""
         return bool(self.changed or self.removed or self.withdrawn or self.added)
 
 
 class EndpointTable:
-    """Services by id, each service's backends ordered by slot, then task id, and who is on networks."""
+    """Services by ID, their backends (ordered by slot, then task ID), and tasks' network attachments."""
 
     def __init__(self) -> None:
         self.revision = 0
@@ -76,7 +78,7 @@ class EndpointTable:
         )
 
     def apply(self, update: EndpointsUpdate) -> Change | None:
-        """Bring the table to `update.revision`; None if the update is older than the table and not complete."""
+        """Apply an update and return the diff. Ignore a stale incremental update and return None."""
         if update.complete:
             return self._replace(update)
         if update.revision < self.revision:
@@ -103,7 +105,7 @@ class EndpointTable:
         )
 
     def _regroup(self, going: Sequence[Backend], coming: Sequence[Backend]) -> set[str]:
-        """Change the backend lists of the services that these backends were or are of; return the services."""
+        """Update the per-service backend lists, and return the IDs of the affected services."""
         touched = {b.service_id for b in (*going, *coming)}
         by_service = {service_id: list(self._by_service.pop(service_id, ())) for service_id in touched}
         for backend in going:

@@ -1,4 +1,4 @@
-"""How late the event loop is: the one figure that says whether the data plane has enough of a core."""
+"""Event loop lag, the metric that shows whether the data plane gets enough CPU."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ PERIOD_S: Final = 1.0
 
 
 class LagMeter:
-    """Sleeps again and again and sees how late it wakes. `total_s` is the sum of that since the start."""
+    """Measures how late a periodic sleep wakes up. `total_s` is the cumulative lag."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -18,7 +18,7 @@ class LagMeter:
         self.total_s = 0.0
 
     def take_max_s(self) -> float:
-        """Return the greatest lag since the last call, in seconds."""
+        """Return the maximum lag since the last call, in seconds."""
         greatest, self._max_s = self._max_s, 0.0
         return greatest
 

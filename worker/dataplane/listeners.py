@@ -1,7 +1,7 @@
-"""Which ports the balancer must listen on, and bringing what is held to that.
+"""Reconciliation of the load balancer's listening sockets.
 
-`wanted_listeners` and `plan` decide; `Listeners` does it, one plan after the other, and tries ports again that
-cannot be bound.
+`wanted_listeners` and `plan` compute the changes. `Listeners` applies one plan at a time, and retries ports that cannot
+be bound.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from swarmpy.worker.machine.published import EVERY_IPV6_ADDRESS
 FIRST_RETRY_S: Final = 0.5
 LAST_RETRY_S: Final = 15.0
 ABSENT_RETRY_S: Final = 1.0
-"""How often a chosen address is looked for: it may move to this node when another one fails."""
+"""Retry interval for an explicit bind address that this node lacks. It may move here on failover."""
 log = structlog.get_logger()
 
 
 class Listening(Protocol):
-    """The part of the balancer that is needed here. A socket given to `listen` is the balancer's to close."""
+    """The subset of the load balancer that this module uses. `listen` takes ownership of the socket."""
 
     async def listen(self, key: ListenKey, sock: socket.socket, service_id: str, port: ServicePort) -> None: ...
 
@@ -39,7 +39,7 @@ class Listening(Protocol):
 
 
 class Want(NamedTuple):
-    """What a listener serves; `vip`: at the service's VIP."""
+    """The service port that a listener should serve. `vip` is whether it listens on the service's VIP."""
 
     service_id: str
     port: ServicePort
@@ -56,13 +56,13 @@ def wanted_listeners(
     vip_prefix: str,
     has_vip: Callable[[str], bool],
 ) -> dict[ListenKey, Want]:
-    """Return the listener for each port: published ones on their address, each target port on the VIP.
+    """Return the desired listeners: one per published port and address, and one per target port on the VIP.
+
+    The allocator never gives a port to two services. If it happens anyway, the lower service ID wins.
 
     Args:
-        published_on: where the ports are that name no address.
-        has_vip: tells whether anybody is to reach a service, by its id, at its VIP.
-
-    The allocator gives no port to two services; should it come to that, the lower service id has it.
+        published_on: the bind addresses for ports that do not specify one.
+        has_vip: returns whether the service with this ID needs listeners on its VIP.
     """
     wanted: dict[ListenKey, Want] = {}
     for service in sorted(services, key=lambda s: s.service_id):
@@ -80,7 +80,7 @@ def wanted_listeners(
 
 
 class Plan(NamedTuple):
-    """`stop` comes before `start`; a listener that serves something else now is in both. `free` is given up."""
+    """Listener changes. Apply `stop` before `start`; a modified listener is in both. Ports in `free` are released."""
 
     stop: tuple[ListenKey, ...]
     free: tuple[ListenKey, ...]
@@ -88,7 +88,7 @@ class Plan(NamedTuple):
 
 
 def plan(held: Wants, wanted: Wants) -> Plan:
-    """Return what turns the held listeners into the wanted ones."""
+    """Return the changes that turn the current listeners into the desired ones."""
     stop = tuple(key for key, want in held.items() if wanted.get(key) != want)
     return Plan(
         stop=stop,
@@ -103,7 +103,7 @@ class _Retry(NamedTuple):
 
 
 class Listeners:
-    """Holds the balancer's listening sockets: `wanted` says which, `run` makes it so after each `changed`."""
+    """Manages the load balancer's listening sockets. `run` reconciles them with `wanted()` after each `changed`."""
 
     def __init__(
         self,
@@ -118,9 +118,10 @@ class Listeners:
         on_cleared: Callable[[Port], None],
         on_followed: Callable[[], None],
     ) -> None:
-        """
+        """Create the listener manager.
+
         Args:
-            on_followed: called when `is_behind` ends.
+            on_followed: called when `is_behind` becomes false.
         """
         self._on_followed = on_followed
         self.is_behind = False
@@ -140,7 +141,7 @@ class Listeners:
         self._changed = asyncio.Event()
 
     def changed(self) -> None:
-        """Have what `wanted` returns then, soon; many changes may come to one step."""
+        """Schedule a reconcile pass. Several calls may be coalesced into one pass."""
         self.is_behind = True
         self._changed.set()
 
@@ -149,18 +150,18 @@ class Listeners:
         return self._held
 
     async def run(self) -> None:
-        """Follow what is wanted until cancelled."""
+        """Reconcile the listeners until cancelled."""
         while True:
             await self.follow()
             await self._until_changed_or_due()
 
     async def stop(self) -> None:
-        """Stop accepting everywhere. The provider keeps its copies, so clients wait for the next process."""
+        """Stop all listeners. The socket provider keeps its copies, so new clients queue for the next process."""
         for key in tuple(self._held):
             await self._stop(key)
 
     async def follow(self) -> None:
-        """Bring what is held to what is wanted now."""
+        """Run one reconcile pass."""
         self._changed.clear()
         await self._vips.prepare()
         wanted = self._wanted()
@@ -178,7 +179,7 @@ class Listeners:
             retry = self._retries.get(key)
             if retry is None or retry.at_s <= self._clock.monotonic():
                 await self._start(key, wanted[key])
-        if not self._changed.is_set():  # else what was asked for meanwhile comes in the next round
+        if not self._changed.is_set():  # otherwise another pass is needed first
             self._is_settled = self._vips.settle()
             if self.is_behind:
                 self.is_behind = False
@@ -207,7 +208,7 @@ class Listeners:
             self._on_problem(port_of(key), bound.note)
 
     async def _stop(self, key: ListenKey) -> Iterable[Port]:
-        """Stop accepting for a listener; return what it had."""
+        """Stop a listener, and return the ports it had bound."""
         del self._held[key]
         places = self._places.pop(key)
         for place in places:
@@ -249,5 +250,5 @@ class Listeners:
 
 
 def _is_beside(key: ListenKey, want: Want) -> bool:
-    """Whether a listener is there for IPv6 beside that for IPv4: the machine may not have that."""
+    """Return whether this is the implicit IPv6 twin of an IPv4 listener, which may fail on hosts without IPv6."""
     return key.address == EVERY_IPV6_ADDRESS and not want.port.address

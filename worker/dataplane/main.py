@@ -1,4 +1,4 @@
-"""The data plane process: its arguments, its parts put together, and its end."""
+"""Entry point of the data plane process: argument parsing, wiring and shutdown."""
 
 from __future__ import annotations
 
@@ -48,12 +48,12 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What the process is told.
+    """The data plane's command-line settings.
 
     Attributes:
-        data_address: where ports and DNS are served.
-        dns_ports: are tried for DNS in this order; 0 is any free one.
-        resolv_conf: names the servers that tasks' questions about the outside go to.
+        data_address: the address on which published ports and DNS are served.
+        dns_ports: ports to try for DNS, in order; 0 picks any free port.
+        resolv_conf: lists the upstream servers for tasks' external DNS queries.
     """
 
     state_dir: Path
@@ -80,7 +80,7 @@ class Settings:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the data plane until SIGTERM; return the exit code (78: fix the configuration first)."""
+    """Run the data plane until SIGTERM and return the exit code (78 for a configuration error)."""
     settings = parse(argv)
     logs.configure("dataplane", level=settings.log_level)
     mend_timeouts()
@@ -91,16 +91,16 @@ def main(argv: Sequence[str] | None = None) -> int:
                 runner.run(serve(settings, clock=SystemClock()))
     except SwarmError as error:
         log.error("the data plane cannot start", error=error.message)
-        with contextlib.suppress(OSError):  # the log line above says it, too
+        with contextlib.suppress(OSError):  # the error is already in the log
             settings.error_path.write_text(error.message + "\n")
         return EX_TEMPFAIL if error.retryable else EX_CONFIG
     return 0
 
 
 def parse(argv: Sequence[str] | None) -> Settings:
-    """Return the settings of a command line; a wrong one ends the process.
+    """Parse the command line, and exit if it is invalid.
 
-    Tests and benchmarks give more than swarmpyd does.
+    The extra options are for tests and benchmarks; swarmpyd does not pass them.
     """
     given = read_options(argv, more=("--dns-port", "--resolv-conf", "--log-level"))
     port = given.get("--dns-port")
@@ -128,10 +128,10 @@ def _port(text: str) -> int:
 
 @contextlib.contextmanager
 def prepared(settings: Settings) -> Iterator[None]:
-    """Make and lock this process's folder, for as long as the context lasts.
+    """Create the data plane's directory, and lock it for the duration of the context.
 
     Raises:
-        SwarmError: the folder cannot be used, or another data plane uses it.
+        SwarmError: the directory is unusable, or another data plane has locked it.
     """
     length = len(os.fsencode(settings.control_path))
     if length > UNIX_PATH_BYTES:
@@ -161,7 +161,7 @@ def prepared(settings: Settings) -> Iterator[None]:
 
 
 def raise_descriptor_limit() -> None:
-    """Take all descriptors that may be had: each connection needs two, each listener one."""
+    """Raise the open file limit to the hard limit. Each connection needs two descriptors, each listener one."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
@@ -194,7 +194,7 @@ async def serve(settings: Settings, *, clock: Clock) -> None:
         )
         plane.restore()
         startup.finish()
-        await plane.listen()  # before a worker is told of no problems, and has the kernel lead what is not ours
+        await plane.listen()  # bind first, or the worker would see no port conflicts and DNAT ports we do not own
         await control.start(settings.control_path, plane)
         stack.push_async_callback(control.close)
         async with running(use_more_cores(balancer, processes, settings, clock)):
@@ -207,7 +207,7 @@ async def serve(settings: Settings, *, clock: Clock) -> None:
 
 @contextlib.asynccontextmanager
 async def running(work: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
-    """Do some work for as long as the context lasts; its failure is the context's."""
+    """Run `work` in the background for the duration of the context, and propagate its exceptions."""
     async with asyncio.TaskGroup() as tasks:
         task = tasks.create_task(work)
         yield
@@ -215,7 +215,10 @@ async def running(work: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
 
 
 async def use_more_cores(balancer: Balancers, processes: int, settings: Settings, clock: Clock) -> None:
-    """Have so many processes balance, this one among them; for 0 as many as suit the machine, once one is busy."""
+    """Run `processes` load balancer processes, counting this one.
+
+    If `processes` is 0, derive the number from the CPU count, and start the children only once this process is busy.
+    """
     children = (processes or usual_count(len(os.sched_getaffinity(0)))) - 1
     if not children:
         return
@@ -236,7 +239,7 @@ def _log_loop_error(_loop: asyncio.AbstractEventLoop, context: dict[str, object]
 
 @contextlib.contextmanager
 def sockets_of(settings: Settings, clock: Clock) -> Iterator[SocketProvider]:
-    """Give the sockets' provider: the supervisor where one listens, else this process itself."""
+    """Yield the socket provider: the supervisor if it is running, otherwise one that binds in this process."""
     provider: SocketProvider
     if is_listening(str(settings.supervisor_path)):
         provider = SupervisorSockets(AsyncSupervisorClient(settings.supervisor_path, timeout_s=2.0), clock=clock)

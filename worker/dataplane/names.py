@@ -1,4 +1,4 @@
-"""The worker's word on which tasks have a network namespace in which the data plane is to serve names."""
+"""The worker's client for registering the task network namespaces in which the data plane serves DNS."""
 
 from __future__ import annotations
 
@@ -32,14 +32,15 @@ log = structlog.get_logger()
 
 
 class TaskNames:
-    """Tells the data plane at `path` of task namespaces, and again whenever it is connected anew.
+    """Registers task namespaces with the data plane at `path`, and resends them after each reconnect.
 
-    Until `replace` has said all there are, the data plane is told of additions only, and goes on with what it has
-    kept. One object lives as long as the worker; `run` must be under way.
+    Until `replace` provides the full set, only individual changes are sent, and the data plane keeps the namespaces it
+    already knows. One instance lives as long as the worker. `run` must be running.
     """
 
     def __init__(self, path: Path, *, clock: Clock, rng: random.Random, wait_s: float = WAIT_S) -> None:
-        """
+        """Create the client.
+
         Args:
             wait_s: how long `serve` waits for the data plane.
         """
@@ -54,9 +55,9 @@ class TaskNames:
         self._writer: asyncio.StreamWriter | None = None
 
     async def serve(self, namespace: TaskNamespace) -> str:
-        """Have names served in a task's namespace; return why they are not yet, empty if they are.
+        """Request a DNS server in a task's namespace. Return "" once it is up, otherwise the reason why it is not.
 
-        May be repeated, also with something changed. Whatever is returned, the data plane goes on trying.
+        Can be called again, also with changed settings. The data plane keeps retrying after a failure.
         """
         task_id = namespace.task_id
         self._tasks[task_id] = namespace
@@ -75,26 +76,26 @@ class TaskNames:
                 del self._waiting[task_id]
 
     def namespace_of(self, task_id: str) -> Path | None:
-        """Return the network namespace in which a task has a name server of its own; None if it has none."""
+        """Return the path of the network namespace with the task's DNS server, or None if it has none."""
         there = self._tasks.get(task_id)
         return None if there is None else Path(there.netns)
 
     def forget(self, task_id: str) -> None:
-        """Have names served no longer; to be called before the namespace is removed. Of an unknown task: no error."""
+        """Stop serving DNS for a task. Call this before removing its namespace. Unknown tasks are ignored."""
         self._tasks.pop(task_id, None)
         if not self._complete:
             self._gone.add(task_id)
         self._send(TaskGone(task_id=task_id))
 
     def replace(self, namespaces: Iterable[TaskNamespace]) -> None:
-        """Say all namespaces that there are: those of other tasks are let go of."""
+        """Set the full list of namespaces. The data plane releases all others."""
         self._tasks = {namespace.task_id: namespace for namespace in namespaces}
         self._gone.clear()
         self._complete = True
         self._send(Tasks(tasks=tuple(self._tasks.values())))
 
     async def run(self) -> None:
-        """Keep connected until cancelled."""
+        """Stay connected, reconnecting with backoff, until cancelled."""
         failures = 0
         while True:
             try:
@@ -119,7 +120,7 @@ class TaskNames:
                     if isinstance(message, TaskServed):
                         self._take(message)
         except OSError:
-            pass  # the next connection says everything again
+            pass  # everything is resent after reconnecting
         except SwarmError as error:
             log.error("the data plane's answer about tasks cannot be read", error=error.message)
         finally:
@@ -143,6 +144,6 @@ class TaskNames:
             answer.set_result(message.problem)
 
     def _send(self, message: Message) -> None:
-        # What is said is small and rare, and said again in full if the connection breaks over it.
+        # No flow control: messages are small and rare, and all are resent if the connection breaks.
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(encode(message))

@@ -1,4 +1,4 @@
-"""Network namespaces of tasks, as this process needs them: to tell them apart, and to open sockets in them."""
+"""Helpers to identify tasks' network namespaces and open sockets in them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class PinnedNamespaces:
-    """Those that the worker has pinned to files."""
+    """Access to the network namespaces that the worker has pinned (bind-mounted) to files."""
 
     def identity(self, path: Path) -> int | None:
         """Return the inode of the namespace pinned at `path`; None if none is."""
@@ -24,9 +24,9 @@ class PinnedNamespaces:
             return None
 
     def open_in(self, path: Path, make: Callable[[], T]) -> T:
-        """Return what `make` makes in the namespace pinned at `path`.
+        """Call `make` inside the namespace pinned at `path` and return its result.
 
         Raises:
-            SwarmError: NOT_FOUND, none is pinned there; PERMISSION_DENIED, this process is not root.
+            SwarmError: NOT_FOUND if no namespace is pinned there; PERMISSION_DENIED if this process is not root.
         """
         return namespace.open_in(path, make)

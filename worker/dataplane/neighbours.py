@@ -1,4 +1,4 @@
-"""The tasks that have addresses on networks, and the networks: what an update changes in them. Pure."""
+"""The table of networks and of tasks' addresses on them, with the diff that each update produces. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarmpy.model.network import NetworkRow
 
 
 class Moves(NamedTuple):
-    """What one update changed: the tasks whose row came, went or differs, their services, and the networks that did."""
+    """The diff of one update: IDs of added, removed or modified tasks, of their services, and of changed networks."""
 
     tasks: frozenset[str] = frozenset()
     services: frozenset[str] = frozenset()
@@ -23,7 +23,7 @@ NO_MOVES: Final = Moves()
 
 
 class NeighbourTable:
-    """Neighbours by task id, by each of their addresses and by host name; rows of unknown networks are kept."""
+    """`Neighbour` rows, indexed by task ID, address and hostname. Rows that refer to unknown networks are kept."""
 
     def __init__(self) -> None:
         self._rows: dict[str, Neighbour] = {}
@@ -40,16 +40,16 @@ class NeighbourTable:
         return MappingProxyType(self._networks)
 
     def owner(self, network_id: str, address: str) -> Neighbour | None:
-        """Return the task that has an address; of several that claim it, the one with the lowest id."""
+        """Return the task that has an address on a network. If several claim it, the lowest task ID wins."""
         claiming = self._owners.get((network_id, address))
         return self._rows[min(claiming)] if claiming else None
 
     def called(self, hostname: str) -> frozenset[str]:
-        """Return the ids of the tasks that call themselves so."""
+        """Return the IDs of the tasks with this hostname."""
         return frozenset(self._hosts.get(hostname, ()))
 
     def apply(self, update: EndpointsUpdate) -> Moves:
-        """Take over an update, whose revision has been looked at."""
+        """Apply an update and return the diff. The caller has already checked its revision."""
         networks = {} if update.complete else self._networks.copy()
         for network_id in update.removed_networks:
             networks.pop(network_id, None)
@@ -67,7 +67,7 @@ class NeighbourTable:
         return Moves(frozenset(before.keys() | coming.keys()), frozenset(services), frozenset(changed))
 
     def _leaving(self, update: EndpointsUpdate) -> Iterable[str]:
-        """Return the known tasks that an update withdraws; one that it brings, too, is brought."""
+        """Return the known tasks that an update removes. A task that it both removes and adds is kept."""
         stay = {row.task_id for row in update.neighbours}
         if update.complete:
             return self._rows.keys() - stay

@@ -1,6 +1,7 @@
-"""The data plane itself: one endpoint table, and the DNS, balancer, listeners and store that follow it.
+"""The core of the data plane: one endpoint table, which drives DNS, the load balancer, listeners and persistence.
 
-Single-threaded: an update is in force everywhere when `apply` returns, but for listeners, which follow at once.
+Single-threaded. When `apply` returns, the update is in effect everywhere except in the listeners, which are reconciled
+right afterwards.
 """
 
 from __future__ import annotations
@@ -46,12 +47,12 @@ from swarmpy.worker.dataplane.vip_ports import VipPorts
 
 CLAIM_RETRY_S: Final = 5.0
 NO_VIPS: Final = Port("tcp", "127.0.0.0", 0)
-"""Stands for a loopback /16 in problems."""
+"""Placeholder port for reporting that no loopback /16 could be claimed for VIPs."""
 log = structlog.get_logger()
 
 
 class Balancing(Listening, Leading, Protocol):
-    """What the data plane asks of the balancer (`swarmpy.worker.dataplane.proxy`)."""
+    """The load balancer interface that the data plane uses (see `swarmpy.worker.dataplane.proxy`)."""
 
     def busy(self) -> frozenset[str]: ...
 
@@ -63,15 +64,15 @@ class Balancing(Listening, Leading, Protocol):
 
 
 class DataPlane:
-    """What a node serves. `run` is its life; `on_message` hears what a worker is to be told.
+    """A node's DNS server and load balancer, driven by endpoint updates. `run` is the main loop.
 
     Args:
-        folder: where the last endpoints are kept.
-        published_on: the addresses of published ports that name none.
-        dns_ports: ports to try for DNS, in this order.
-        rng: draws what must not be predictable.
-        resolv_conf: names the machine's name servers.
-        on_message: called with each message for the worker as it comes up; it is only to be queued there.
+        folder: the directory in which the last known endpoints are saved.
+        published_on: the bind addresses for published ports that do not specify one.
+        dns_ports: ports to try for DNS, in order.
+        rng: a source of unpredictable random numbers.
+        resolv_conf: lists the host's upstream DNS servers.
+        on_message: called with each message for the worker. It must only queue the message.
     """
 
     def __init__(
@@ -145,7 +146,7 @@ class DataPlane:
         )
 
     def restore(self) -> None:
-        """Take over what the last data plane saved, if anything."""
+        """Restore the state saved by the previous data plane process, if any."""
         saved = store.load(self._path)
         self._cluster_id = saved.cluster_id
         self._kept_prefix = saved.vip_prefix
@@ -156,7 +157,7 @@ class DataPlane:
         self._task_ports.follow(saved.tasks)
 
     async def listen(self) -> None:
-        """Take up the ports of before, VIPs' among them; `problems` has those that another program has meanwhile."""
+        """Rebind the restored ports, including those of VIPs. `problems` then lists any that another program took."""
         if self._node_id:
             self._zone.vip_prefix = await self._claim()
         await self._listeners.follow()
@@ -174,10 +175,10 @@ class DataPlane:
             parts.create_task(self._sockets.watch())
 
     async def close(self) -> None:
-        """Tell HTTP clients to go, stop accepting, let connections end for a while, save.
+        """Shut down gracefully: drain HTTP clients, stop accepting, give connections time to finish, and save state.
 
-        DNS answers until they have ended. Ports accept while clients are told: each wait before the next process
-        would be one for new connections, too.
+        DNS is served until the connections have ended. Ports keep accepting during the drain, because otherwise new
+        connections would have to wait that long for the next process.
         """
         try:
             await self._sockets.keep()
@@ -190,7 +191,7 @@ class DataPlane:
             await self._dns.close()
 
     def configure(self, message: Configure) -> None:
-        """Take note of whose data plane this is; another cluster's endpoints are forgotten."""
+        """Set the node and cluster IDs. If the cluster ID changed, drop all endpoints."""
         if message.cluster_id != self._cluster_id:
             if self._cluster_id:
                 log.warning("another cluster: the endpoints of the last one are dropped", was=self._cluster_id)
@@ -202,12 +203,12 @@ class DataPlane:
         self._set_node(message.node_id)
 
     def apply(self, update: EndpointsUpdate) -> None:
-        """Bring everything to `update`; an older one than what is known changes nothing."""
+        """Apply an endpoints update. Stale updates are ignored."""
         if self._update(update):
             self._store.changed()
 
     def serve_names(self, message: TaskNamespace | Tasks | TaskGone) -> None:
-        """Serve names in tasks' namespaces, or no longer; each that is to be served is answered."""
+        """Start or stop serving DNS in task namespaces. Each namespace to serve is acknowledged with `TaskServed`."""
         match message:
             case TaskNamespace():
                 self._tasks.serve((message,))
@@ -239,7 +240,7 @@ class DataPlane:
         return tuple(self._problems.values())
 
     def counters(self) -> Counters:
-        """Return the counters; the greatest loop lag starts again."""
+        """Return the counters, and reset the maximum event loop lag."""
         names = Counter(self._dns.counters())
         names.update(self._tasks.counters())
         return Counters(
@@ -303,7 +304,7 @@ class DataPlane:
             self._known.set()
 
     async def _claim_vips(self) -> None:
-        """Claim a /16 once the node's id is known."""
+        """Claim a loopback /16 for VIPs once the node ID is known."""
         await self._known.wait()
         while not self._zone.vip_prefix:
             self._zone.vip_prefix = await self._claim()
@@ -345,6 +346,6 @@ class DataPlane:
 
 
 def resident_bytes() -> int:
-    """Return this process's resident memory."""
+    """Return this process's resident set size (RSS)."""
     pages = int(Path("/proc/self/statm").read_text().split()[1])
     return pages * resource.getpagesize()

@@ -1,7 +1,7 @@
-"""The control socket's messages and their framing: what the worker and the data plane say to each other.
+"""Messages and framing of the control socket between the worker and the data plane.
 
-Sans-IO: `encode` makes a frame's bytes, `FrameDecoder` is fed bytes and gives messages. A frame is a 4-byte
-big-endian length and that many bytes of MessagePack, a map with its type's name under "type".
+Sans-IO: `encode` turns a message into a frame, and `FrameDecoder` turns bytes into messages. A frame is a 4-byte
+big-endian length followed by a MessagePack map, whose "type" key names the message type.
 """
 
 from __future__ import annotations
@@ -18,39 +18,39 @@ from swarmpy.worker.dataplane.proxy.api import CounterRow, TransportName
 MAX_FRAME_BYTES: Final = 256 * 1024 * 1024
 _LENGTH = struct.Struct("!I")
 TASK_NAME_SERVER: Final = "127.0.0.11"
-"""Where tasks with a network namespace of their own find their name server, in it."""
+"""The address of the DNS server inside each task's own network namespace."""
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True, gc=False):
-    """One frame's content. Fields may be added (with a default), never renamed or retyped."""
+    """Base class of control messages. Fields may be added (with a default), but never renamed or retyped."""
 
 
 # ---- worker to data plane
 
 
 class Configure(Message, frozen=True):
-    """Says who is calling; always the first message. Another cluster's id wipes what the data plane knows."""
+    """Identifies the worker; always the first message. A new cluster ID clears the data plane's endpoints."""
 
     node_id: str
     cluster_id: str
 
 
 class Endpoints(Message, frozen=True):
-    """The manager's encoded `swarmpy.model.endpoints.EndpointsUpdate`, untouched."""
+    """A manager's encoded `swarmpy.model.endpoints.EndpointsUpdate`, forwarded unchanged."""
 
     payload: bytes
 
 
 class GetCounters(Message, frozen=True):
-    """Asks for one `Counters`."""
+    """Requests a `Counters` message."""
 
 
-# ---- worker to data plane, on a connection of its own, which needs no `Configure`
+# ---- worker to data plane, on a separate connection that needs no `Configure`
 
 
 class LocalPlace(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a task is called on a network of its node alone, and its address there: no manager tells of either."""
+    """A task's names and address on a node-local network. Managers know neither."""
 
     network_id: str
     network: str
@@ -60,20 +60,24 @@ class LocalPlace(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NodePort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A port of the node, on all of its addresses, that the kernel leads to one task."""
+    """A port on all of the node's addresses that nftables forwards (DNAT) to one task."""
 
     transport: TransportName
     port: int
 
 
 class TaskNamespace(Message, frozen=True):
-    """A task's network namespace, pinned at `netns`, in which names are to be served; replaces the task's last one.
+    """Requests a DNS server in a task's network namespace. Replaces the previous message for that task.
 
-    Its networks are those of its `Neighbour` row and `networks`. Names of the outside are looked up if `forward`:
-    with `servers` from inside the namespace, without any with the machine's from where the data plane is. `port` is
-    53, unless packets to it are led to another one in the namespace.
-    On the networks of `places` others find it by the names there; `nicknames` are those that it alone has for others.
-    The kernel leads the `ports` to it, but only for who comes by IPv4: the others are the balancer's.
+    Attributes:
+        netns: the path at which the namespace is pinned.
+        servers: upstream servers, queried from inside the namespace. If empty, the host's are queried from the host.
+        forward: whether queries for external names are forwarded.
+        networks: the task's networks, in addition to those in its `Neighbour` row.
+        port: the port to listen on: 53, unless that is redirected inside the namespace.
+        places: the task's names on node-local networks.
+        nicknames: aliases for other tasks that only this task resolves.
+        ports: node ports forwarded to the task. DNAT covers IPv4; the load balancer handles IPv6 clients.
     """
 
     task_id: str
@@ -88,13 +92,13 @@ class TaskNamespace(Message, frozen=True):
 
 
 class Tasks(Message, frozen=True):
-    """All task namespaces there are: those of other tasks are let go of."""
+    """The full list of task namespaces. The data plane releases all others."""
 
     tasks: tuple[TaskNamespace, ...]
 
 
 class TaskGone(Message, frozen=True):
-    """Names are no longer served in a task's namespace. Of an unknown task: nothing."""
+    """Stops serving DNS in a task's namespace. Unknown tasks are ignored."""
 
     task_id: str
 
@@ -103,18 +107,19 @@ class TaskGone(Message, frozen=True):
 
 
 class TaskServed(Message, frozen=True):
-    """The answer to each `TaskNamespace`, also of `Tasks`: names are served there, or `problem` says why not yet."""
+    """The reply to each `TaskNamespace`, including those in `Tasks`. `problem` is set if DNS is not served yet."""
 
     task_id: str
     problem: str = ""
 
 
 class Hello(Message, frozen=True):
-    """The answer to `Configure`, and repeated when one of its facts changes. The current problems follow it,
-    so earlier ones are void.
+    """The reply to `Configure`, resent whenever a field changes.
 
-    `dns_port` is 0 and `vip_prefix` ("127.93") empty while the node could not get them. `revision` is the
-    last applied one, 0 if none; revisions are comparable only within `cluster_id`.
+    All current `PortProblem`s follow it, so the worker should discard earlier ones.
+
+    `dns_port` is 0 and `vip_prefix` (such as "127.93") is empty until the node has acquired them. `revision` is the
+    last applied revision, or 0. Revisions are comparable only within one `cluster_id`.
     """
 
     dns_address: str
@@ -125,9 +130,10 @@ class Hello(Message, frozen=True):
 
 
 class Applied(Message, frozen=True):
-    """The watermark of draining: updates up to `revision` are in force; `busy` still have connections here.
+    """Drain progress: updates up to `revision` are in effect, and the withdrawn tasks in `busy` still have connections.
 
-    `opening`: ports of these updates are still being opened; then another one follows, after the `PortProblem`s.
+    If `opening` is set, ports for these updates are still being bound. Another `Applied` follows, after any
+    `PortProblem`s.
     """
 
     revision: int
@@ -136,7 +142,7 @@ class Applied(Message, frozen=True):
 
 
 class PortProblem(Message, frozen=True):
-    """A port that a service or the DNS should be served on cannot be bound; it is tried again."""
+    """Reports that a service or DNS port cannot be bound. The data plane keeps retrying."""
 
     transport: str
     address: str
@@ -145,7 +151,7 @@ class PortProblem(Message, frozen=True):
 
 
 class PortCleared(Message, frozen=True):
-    """A port of an earlier `PortProblem` is bound now, or is no longer wanted."""
+    """Reports that the port of an earlier `PortProblem` is now bound or no longer needed."""
 
     transport: str
     address: str
@@ -153,7 +159,7 @@ class PortCleared(Message, frozen=True):
 
 
 class Counters(Message, frozen=True):
-    """Totals since the process started. `loop_lag_max_s` is the longest since the last `Counters`."""
+    """Totals since the process started. `loop_lag_max_s` is the maximum since the previous `Counters`."""
 
     dns: dict[str, int]
     balancer: tuple[CounterRow, ...]
@@ -184,18 +190,17 @@ def encode(message: Message) -> bytes:
 
 
 class FrameDecoder(Generic[M]):
-    """Turns a stream of bytes, cut anywhere, into messages of one direction."""
+    """Decodes a byte stream, fed in arbitrary chunks, into the messages of one direction."""
 
     def __init__(self, decoder: msgspec.msgpack.Decoder[M]) -> None:
         self._decoder = decoder
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> Iterator[M]:
-        """Yield the messages that `data` completes.
+        """Buffer `data` and yield each message that is now complete.
 
         Raises:
-            SwarmError: CORRUPT, the frame is too large or is not one of the messages; the connection
-                cannot be read any further.
+            SwarmError: CORRUPT if a frame is too large or not a known message. The connection is then unusable.
         """
         self._buffer += data
         while len(self._buffer) >= _LENGTH.size:
@@ -225,10 +230,10 @@ class FrameDecoder(Generic[M]):
 
 
 def data_plane_decoder() -> FrameDecoder[ToDataPlane]:
-    """Return the decoder of what a data plane receives."""
+    """Return a decoder for messages sent to the data plane."""
     return FrameDecoder(msgspec.msgpack.Decoder(ToDataPlane))
 
 
 def worker_decoder() -> FrameDecoder[ToWorker]:
-    """Return the decoder of what a worker receives."""
+    """Return a decoder for messages sent to the worker."""
     return FrameDecoder(msgspec.msgpack.Decoder(ToWorker))

@@ -1,4 +1,4 @@
-"""Where the data plane's bound sockets come from: the supervisor, or this process itself."""
+"""Providers of the data plane's bound sockets: through the supervisor, or directly in this process."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarmpy.worker.dataplane.proxy.api import TransportName
 
 BACKLOG: Final = 4096
 NODE: Final = "node/"
-"""Begins the names of shared sockets that are the node's own: they stay whatever becomes of its tasks."""
+"""Name prefix of shared sockets that belong to the node rather than a task. `share_only` never releases them."""
 
 WATCH_S: Final = 2.0
 log = structlog.get_logger()
@@ -31,7 +31,7 @@ _REASONS: Final = {
 
 
 class Port(NamedTuple):
-    """A transport address; `port` 0 asks for a free one."""
+    """A transport, address and port. Port 0 requests any free port."""
 
     transport: TransportName
     address: str
@@ -42,46 +42,47 @@ class Port(NamedTuple):
 
 
 class SocketProvider(Protocol):
-    """Hands out bound sockets (TCP: listening) and keeps its own copy until `unbind`.
+    """Provides bound (for TCP, listening) sockets, and keeps a duplicate of each until `unbind`.
 
-    Because of that copy, clients that connect while nobody accepts wait in the backlog, and the same
-    request gives the same socket again, in the next process, too.
+    Because of the duplicate, clients wait in the backlog while nothing is accepting, and the same request returns the
+    same socket even after a process restart.
     """
 
     async def bind(self, port: Port) -> socket.socket:
-        """Return a socket that the caller owns.
+        """Return a socket bound to `port`. The caller owns it.
 
         Raises:
-            SwarmError: the port cannot be had now; the sentence says why and what to do.
+            SwarmError: the port cannot be bound now. The message gives the cause and the fix.
         """
 
     async def unbind(self, port: Port) -> None:
-        """Give the port up. One that is not held is no error."""
+        """Release a port. Ports that are not held are ignored."""
 
     async def share(self, name: str, make: Callable[[], socket.socket]) -> socket.socket:
-        """Return the socket of another network namespace that goes by a name; the caller owns it.
+        """Return the socket stored under `name`, creating it with `make` on first use. The caller owns the result.
 
-        What `make` returns is kept as a bound port is, and is the answer from now on, in the next process, too.
+        This serves sockets that `bind` cannot create, such as those in other network namespaces. Like bound ports, they
+        survive a process restart.
 
         Raises:
-            SwarmError: as `make` does.
+            SwarmError: raised by `make`.
         """
 
     async def share_only(self, names: Collection[str]) -> None:
-        """Let go of the sockets of tasks' namespaces that go by all other names: one lasts as long as there are any."""
+        """Release all task sockets not in `names`. An open socket keeps its network namespace alive."""
 
     async def watch(self) -> None:
-        """See to it that the copies stay where they are kept, until cancelled."""
+        """Call `keep` periodically until cancelled."""
 
     async def keep(self) -> None:
-        """Do once what `watch` does again and again; before this process ends, for example."""
+        """Ensure that the supervisor has duplicates of all sockets, for example before this process exits."""
 
     def close(self) -> None:
-        """Close this process's copies."""
+        """Close this process's duplicates."""
 
 
 class Supervisor(Protocol):
-    """The part of the supervisor's client that is needed here."""
+    """The subset of the supervisor client that this module uses."""
 
     async def bind(self, transport: str, address: str, port: int) -> socket.socket: ...
 
@@ -101,16 +102,16 @@ class Supervisor(Protocol):
 
 
 class SupervisorSockets:
-    """Has the supervisor bind and keep.
+    """A `SocketProvider` that has the supervisor bind and hold the sockets.
 
-    A copy is held here, too: a supervisor that died took its copies along, and gets new ones from here, so
-    that they outlive this process after all.
+    This process keeps duplicates too. If the supervisor dies, they are passed to its replacement, so that the sockets
+    still outlive this process.
     """
 
     def __init__(self, client: Supervisor, *, clock: Clock) -> None:
         self._client = client
         self._clock = clock
-        self._supervisor = 0  # its process id when it was given copies last
+        self._supervisor = 0  # PID of the supervisor that last received our sockets
         self._held: dict[Port, socket.socket] = {}
         self._shared: dict[str, socket.socket] = {}
 
@@ -129,12 +130,12 @@ class SupervisorSockets:
         if name not in self._shared:
             try:
                 self._shared[name] = await self._client.kept(name)
-            except SwarmError:  # it has none, or is away
+            except SwarmError:  # the supervisor lacks the socket, or is down
                 self._shared[name] = sock = make()
                 try:
                     await self._client.keep(name, sock)
                 except SwarmError:
-                    self._supervisor = 0  # whoever answers next is given copies of all
+                    self._supervisor = 0  # resend all sockets once a supervisor responds
         return _copy(self._shared[name])
 
     async def share_only(self, names: Collection[str]) -> None:
@@ -155,7 +156,7 @@ class SupervisorSockets:
         try:
             await self._keep()
         except SwarmError:
-            # The connection may have been to a supervisor that is gone; the next call makes a new one.
+            # The connection may be to a dead supervisor. The retry reconnects.
             try:
                 await self._keep()
             except SwarmError as error:
@@ -163,7 +164,7 @@ class SupervisorSockets:
 
     async def _keep(self) -> None:
         pid: int = (await self._client.status())["pid"]
-        if pid != self._supervisor:  # the first time, too: it may have changed since the first bind
+        if pid != self._supervisor:  # also the first time: it may have restarted since the first bind
             await self._give()
         self._supervisor = pid
 
@@ -181,7 +182,7 @@ class SupervisorSockets:
 
 
 class DirectSockets:
-    """Binds here: for tests, and for a data plane that runs without a supervisor."""
+    """A `SocketProvider` that binds in this process, for tests and for running without a supervisor."""
 
     def __init__(self) -> None:
         self._held: dict[Port, socket.socket] = {}
@@ -207,7 +208,7 @@ class DirectSockets:
             self._shared.pop(name).close()
 
     async def watch(self) -> None:
-        return  # nobody else has copies
+        return  # there is no supervisor to watch
 
     async def keep(self) -> None:
         return
@@ -218,10 +219,10 @@ class DirectSockets:
 
 
 def _copy(sock: socket.socket) -> socket.socket:
-    """Return a further descriptor of a socket.
+    """Duplicate a socket.
 
     Raises:
-        SwarmError: UNAVAILABLE, connections have them all.
+        SwarmError: UNAVAILABLE if the process is out of file descriptors.
     """
     try:
         return sock.dup()
@@ -243,7 +244,7 @@ def bind_socket(port: Port) -> socket.socket:
     """Return a new non-blocking socket bound to `port`, listening if it is TCP.
 
     Raises:
-        SwarmError: the system refuses; the sentence says why and what to do.
+        SwarmError: binding failed. The message gives the cause and the fix.
     """
     family = socket.AF_INET6 if ipaddress.ip_address(port.address).version == 6 else socket.AF_INET
     kind = socket.SOCK_STREAM if port.transport == "tcp" else socket.SOCK_DGRAM

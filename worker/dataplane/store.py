@@ -1,4 +1,4 @@
-"""The last endpoints on disk, so that a restarted data plane serves before any worker connects."""
+"""Persistence of the last known endpoints, so that a restarted data plane can serve before a worker connects."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from swarmpy.worker.dataplane.protocol import TaskNamespace
 
 INTERVAL_S: Final = 1.0
 BACKENDS_A_SECOND: Final = 10_000
-"""With more than so many the interval is longer: to write them then takes a hundredth of a core."""
+"""Above this many backends the write interval grows in proportion, which keeps saving at about 1% of a core."""
 RETRY_S: Final = 10.0
 VERSION: Final = 1
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -27,10 +27,10 @@ log = structlog.get_logger()
 
 
 class Saved(Model, frozen=True):
-    """The file's content. `endpoints` is a complete update.
+    """The contents of the state file. `endpoints` is a complete update.
 
-    `asked` are the services whose VIPs programs of this machine use; None in a file of an earlier release, which had
-    all of them open.
+    `asked` lists the services whose VIPs local programs use. It is None in files from earlier releases, which opened
+    all VIPs.
     """
 
     endpoints: EndpointsUpdate
@@ -47,7 +47,7 @@ EMPTY: Final = Saved(endpoints=EndpointsUpdate(revision=0, complete=True))
 
 
 class EndpointStore:
-    """Owns `path`. `changed` asks for a write, which `run` makes at most once in `INTERVAL_S`."""
+    """Writes the state file at `path`. `changed` requests a write, and `run` writes at most once per `INTERVAL_S`."""
 
     def __init__(self, path: Path, *, clock: Clock, take: Callable[[], Saved]) -> None:
         self._path = path
@@ -60,30 +60,30 @@ class EndpointStore:
         self._replaced = 0
 
     def changed(self) -> None:
-        """Have what `take` returns then written soon."""
+        """Schedule a write of the state that `take` returns at that time."""
         self._dirty.set()
 
     async def run(self) -> None:
-        """Write when asked; until cancelled. A full disk is logged once and tried again."""
+        """Perform requested writes until cancelled. Errors such as a full disk are logged once and retried."""
         while True:
             await self._dirty.wait()
             self._dirty.clear()
             await self._clock.sleep(await self._write())
 
     async def flush(self) -> None:
-        """Write now if a write is due."""
+        """Write now if there are unsaved changes."""
         if self._dirty.is_set():
             self._dirty.clear()
             await self._write()
 
     async def _write(self) -> float:
-        """Write; return the seconds until the next write."""
+        """Write the file, and return the minimum delay before the next write, in seconds."""
         saved = self._take()
         self._begun += 1
         try:
             await self._in_thread(saved)
         except asyncio.CancelledError:
-            self._dirty.set()  # nobody waits for that thread any more: what it writes is written again by `flush`
+            self._dirty.set()  # the thread's result is lost, so make `flush` write again
             raise
         except OSError as error:
             self._dirty.set()
@@ -101,8 +101,8 @@ class EndpointStore:
         return max(INTERVAL_S, len(saved.endpoints.backends) / BACKENDS_A_SECOND)
 
     async def _in_thread(self, saved: Saved) -> None:
-        # A thread that ends, not the loop's executor: beside an idle thread, each system call on a descriptor of
-        # this process has to count its users.
+        # Use a short-lived thread, not the loop's executor. While a process has a second thread, even an idle one,
+        # every system call on a descriptor pays for reference counting.
         executor = ThreadPoolExecutor(1, thread_name_prefix="endpoints")
         try:
             await asyncio.get_running_loop().run_in_executor(executor, self._replace, self._begun, saved)
@@ -110,7 +110,7 @@ class EndpointStore:
             executor.shutdown(wait=False)
 
     def _replace(self, number: int, saved: Saved) -> None:
-        """Runs in a thread, beside another one at most: that of a write that was not waited for."""
+        """Write the file unless a newer write has finished. Runs in a thread, and may overlap one cancelled write."""
         with self._lock:
             if number > self._replaced:
                 _replace(self._path, saved)
@@ -118,7 +118,7 @@ class EndpointStore:
 
 
 def load(path: Path) -> Saved:
-    """Return what was saved last; `EMPTY` if there is nothing, or nothing readable (set aside, logged)."""
+    """Return the saved state, or `EMPTY` if there is none. An unreadable file is renamed and logged."""
     try:
         saved = _DECODER.decode(path.read_bytes())
     except FileNotFoundError:
@@ -133,7 +133,7 @@ def load(path: Path) -> Saved:
 
 
 def _replace(path: Path, saved: Saved) -> None:
-    # Not synced: after a power cut the worker's complete update comes anyway, and the rename keeps one whole file.
+    # No fsync: after a power failure the worker sends a complete update anyway, and the rename is atomic.
     temporary = path.with_suffix(".tmp")
     temporary.write_bytes(_ENCODER.encode(saved))
     temporary.replace(path)

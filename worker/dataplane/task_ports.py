@@ -1,6 +1,7 @@
-"""Ports of the node that the kernel leads to one task each: it translates IPv4 alone, so the balancer has IPv6.
+"""IPv6 access to node ports that nftables forwards to a single task.
 
-Whoever comes by IPv6 is led to the same port by IPv4. So the kernel alone decides who has it, and until when.
+The DNAT rules cover only IPv4, so the load balancer proxies IPv6 clients to the same port over IPv4. The rules
+therefore remain the only authority on which task has the port, and for how long.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from swarmpy.worker.machine.published import EVERY_IPV6_ADDRESS
 
 
 class Leading(Protocol):
-    """The part of the balancer that is needed here."""
+    """The subset of the load balancer that this module uses."""
 
     def apply(
         self,
@@ -28,7 +29,7 @@ class Leading(Protocol):
 
 
 class TaskPorts:
-    """Each port is a service of its own to the balancer, and the node itself its only task."""
+    """Registers each node port with the load balancer as a pseudo-service whose only backend is the node itself."""
 
     def __init__(self, balancer: Leading, data_address: str) -> None:
         self._balancer = balancer
@@ -36,7 +37,7 @@ class TaskPorts:
         self._ports: frozenset[NodePort] = frozenset()
 
     def follow(self, tasks: Iterable[TaskNamespace]) -> bool:
-        """Lead to the ports of these tasks, all that there are; return whether `wanted` is another now."""
+        """Sync the load balancer with the ports of the full task list. Return whether `wanted()` changed."""
         before, self._ports = self._ports, frozenset(port for task in tasks for port in task.ports)
         services = {_name(port): ServiceEndpoint(_name(port), _name(port)) for port in self._ports - before}
         if services:
@@ -47,7 +48,7 @@ class TaskPorts:
         return self._ports != before
 
     def wanted(self) -> Wants:
-        """Return the listeners that are to be there; a machine without IPv6 has none."""
+        """Return the desired IPv6 listeners. On a host without IPv6 they are never bound."""
         return {ListenKey(EVERY_IPV6_ADDRESS, p.port, p.transport): Want(_name(p), _served(p)) for p in self._ports}
 
     def _behind(self, port: NodePort) -> Backend:

@@ -1,7 +1,7 @@
-"""The loopback /16 that a node renders its VIPs in: which one, and how it is claimed.
+"""Selection and claiming of the loopback /16 that holds a node's VIPs.
 
-Several nodes may share a machine and its loopback, so a node holds an abstract UNIX socket named after its /16, as the
-claim that others run into: it takes no port, and the kernel frees it with the node's processes.
+Several nodes may share a machine and its loopback interface. A node claims a /16 by binding an abstract UNIX socket
+named after it. This lock uses no port, and the kernel releases it when the node's processes exit.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from swarmpy.worker.dataplane.sockets import NODE, SocketProvider
 
 SECOND_OCTETS: Final = range(32, 64)
 KEPT_OCTETS: Final = range(32, 128)
-"""Nodes of earlier releases chose from 64 on and stay there: programs may know their VIPs."""
+"""Earlier releases chose from 64 upwards. Such nodes keep their prefix, because programs may rely on their VIPs."""
 CLAIM: Final = f"{NODE}vips/"
-"""Begins the name under which copies of the claim are kept."""
+"""Name prefix under which the socket provider holds the claim socket."""
 
 
 def candidates(node_id: str, kept: str = "") -> list[str]:
-    """Return every prefix in this node's own order, the one it had last time (`kept`) first."""
+    """Return all prefixes in a node-specific order, with the previously used one (`kept`) first."""
     order = sorted(SECOND_OCTETS, key=lambda octet: hashlib.sha256(f"{node_id}/{octet}".encode()).digest())
     prefixes = [f"127.{octet}" for octet in order]
     if kept not in {f"127.{octet}" for octet in KEPT_OCTETS}:
@@ -31,10 +31,10 @@ def candidates(node_id: str, kept: str = "") -> list[str]:
 
 
 async def claim(sockets: SocketProvider, node_id: str, kept: str = "") -> str:
-    """Claim the first prefix that nobody on this machine holds, and return it; empty if all are held.
+    """Claim and return the first prefix that is free on this machine, or return "" if all are taken.
 
     Raises:
-        SwarmError: another reason why none can be claimed.
+        SwarmError: claiming failed for another reason.
     """
     for prefix in candidates(node_id, kept):
         try:
@@ -42,8 +42,8 @@ async def claim(sockets: SocketProvider, node_id: str, kept: str = "") -> str:
         except SwarmError as error:
             if error.code is not Code.ALREADY_EXISTS:
                 raise
-            continue  # another node's
-        sock.close()  # the provider has copies
+            continue  # held by another node
+        sock.close()  # the provider keeps a duplicate
         return prefix
     return ""
 

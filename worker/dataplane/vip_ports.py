@@ -1,9 +1,11 @@
-"""Services' ports on their VIPs of this node's loopback: which are open, and where the balancer listens for them.
+"""On-demand opening of service ports on the node's loopback VIPs.
 
-They are opened when a program on this machine asks for the service's name first. The kernel leads them to ports of the
-balancer's own (`vip_table`), so nobody else's are taken. Where it does not let us, as without root, sockets take the
-very ports: no other program can listen there on all addresses then. So a service whose tasks do that themselves has no
-VIP there, but its tasks' nodes.
+A service's ports are opened when a local program first resolves its name. nftables redirects them to private load
+balancer ports (`vip_table`), so the service's port numbers stay free for other programs.
+
+Without nftables access (for example without root), the load balancer binds the service's ports directly, which stops
+other programs from binding them on the wildcard address. A service whose own tasks need to do that gets no VIP; its
+name resolves to its tasks' nodes.
 """
 
 from __future__ import annotations
@@ -21,13 +23,13 @@ from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.sockets import NODE, Port, SocketProvider
 
 ENTRIES: Final = range(19999, 19899, -1)
-"""The balancer's ports behind those of a VIP, one for each that the service has; tasks' own are above."""
+"""The private load balancer ports behind a VIP, one per service port. Ports assigned to tasks are higher."""
 
 if TYPE_CHECKING:
     from swarmpy.worker.dataplane.vip_table import VipTable
 
 NETFILTER: Final = f"{NODE}netfilter"
-"""What the table's socket is called where copies are kept."""
+"""The name under which the socket provider holds the netlink socket that owns the nftables table."""
 
 MOST_WAITING: Final = 1024
 log = structlog.get_logger()
@@ -37,12 +39,12 @@ OpenTable: TypeAlias = "Callable[[str], Awaitable[VipTable]]"
 
 
 class VipPorts:
-    """One object a data plane.
+    """Tracks which services' VIP ports are requested and open, and binds their sockets. One per data plane.
 
     Args:
-        prefix: returns the node's prefix of VIPs, empty while it has none.
-        on_asked: called when ports are to be opened.
-        open_table: makes the kernel's table for a prefix.
+        prefix: returns the node's VIP prefix, or "" if it has none yet.
+        on_asked: called when ports need to be opened.
+        open_table: creates the nftables table for a prefix.
     """
 
     def __init__(
@@ -68,44 +70,45 @@ class VipPorts:
     # -- names
 
     def front(self, service_id: str) -> Front:
-        """Return what a service's name holds for the programs of this machine."""
+        """Return what a service's name resolves to for local programs."""
         if service_id not in self._open:
             return Front.UNOPENED
         return Front.NODES if self._kernel is None and self._listens_itself(service_id) else Front.VIP
 
     def ask(self, service_id: str) -> None:
-        """Have a service's ports opened soon."""
+        """Request that a service's VIP ports be opened."""
         if service_id not in self.asked:
             self.asked.add(service_id)
             self._on_asked()
 
     def when_open(self, call: Callable[[], None]) -> None:
-        """Call back once all that was asked for is open, or cannot be; beyond a bound callers are forgotten."""
+        """Run `call` once all requested ports are open or have failed. Callbacks beyond `MOST_WAITING` are dropped."""
         if len(self._waiting) < MOST_WAITING:
             self._waiting.append(call)
 
     def forget(self, service_ids: Collection[str]) -> None:
-        """Forget services that are gone."""
+        """Drop the state of removed services."""
         self.asked.difference_update(service_ids)
         self._open = self._open.difference(service_ids)
 
     # -- listeners
 
     def wants(self, service_id: str) -> bool:
-        """Tell whether there are to be listeners for a service's VIP.
+        """Return whether a service's VIP should have listeners.
 
-        A socket that took the port would keep the service's own task from it: that is unknown until a task listens.
+        Without nftables, a listener could block the service's own task from binding the port. Whether it would is known
+        only once a task is listening.
         """
         if service_id not in self.asked:
             return False
         return self._kernel is not None or (self._has_listener(service_id) and not self._listens_itself(service_id))
 
     def depend_on(self, service_ids: Collection[str]) -> bool:
-        """Tell whether `wants` may have changed as other tasks of these services are ready."""
+        """Return whether a change in these services' backends can affect `wants`."""
         return self._kernel is None and not self.asked.isdisjoint(service_ids)
 
     async def prepare(self) -> None:
-        """Find out, once ports are to be opened, whether the kernel leads them."""
+        """Determine whether nftables redirection is available, the first time that ports are requested."""
         if self._is_decided or not self._prefix() or not self.asked:
             return
         try:
@@ -115,7 +118,7 @@ class VipPorts:
         self._is_decided = True
 
     async def _share_table(self, prefix: str) -> VipTable:
-        # Loaded here, as many nodes are never asked for a name by programs of the machine.
+        # Imported lazily, because on many nodes no local program ever resolves a service name.
         from swarmpy.worker.dataplane.vip_table import VipTable
         from swarmpy.worker.machine.netfilter.sock import NetfilterSocket, open_socket
 
@@ -124,10 +127,10 @@ class VipPorts:
         return table
 
     async def bind(self, key: ListenKey) -> tuple[Port, socket.socket]:
-        """Return the socket for a service's port on its VIP, and where it is bound.
+        """Bind a socket for a service port on its VIP. Return the address actually bound and the socket.
 
         Raises:
-            SwarmError: it cannot be had now.
+            SwarmError: no port can be bound now.
         """
         if self._kernel is None:
             port = Port(key.transport, key.address, key.port)
@@ -142,7 +145,7 @@ class VipPorts:
             except SwarmError as error:
                 if error.code is not Code.ALREADY_EXISTS:
                     raise
-                continue  # another program's
+                continue  # held by another program
             self._led[key] = port
             return port, sock
         raise SwarmError(
@@ -150,12 +153,12 @@ class VipPorts:
         )
 
     def release(self, keys: Iterable[ListenKey]) -> None:
-        """Lead to these no more."""
+        """Remove the redirects for these listeners at the next `settle`."""
         for key in keys:
             self._led.pop(key, None)
 
     def settle(self) -> bool:
-        """Bring the kernel to what is bound, and answer who waits for that; return whether it is done."""
+        """Sync nftables with the bound sockets, then run the `when_open` callbacks. Return whether it succeeded."""
         if self._kernel is not None:
             try:
                 self._kernel.sync({key: port.port for key, port in self._led.items()})
@@ -173,5 +176,5 @@ class VipPorts:
         return any(not backend.closed_ports or len(backend.closed_ports) < len(backend.ports) for backend in backends)
 
     def _listens_itself(self, service_id: str) -> bool:
-        """Whether tasks listen on their target ports on their nodes, not on the ports that they were given."""
+        """Return whether any task binds its target port directly on its node, instead of an assigned port."""
         return any(port.port == port.target for backend in self._table.backends(service_id) for port in backend.ports)

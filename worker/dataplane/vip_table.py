@@ -1,7 +1,8 @@
-"""The kernel's part in VIPs: connections to a service's port on its VIP are led to a port of the balancer's own.
+"""The nftables table that redirects (DNAT) service ports on loopback VIPs to private load balancer ports.
 
-So the service's port is nobody's: any other program may listen on it, on all addresses. The table is this node's data
-plane's alone and goes with its socket, which the supervisor keeps a copy of: it lasts as long as the listening sockets.
+This leaves the service's port number free for other programs, even on the wildcard address. The table is owned by this
+data plane's netlink socket and is deleted when that closes. The supervisor holds a duplicate, so the table lives as
+long as the listening sockets.
 """
 
 from __future__ import annotations
@@ -19,18 +20,18 @@ from swarmpy.worker.machine.netfilter.sock import Netfilter
 PREFIX: Final = "swarmpyvips_"
 VIPS: Final = "vips"
 _BEFORE_OTHERS: Final = -101
-"""Docker and our own containers' ports translate what goes to any address of the machine, a VIP's among them."""
+"""Run before the DNAT rules of Docker and of our own containers, which match any local address, including VIPs."""
 
 Led = Mapping[ListenKey, int]
-"""The balancer's port behind each port of a VIP, on the same address."""
+"""Maps each VIP port to the load balancer port behind it, on the same address."""
 
 
 class VipTable:
-    """The table of one node. Each change is one batch, applied whole or not at all.
+    """One node's VIP redirect table. Each change is applied as one atomic batch.
 
     Args:
-        sock: opened in the host's network namespace, and nobody else's.
-        vip_prefix: the node's, such as "127.93".
+        sock: a dedicated netfilter socket in the host's network namespace.
+        vip_prefix: the node's VIP prefix, such as "127.93".
     """
 
     def __init__(self, sock: Netfilter, vip_prefix: str) -> None:
@@ -39,20 +40,20 @@ class VipTable:
         self._led: dict[ListenKey, int] | None = None
 
     def claim(self) -> None:
-        """Make the table if it is not there.
+        """Create the table if it does not exist.
 
         Raises:
-            SwarmError: the kernel refuses: this process may not, or the kernel is older than Linux 5.12.
+            SwarmError: this process lacks permission, or the kernel is older than Linux 5.12.
         """
         batch = Batch()
         batch.add_table(self._table, owned=True)
         self._sock.commit(batch)
 
     def sync(self, led: Led) -> None:
-        """Make these the ports that are led, all of them; the first time in place of what a former process made.
+        """Make `led` the full set of redirects. The first call replaces whatever a previous process left.
 
         Raises:
-            SwarmError: the kernel refuses; the next call begins anew.
+            SwarmError: the kernel rejected the batch. The next call rebuilds the table.
         """
         if led == self._led:
             return
@@ -69,7 +70,7 @@ class VipTable:
 
     def _add_layout(self, batch: Batch) -> None:
         table = self._table
-        batch.add_table(table, owned=True)  # so that the deletion always finds one
+        batch.add_table(table, owned=True)  # so that the delete cannot fail
         batch.delete_table(table)
         batch.add_table(table, owned=True)
         batch.add_set(table, Set(VIPS, (Field.ADDRESS, Field.PROTOCOL, Field.PORT), (Field.ADDRESS, Field.PORT)))

@@ -1,6 +1,6 @@
-"""Balancing on more than one core: the data plane accepts all connections, and its children carry them in turn with it.
+"""Multi-core load balancing: the data plane accepts all connections and shares them round-robin with child processes.
 
-Owns those child processes, and a socket to each. A child has no ports and no files, and knows only the services of the
-connections that it was given. `balancers` is what the data plane uses, `child` its view of one process, and `serving`
-what runs in that. See "Several processes" in `proxy/DESIGN.md`.
+This package owns the child processes and a socket to each. A child has no ports or files, and knows only the services
+of the connections handed to it. `balancers` is the data plane's entry point, `child` is its handle on one process, and
+`serving` runs inside that process. See "Several processes" in `proxy/DESIGN.md`.
 """

@@ -1,4 +1,4 @@
-"""The data plane's own balancer and those of its children, as one."""
+"""A single interface over the data plane's own load balancer and those of its child processes."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ _LATE_S: Final = 0.2
 log = structlog.get_logger()
 
 Start = Callable[[socket.socket], AbstractAsyncContextManager[object]]
-"""Runs a child on a socket, which is its own, for as long as the context lasts."""
+"""A context manager factory that runs a child process on the given socket and takes ownership of the socket."""
 
 
 class Balancers:
-    """What the data plane asks of a balancer; until `run_children` its own does it all."""
+    """The data plane's load balancers. Until `run_children` is called, the in-process one handles every connection."""
 
     def __init__(self, *, clock: Clock, source: str, limits: Limits, on_busy_changed: Callable[[], None]) -> None:
         self._clock = clock
@@ -51,7 +51,7 @@ class Balancers:
         return self._own.has_connections()
 
     async def run_children(self, count: int, start: Start) -> None:
-        """Keep so many children running until cancelled, which comes after `close`."""
+        """Keep `count` child processes running until cancelled. Cancel only after `close`."""
         log.info("further processes balance", count=count)
         self._has_had_children = True
         self._own.hand_over_to(self._hand_over)
@@ -83,7 +83,7 @@ class Balancers:
                     self._on_busy_changed()
 
     def _hand_over(self, sock: Socket, arrival: Arrival, ready: tuple[Backend, ...], has_room: bool) -> bool:
-        """Give a connection to the next process that can take it; return whether that is a child."""
+        """Assign a connection round-robin to the next process with capacity. Return whether a child took it."""
         for _ in range(len(self._turns)):
             child = self._turns[0]
             self._turns.rotate(-1)

@@ -1,4 +1,4 @@
-"""Messages, and descriptors with them, on a UNIX stream socket. Nothing here waits for the other side."""
+"""Non-blocking exchange of messages and file descriptors over a UNIX stream socket."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ M = TypeVar("M", bound=Message)
 
 
 class Channel(Generic[M]):
-    """One end, which owns its socket.
+    """One end of a message channel. It owns its socket.
 
     Attributes:
-        ended: is given the reason once nothing more comes or goes.
+        ended: resolves to the reason when the channel closes.
     """
 
     def __init__(self, sock: socket.socket, decoder: FrameDecoder[M], on_message: Callable[[M], None]) -> None:
@@ -43,14 +43,14 @@ class Channel(Generic[M]):
         return self._sock.fileno() >= 0
 
     def send(self, message: Message) -> None:
-        """Send a message behind all earlier ones; if too much of those is not taken, the channel ends."""
+        """Queue a message for in-order delivery. Close the channel if the peer has left too much data unread."""
         if len(self._unsent) > MOST_UNSENT_BYTES:
             self.close("the other side does not read")
         if self.is_open:
             self._keep(encode(message))
 
     def offer(self, message: Message, descriptor: int) -> bool:
-        """Send a message and a copy of a descriptor, if that is possible at once; return whether it was."""
+        """Try to send a message and a file descriptor immediately. Return whether they were sent."""
         if self._unsent or not self.is_open:
             return False
         frame = encode(message)
@@ -58,17 +58,20 @@ class Channel(Generic[M]):
         try:
             sent = self._sock.sendmsg([frame], rights)
         except OSError:
-            return False  # it is full, or has ended, which reading tells
+            return False  # buffer full, or peer closed (the reader detects that)
         if sent < len(frame):
             self._keep(frame[sent:])
         return True
 
     def take_descriptor(self) -> int | None:
-        """Return the descriptor of the message at hand, which is the caller's; None if this process had no room."""
+        """Return the current message's file descriptor, which the caller then owns.
+
+        Return None if it was dropped because this process is at its open file limit.
+        """
         return self._descriptors.popleft()
 
     def close(self, reason: str) -> None:
-        """End it, unless it has ended."""
+        """Close the channel. Idempotent."""
         if not self.is_open:
             return
         self._loop.remove_reader(self._sock.fileno())
@@ -89,7 +92,7 @@ class Channel(Generic[M]):
             self._loop.remove_writer(self._sock.fileno())
 
     def _write(self) -> bool:
-        """Send what the socket takes; return whether nothing is left."""
+        """Write as much as the socket accepts. Return whether the send buffer is now empty."""
         try:
             del self._unsent[: self._sock.send(self._unsent)]
         except BlockingIOError:
@@ -109,7 +112,7 @@ class Channel(Generic[M]):
             self.close(f"it cannot be read: {error}")
 
     def _read_once(self) -> None:
-        # The kernel ends a read behind the bytes that came with a descriptor, so there is one at most.
+        # The kernel ends a read after the bytes that carried a descriptor, so each read has at most one.
         data, rights, flags, _ = self._sock.recvmsg(_READ_BYTES, _ROOM)
         if rights or flags & socket.MSG_CTRUNC.value:
             self._descriptors.append(_DESCRIPTOR.unpack(rights[0][2])[0] if rights and rights[0][2] else None)

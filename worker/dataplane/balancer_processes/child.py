@@ -1,4 +1,4 @@
-"""The data plane's view of one child: what it was told, and what it has said."""
+"""The data plane's handle on one load balancer child process."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from swarmpy.worker.dataplane.proxy.reactor import Socket
 
 MOST_MISSED_COUNTS: Final = 6
 _UNREAD_BYTES: Final = 16 * 1024
-"""Makes room for some forty connections: further ones do not wait for a child that is behind, or hangs."""
+"""Send buffer for about 40 connections. It is small so that further ones do not queue for a slow or hung child."""
 
 
 class Child:
-    """Speaks to a child through `sock`, which it owns.
+    """Talks to a child process over `sock`, which it owns.
 
     Attributes:
-        rows: its last counters.
+        rows: the counters that the child last reported.
     """
 
     def __init__(self, sock: socket.socket, clock: Clock, on_busy_changed: Callable[[], None]) -> None:
@@ -36,7 +36,7 @@ class Child:
         self._on_busy_changed = on_busy_changed
         self._known: dict[str, tuple[Backend, ...]] = {}
         self._sent = 0
-        self._unconfirmed: dict[str, int] = {}  # withdrawn tasks, and after how many `Backends` it knows that
+        self._unconfirmed: dict[str, int] = {}  # withdrawn task -> number of the `Backends` that said so
         self._busy: frozenset[str] = frozenset()
         self._over = {phase: asyncio.Event() for phase in messages.Phase}
         self._is_ready = self._is_stopping = False
@@ -44,9 +44,9 @@ class Child:
         self.rows: tuple[CounterRow, ...] = ()
 
     async def watch(self) -> str:
-        """Wait until it has ended, or has been silent for long; return the reason."""
+        """Wait until the child exits or misses too many heartbeats, and return the reason."""
         try:
-            while self._missed <= MOST_MISSED_COUNTS:  # not by the clock: this process may be the one that stood still
+            while self._missed <= MOST_MISSED_COUNTS:  # count, not clock: this process may be the stalled one
                 await wait_at_most(self._clock, messages.COUNT_EVERY_S, asyncio.wait([self._channel.ended]))
                 if self._channel.ended.done():
                     return self._channel.ended.result()
@@ -58,7 +58,10 @@ class Child:
                 over.set()
 
     def offer(self, sock: Socket, arrival: Arrival, ready: tuple[Backend, ...]) -> bool:
-        """Give it a copy of a client's socket, whose service has `ready` backends; return whether it could take it."""
+        """Try to pass a client socket to the child, and return whether it was sent.
+
+        `ready` are the service's backends, which are sent first if the child does not know the service yet.
+        """
         if not self._is_ready or self._is_stopping:
             return False
         if arrival.service_id not in self._known:
@@ -66,7 +69,7 @@ class Child:
         return self._channel.offer(messages.Client(arrival=arrival, family=sock.family), sock.fileno())
 
     def update(self, service_id: str, ready: tuple[Backend, ...] | None) -> None:
-        """Tell it the backends of a service, or None for its removal, if it knows that service."""
+        """Send a service's new backends (None if it was removed) to the child, if the child knows the service."""
         before = self._known.pop(service_id, None)
         if before is not None:
             self._tell(service_id, ready)
@@ -74,11 +77,11 @@ class Child:
             self._unconfirmed.update(dict.fromkeys(withdrawn, self._sent))
 
     def busy(self) -> frozenset[str]:
-        """Return the withdrawn tasks that have connections there, or may get some as it has not heard of it yet."""
+        """Return the withdrawn tasks that have connections in the child, or whose withdrawal it has not confirmed."""
         return self._busy.union(self._unconfirmed)
 
     async def stop(self, phase: messages.Phase, most_s: float) -> None:
-        """Give it no more connections, and wait until it has gone through a phase of its stop."""
+        """Stop handing connections to the child, and wait up to `most_s` for it to complete a shutdown phase."""
         self._is_stopping = True
         if self._is_ready:
             self._channel.send(messages.Stop(phase=phase))
@@ -99,6 +102,6 @@ class Child:
                 self._on_busy_changed()
             case messages.Counts():
                 self.rows = message.rows
-                self._is_ready |= not self._is_stopping  # one that comes too late has nothing to stop
+                self._is_ready |= not self._is_stopping  # a child that starts during shutdown has nothing to stop
             case messages.Stopped():
                 self._over[message.phase].set()

@@ -1,4 +1,4 @@
-"""The counters of several balancers as those of one. Pure."""
+"""Aggregation of the counters of several load balancer processes. Pure."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ _key: Final = attrgetter(*_NAMES)
 
 
 class Totals:
-    """No sum goes back: a row that one balancer has dropped, or has ended with, counts as long as another has it."""
+    """Sums counter rows across load balancers so that totals never decrease.
+
+    If one load balancer drops a row or exits, its last values still count while any other reports that row.
+    """
 
     def __init__(self) -> None:
         self._shares: dict[Hashable, dict[Hashable, CounterRow]] = {}
 
     def of(self, rows: Mapping[Hashable, Iterable[CounterRow]]) -> list[CounterRow]:
-        """Return the sums of the rows that the balancers have now."""
+        """Return the totals, given each load balancer's current rows."""
         shares: dict[Hashable, dict[Hashable, CounterRow]] = {}
         for balancer, its_rows in rows.items():
             for row in its_rows:

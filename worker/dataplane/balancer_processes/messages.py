@@ -1,4 +1,7 @@
-"""What the data plane and a child tell each other. After an upgrade the child may be the newer one: only add fields."""
+"""Messages between the data plane and its load balancer child processes.
+
+After an upgrade a child may be newer than its parent, so only ever add fields.
+"""
 
 from __future__ import annotations
 
@@ -15,21 +18,24 @@ COUNT_EVERY_S: Final = 5.0
 
 
 class Backends(Message, frozen=True):
-    """The ready backends of a service; None: it was removed."""
+    """The ready backends of a service. `ready` is None if the service was removed."""
 
     service_id: str
     ready: tuple[Backend, ...] | None
 
 
 class Client(Message, frozen=True):
-    """A connection to carry, whose descriptor comes with the frame."""
+    """A client connection to proxy. Its file descriptor is attached to the frame."""
 
     arrival: Arrival
     family: int
 
 
 class Phase(enum.Enum):
-    """The parts of an orderly stop. All processes begin each at the same time: new clients come to one, for all."""
+    """The phases of a graceful shutdown.
+
+    All processes start each phase together, because one process accepts new clients for all of them.
+    """
 
     FAREWELL = "farewell"
     FINISH = "finish"
@@ -37,7 +43,7 @@ class Phase(enum.Enum):
 
 
 class Stop(Message, frozen=True):
-    """Is answered by `Stopped`."""
+    """Tells a child to run a shutdown phase. The child replies with `Stopped`."""
 
     phase: Phase
 
@@ -46,20 +52,20 @@ class Stop(Message, frozen=True):
 
 
 class Busy(Message, frozen=True):
-    """The withdrawn tasks that have connections there, after so many `Backends`."""
+    """The withdrawn tasks that still have connections in the child, after it applied `after` `Backends` messages."""
 
     after: int
     task_ids: frozenset[str]
 
 
 class Counts(Message, frozen=True):
-    """The counters since its start. It sends them when it is ready, then every `COUNT_EVERY_S` as a sign of life."""
+    """A child's cumulative counters. Sent once it is ready, then every `COUNT_EVERY_S` as a heartbeat."""
 
     rows: tuple[CounterRow, ...]
 
 
 class Stopped(Message, frozen=True):
-    """A phase is over."""
+    """Reports that a child has completed a shutdown phase."""
 
     phase: Phase
 

@@ -1,4 +1,4 @@
-"""What runs in a child: a balancer without ports, which does as the socket on standard input says."""
+"""The main loop of a child process: a load balancer without listeners, controlled through the socket on stdin."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ log = structlog.get_logger()
 
 def main(log_level: str, source: str) -> None:
     """Serve until the data plane closes the socket, or dies."""
-    for number in (signal.SIGTERM, signal.SIGINT):  # who signals all processes of the node means the data plane
+    for number in (signal.SIGTERM, signal.SIGINT):  # a signal to the whole node is for the data plane to handle
         signal.signal(number, signal.SIG_IGN)
     logs.configure("balancer", level=log_level)
     mend_timeouts()
@@ -36,7 +36,7 @@ def main(log_level: str, source: str) -> None:
 
 
 async def serve(sock: socket.socket, *, clock: Clock, source: str, limits: Limits) -> None:
-    """Carry the connections that come through `sock` until it ends; those that are left then are cut."""
+    """Proxy the connections received over `sock` until it closes, then abort the remaining ones."""
     await _Serving(sock, clock, source, limits).run()
 
 
@@ -83,7 +83,7 @@ class _Serving:
             return
         try:
             self._balancer.adopt(Socket(client.family, socket.SOCK_STREAM, 0, descriptor), client.arrival)
-        except Exception:  # the boundary between connections, as in the reactor
+        except Exception:  # isolate failures per connection, as the reactor does
             log.exception("a connection failed inside the balancer")
 
     def _say_busy(self) -> None:

@@ -1,4 +1,4 @@
-"""How many processes balance, from when on, and the start of a child."""
+"""Start-up of load balancer child processes: how many to run, and when to start them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarmpy.clock import Clock
 from swarmpy.daemon.settings import APART
 
 MOST_UNASKED: Final = 8
-"""About there the one process that accepts for all has no time left."""
+"""Cap on the default process count. At about this many, the single accepting process is saturated."""
 LOOK_EVERY_S: Final = 1.0
 BUSY_SHARE: Final = 0.5
 _GONE_WITHIN_S: Final = 0.5
@@ -21,12 +21,12 @@ _COMMAND: Final = (*APART, "-m", "swarmpy.worker.dataplane.balancer_processes")
 
 
 def usual_count(cores: int) -> int:
-    """Return how many processes balance under load if nobody says: the other half of the cores is for the tasks."""
+    """Return the default number of load balancer processes under load: half the cores, leaving the rest for tasks."""
     return max(1, min(cores // 2, MOST_UNASKED))
 
 
 async def until_busy(clock: Clock, used_s: Callable[[], float], has_clients: Callable[[], bool]) -> None:
-    """Return once this process has clients, and has used half a core for a second; `used_s` is its processor time."""
+    """Wait until this process has clients and has used half a core for one second. `used_s` returns its CPU time."""
     while True:
         began_s, before_s = clock.monotonic(), used_s()
         await clock.sleep(LOOK_EVERY_S)
@@ -36,13 +36,13 @@ async def until_busy(clock: Clock, used_s: Callable[[], float], has_clients: Cal
 
 @contextlib.asynccontextmanager
 async def child_process(sock: socket.socket, *, log_level: str, source: str) -> AsyncIterator[None]:
-    """Run a child on `sock`, which is closed here, and kill it at the end.
+    """Run a child process on `sock`, and kill it on exit. The parent's copy of `sock` is closed.
 
     Raises:
-        OSError: it cannot be started.
+        OSError: the process cannot be started.
     """
     with sock:
-        # Not the event loop's own, which forks: that would copy the page tables of all endpoints.
+        # The event loop's subprocess support forks, which would copy the page tables of the whole endpoint table.
         process = subprocess.Popen([*_COMMAND, log_level, source], stdin=sock.fileno())  # noqa: ASYNC220  # see above
     try:
         yield
@@ -52,7 +52,7 @@ async def child_process(sock: socket.socket, *, log_level: str, source: str) -> 
 
 
 async def _gone(process: subprocess.Popen[bytes]) -> None:
-    """Reap a killed process. One that takes long is left to `subprocess`, which does it at its next start."""
+    """Reap a killed process. If that takes too long, `subprocess` reaps it when it next starts a process."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_GONE_WITHIN_S):
             while process.poll() is None:  # noqa: ASYNC110  # a thread that waits would slow each system call down

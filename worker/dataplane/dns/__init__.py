@@ -1,5 +1,6 @@
-"""DNS names of services and tasks, below `swarm.`.
+"""DNS for service and task names in the `swarm.` zone.
 
-`zone` says what a name means, `answers` makes bytes of bytes and keeps them (`cache`), `udp`, `tcp` and `server`
-carry them. Reads the endpoint table; owns its sockets; refuses every other name, so a resolver asks elsewhere.
+`zone` holds the names, `answers` turns query packets into responses and caches them (`cache`), and `udp`, `tcp` and
+`server` are the transport. The package reads the endpoint table and owns its sockets. The node's server refuses names
+outside the zone, so that resolvers try another server.
 """

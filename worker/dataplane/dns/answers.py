@@ -1,9 +1,10 @@
-"""From a query's bytes to its answer's bytes, for one kind of asker. Sans-IO.
+"""Construction and caching of DNS responses. Sans-IO.
 
-A `Responder` serves one transport and one side of the machine's border, so that neither has to be part of
-the key. Its hot path is a look-up of the packet, whose answer is kept whole but for the id. The key is the lower-cased
-packet: two with the same key differ in the case of their question's name only, because a packet is kept only if it has
-no letter elsewhere (`_cacheable`).
+Each `Responder` serves one transport and one kind of client (such as local or remote), so neither is part of the cache
+key. The hot path is a single lookup of the packet, which yields the whole response except for the ID.
+
+The key is the lower-cased packet. A packet is cached only if it has no letter bytes outside the query name
+(`_cacheable`), so packets with the same key differ only in the case of that name.
 """
 
 from __future__ import annotations
@@ -21,30 +22,30 @@ from swarmpy.worker.dataplane.dns.zone import APEX, Name
 
 UDP_BYTES: Final = wire.EDNS_PAYLOAD_BYTES
 TCP_BYTES: Final = 65535
-_MADE_BEFOREHAND_BYTES: Final = 64 * 1024  # larger answers are put together from their records each time
-_RECORD_BYTES: Final = 41  # what a bytes object in a list takes beside its bytes
+_MADE_BEFOREHAND_BYTES: Final = 64 * 1024  # larger responses are assembled per query
+_RECORD_BYTES: Final = 41  # memory overhead of a bytes object in a list
 _ZONE: Final = (APEX.encode(),)
 _KEPT_TYPES: Final = frozenset((QType.A, QType.AAAA, QType.SRV))
 _LETTERS: Final = frozenset(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
 _SOA_NEGATIVE: Final = wire.soa_record(_ZONE, wire.NEGATIVE_TTL_S)
-_SOA_ROOT: Final = wire.soa_record((), wire.NEGATIVE_TTL_S)  # of names that are not below a zone of ours
+_SOA_ROOT: Final = wire.soa_record((), wire.NEGATIVE_TTL_S)  # for names outside our zone
 
 
 class Body(NamedTuple):
-    """A response but for its id and question: the header's other ten bytes, and what follows the question."""
+    """A response without its ID and question: the other ten header bytes, and everything after the question."""
 
     head: bytes
     tail: bytes
 
 
 class Responder:
-    """Answers packets with what one kind of asker sees.
+    """Answers DNS query packets from one `View`.
 
     Args:
-        max_bytes: the largest answer of the transport; with UDP, what EDNS may ask for.
-        cache_bytes: what encoded answers may take.
-        recursive: whether the askers are told that names of the outside are looked up for them.
-        on_unopened: has the ports of a service's VIP opened; the query is to be answered when they are.
+        max_bytes: the transport's maximum response size; for UDP, the cap on the EDNS payload size.
+        cache_bytes: size limit of the response cache.
+        recursive: whether to set the RA (recursion available) flag.
+        on_unopened: called to open the ports of a service's VIP. The query must be answered once they are open.
     """
 
     def __init__(
@@ -66,9 +67,9 @@ class Responder:
         self._results: Counter[str] = Counter()
 
     def reply(self, packet: bytes) -> bytes | Query | None:
-        """Return the answer to `packet`, whatever its bytes are; None if there must not be one.
+        """Return the response to an arbitrary packet, or None if it must be dropped.
 
-        A query is returned as it was read if its name is a matter of the outside, or is to be answered later.
+        Return the parsed `Query` instead if it must be forwarded upstream or answered later.
         """
         hit = self._hits.get(packet[2:])
         if hit is None:
@@ -78,15 +79,15 @@ class Responder:
         return packet[:2] + next(turns)
 
     def drop(self, tokens: Iterable[str]) -> None:
-        """Forget the answers that depend on these service names."""
+        """Evict the cached responses that depend on these service names."""
         self._cache.drop(tokens)
 
     def clear(self) -> None:
-        """Forget every kept answer."""
+        """Clear the response cache."""
         self._cache.clear()
 
     def counters(self) -> Counter[str]:
-        """Return queries by result, and how many of them were cache hits."""
+        """Return query counts by result, plus the number of cache hits."""
         counts = self._results.copy()
         for result, uses in self._uses.items():
             counts[result] += uses[0]
@@ -94,21 +95,21 @@ class Responder:
         return counts
 
     def limit_cache(self, max_bytes: int) -> None:
-        """Say anew what encoded answers may take, in bytes."""
+        """Set the size limit of the response cache, in bytes."""
         self._cache.limit(max_bytes)
 
     def refuse(self, packet: bytes, query: Query, rcode: RCode) -> bytes:
-        """Return an answer that has nothing but a code."""
+        """Return an error response with `rcode` and no answer records."""
         self._results[rcode.name.lower()] += 1
         head, tail = self._plain(query, rcode, b"")
         return packet[:2] + head + packet[wire.HEADER_BYTES : query.end] + tail
 
     def count(self, result: str) -> None:
-        """Count what became of a query that was looked up elsewhere."""
+        """Count the result of a query that was handled outside this class, such as a forwarded one."""
         self._results[result] += 1
 
     def _reply_in_case(self, packet: bytes) -> bytes | Query | None:
-        """Answer a packet that has capital letters, or none like it was answered before."""
+        """Handle a miss of the exact-match lookup: retry in lower case, then build a new response."""
         hit = self._hits.get(packet[2:].lower())
         if hit is None:
             return self._miss(packet)
@@ -138,7 +139,7 @@ class Responder:
         return _in_case(packet, query.end, self._answer(packet, query, name))
 
     def _answer(self, packet: bytes, query: Query, name: Name | Absence) -> bytes:
-        """Return the answer behind its id; its question is in lower case."""
+        """Build and cache the response, without its ID and with the question in lower case."""
         name_end = query.end - 4
         question = packet[wire.HEADER_BYTES : name_end].lower() + packet[name_end : query.end]
         if isinstance(name, Absence):
@@ -156,7 +157,7 @@ class Responder:
     def _turns(
         self, query: Query, question: bytes, answers: list[bytes], additionals: list[bytes]
     ) -> tuple[Iterator[bytes], int]:
-        """Return the answer's endless rotations, and the bytes that keeping them takes."""
+        """Return an endless iterator over round-robin rotations of the response, and its cache size in bytes."""
         if not answers:
             whole = question.join(self._plain(query, RCode.NOERROR, _soa(query)))
             return itertools.repeat(whole), len(whole)
@@ -172,14 +173,14 @@ class Responder:
         return lazy, records_bytes + _RECORD_BYTES * (len(answers) + len(additionals))
 
     def _limit(self, query: Query) -> int:
-        """Return how large the answer may be, in bytes."""
+        """Return the maximum response size for this query, in bytes."""
         if self._max_bytes > UDP_BYTES:
             return self._max_bytes
         asked = query.edns.payload_bytes if query.edns else wire.PLAIN_PAYLOAD_BYTES
         return max(wire.PLAIN_PAYLOAD_BYTES, min(asked, self._max_bytes))
 
     def _rotated(self, query: Query, answers: list[bytes], additionals: list[bytes], first: int) -> Body:
-        """Encode the answers from number `first` on, and round; what does not fit is left out and said (TC)."""
+        """Encode the records, rotated to start at index `first`. If not all answers fit, truncate and set TC."""
         opt = wire.opt(query.edns, RCode.NOERROR) if query.edns else b""
         room = self._limit(query) - query.end - len(opt)
         fitting, room = _take(answers[first:] + answers[:first], room)
@@ -190,7 +191,7 @@ class Responder:
         return Body(head, b"".join((*fitting, *extras, opt)))
 
     def _plain(self, query: Query, rcode: RCode, authority: bytes) -> Body:
-        """Encode a response without answers."""
+        """Encode a response without answer records."""
         opt = wire.opt(query.edns, rcode) if query.edns else b""
         head = wire.head(self._flags(query), rcode, 0, bool(authority), bool(opt))
         return Body(head, authority + opt)
@@ -200,12 +201,12 @@ class Responder:
 
 
 def _in_case(packet: bytes, end: int, answer: bytes) -> bytes:
-    """Return an answer with the id and question of `packet`, which ends at `end`, in place of its own."""
+    """Return `answer` with the ID and question copied from `packet`. `end` is the offset after the question."""
     return packet[:2] + answer[: wire.HEADER_BYTES - 2] + packet[wire.HEADER_BYTES : end] + answer[end - 2 :]
 
 
 def _refusal(query: Query) -> RCode | None:
-    """Return why a well-formed query is not answered, or None."""
+    """Return the error code for a well-formed but unsupported query, or None if it is supported."""
     if query.edns and query.edns.version > 0:
         return RCode.BADVERS
     if query.qclass != wire.IN or query.qtype in (QType.AXFR, QType.IXFR):
@@ -218,7 +219,7 @@ def _soa(query: Query) -> bytes:
 
 
 def _records(name: Name, qtype: int) -> tuple[list[bytes], list[bytes]]:
-    """Return the answers of a name for a type, and the additional records that go with them."""
+    """Return the answer records and additional records for a name and query type."""
     if qtype == QType.ANY:
         return [wire.minimal_any_record()], []
     if qtype in (QType.A, QType.AAAA):
@@ -243,7 +244,7 @@ def _label(text: str) -> bytes:
 
 
 def _take(records: list[bytes], room: int) -> tuple[list[bytes], int]:
-    """Return the leading records that fit into `room` bytes, and what room is left."""
+    """Return the leading records that fit into `room` bytes, and the number of bytes left."""
     taken = []
     for record in records:
         if len(record) > room:
@@ -254,7 +255,7 @@ def _take(records: list[bytes], room: int) -> tuple[list[bytes], int]:
 
 
 def _cacheable(packet: bytes, query: Query) -> bool:
-    """Tell whether lower-casing the packet changes its question's name only, and asking again is likely."""
+    """Return whether the packet is likely to repeat and lower-casing it changes only the query name."""
     if query.edns and query.edns.options:
-        return False  # a cookie is another one each time
+        return False  # EDNS cookies differ between queries
     return _LETTERS.isdisjoint(packet[2:12]) and _LETTERS.isdisjoint(packet[query.end - 4 :])

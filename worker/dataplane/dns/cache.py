@@ -1,17 +1,20 @@
-"""Encoded answers by the packet that asks for them: the DNS server's hot path is one look-up here."""
+"""Cache of encoded DNS responses, keyed by query packet. The server's hot path is one lookup here."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-_OVERHEAD_BYTES: Final = 600  # an entry's own objects, measured on CPython 3.11
+_OVERHEAD_BYTES: Final = 600  # per-entry object overhead, measured on CPython 3.11
 
 
 class Hit(NamedTuple):
-    """An answer: endless rotations of its bytes behind the id, where its question ends, and a count of its uses.
+    """A cached response.
 
-    The question is in lower case, as in the key. The count is a list of one.
+    Attributes:
+        turns: endless round-robin rotations of the response, without the ID. The question is in lower case.
+        end: the offset after the question.
+        uses: a mutable hit counter (a one-element list).
     """
 
     turns: Iterator[bytes]
@@ -20,9 +23,9 @@ class Hit(NamedTuple):
 
 
 class AnswerCache:
-    """Answers by key, with the tokens (service names) each depends on; the oldest goes when it is full.
+    """A size-limited FIFO cache of responses. Each entry is tagged with the service names (tokens) it depends on.
 
-    `hits` is for the hot path to look into; only this class changes it.
+    `hits` is public so that the hot path can read it directly. Only this class modifies it.
     """
 
     def __init__(self, *, max_bytes: int) -> None:
@@ -33,7 +36,7 @@ class AnswerCache:
         self._keys: dict[str, set[bytes]] = {}
 
     def put(self, key: bytes, hit: Hit, *, size_bytes: int, tokens: tuple[str, ...]) -> None:
-        """Keep an answer of `size_bytes` until one of `tokens` is dropped or room is needed."""
+        """Cache a response until one of its `tokens` is dropped or it is evicted for space."""
         self._remove(key)
         size_bytes += _OVERHEAD_BYTES + 2 * len(key)
         self.hits[key] = hit
@@ -44,7 +47,7 @@ class AnswerCache:
         self._make_room()
 
     def limit(self, max_bytes: int) -> None:
-        """Say anew what all answers together may take."""
+        """Set the size limit of the cache, in bytes."""
         self._max_bytes = max_bytes
         self._make_room()
 
@@ -53,13 +56,12 @@ class AnswerCache:
             self._remove(next(iter(self._kept)))
 
     def drop(self, tokens: Iterable[str]) -> None:
-        """Forget every answer that depends on one of `tokens`."""
+        """Evict every response that depends on one of `tokens`."""
         for token in tokens:
             for key in tuple(self._keys.get(token, ())):
                 self._remove(key)
 
     def clear(self) -> None:
-        """Forget everything."""
         for kept in (self.hits, self._kept, self._keys):
             kept.clear()
         self._bytes = 0

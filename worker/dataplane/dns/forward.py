@@ -1,7 +1,7 @@
-"""Questions about the outside: asked of name servers in turn, for a bounded number of askers, each with a deadline.
+"""Forwarding of DNS queries for external names to upstream servers, with timeouts and a concurrency limit.
 
-Each question has a socket, so a port, and an id of its own; an answer counts only if it comes from the server that
-was asked, with that id and that question.
+Each query gets its own socket (and so source port) and a random ID. A response is accepted only if it comes from the
+queried server and matches both the ID and the question.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Opener = Callable[[Callable[[], socket.socket]], socket.socket]
 
 @dataclass(frozen=True, slots=True)
 class Patience:
-    """How long one server is waited for, and all of them: less than the 5 s after which resolvers ask again."""
+    """Timeouts per upstream server and per query. The total is below the 5 s after which resolvers retry."""
 
     try_s: float = 1.5
     total_s: float = 4.5
@@ -41,7 +41,7 @@ class Patience:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What is to be asked. `tcp`: how the asker came; `limit_bytes`: the largest answer that it takes."""
+    """A query to forward. `tcp` is whether it arrived over TCP; `limit_bytes` is the client's maximum response size."""
 
     packet: bytes
     query: Query
@@ -51,7 +51,10 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Upstream:
-    """Whom to ask: addresses, and where sockets are opened for it. `asker` is for the log."""
+    """The upstream servers for a query, and a function that opens sockets in the right network namespace.
+
+    `asker` identifies the client in logs.
+    """
 
     servers: Sequence[str]
     open: Opener
@@ -59,11 +62,11 @@ class Upstream:
 
 
 class Forwarder:
-    """Asks name servers; `run` must be under way.
+    """Forwards queries to upstream DNS servers. `run` must be running.
 
     Args:
-        rng: draws ids; must not be predictable.
-        port: where name servers listen.
+        rng: generates query IDs; must be unpredictable.
+        port: the port of the upstream servers.
     """
 
     def __init__(
@@ -86,20 +89,20 @@ class Forwarder:
         self._said_s: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Allow questions until cancelled; those under way then are given up."""
+        """Accept queries until cancelled. Queries still in flight are then cancelled too."""
         async with asyncio.TaskGroup() as group:
             self._group = group
             try:
                 await asyncio.get_running_loop().create_future()  # never done
             finally:
-                self._group = None  # a group that ends takes no more
+                self._group = None  # a closing TaskGroup accepts no new tasks
 
     def ask(
         self, request: Request, upstream: Upstream, done: Callable[[bytes | None], None]
     ) -> asyncio.Task[None] | None:
-        """Have `done` called with the answer, with the asker's id, or with None if no server gives one.
+        """Forward a query and call `done` with the response (with the client's ID), or with None if there is none.
 
-        None is returned, and `done` has been called, if it cannot even be tried.
+        Return the forwarding task. If the query cannot be attempted, call `done(None)` at once and return None.
         """
         if self._group is None or self._in_flight >= self._most or not upstream.servers:
             if not upstream.servers:
@@ -121,7 +124,7 @@ class Forwarder:
         done(None if answer is None else request.packet[:2] + answer[2:])
 
     async def _ask_all(self, request: Request, upstream: Upstream) -> bytes | None:
-        """Ask one server after the other, twice, until one answers; else return what one that failed said."""
+        """Try each server in order, for two rounds. Return the first usable response, else the last error response."""
         last: bytes | None = None
         reasons: dict[str, str] = {}
         try:
@@ -140,12 +143,12 @@ class Forwarder:
                     last = answer
                     reasons[server] = "it refuses or fails"
         except TimeoutError:
-            pass  # told below, with the reason of each server
+            pass  # logged below, with each server's reason
         self._say(upstream, "; ".join(f"{server}: {reason}" for server, reason in reasons.items()) or "no answer")
         return last
 
     async def _ask_one(self, request: Request, upstream: Upstream, server: str) -> tuple[Worth, bytes]:
-        """Ask a server, over TCP if the asker came so or the answer is truncated."""
+        """Query one server. Use TCP if the client did, or if the UDP response is truncated."""
         packet = self._rng.randbytes(2) + request.packet[2:]
         if request.tcp:
             return await self._by_tcp(packet, request, upstream, server)
@@ -154,7 +157,7 @@ class Forwarder:
             try:
                 whole = await self._by_tcp(packet, request, upstream, server)
             except (OSError, SwarmError):
-                return worth, answer  # the asker may come over TCP itself
+                return worth, answer  # the client can retry over TCP itself
             if whole[0] is Worth.GOOD and len(whole[1]) <= request.limit_bytes:
                 return whole
         return worth, answer
@@ -184,7 +187,7 @@ class Forwarder:
         return worth, answer
 
     def _say(self, upstream: Upstream, reason: str) -> None:
-        """Log why there is no answer, once a minute for each asker."""
+        """Log why forwarding failed, at most once a minute per client."""
         now_s = self._clock.monotonic()
         self._said_s = {asker: said_s for asker, said_s in self._said_s.items() if said_s > now_s - SAY_AGAIN_S}
         if upstream.asker not in self._said_s:
@@ -196,7 +199,7 @@ def _where(server: str, port: int) -> tuple[str, int] | tuple[str, int, int, int
     """Return a server's socket address.
 
     Raises:
-        OSError: its zone is no interface of this machine.
+        OSError: its IPv6 zone ID is not an interface of this machine.
     """
     address = ipaddress.ip_address(server)
     if isinstance(address, ipaddress.IPv4Address):
@@ -206,7 +209,7 @@ def _where(server: str, port: int) -> tuple[str, int] | tuple[str, int, int, int
 
 
 def _connected(server: str, port: int, kind: socket.SocketKind) -> socket.socket:
-    """Return a new socket; a UDP one takes nothing but what comes from the server."""
+    """Return a new socket. A UDP socket is connected, so it receives only from `server`."""
     where = _where(server, port)
     family = socket.AF_INET if len(where) == 2 else socket.AF_INET6
     sock = socket.socket(family, kind | socket.SOCK_NONBLOCK)

@@ -1,7 +1,7 @@
-"""Names on networks of this node alone: of the tasks whose namespaces are served, as the worker says with these. Pure.
+"""DNS names on node-local networks. Pure.
 
-No manager tells of these networks, so nothing is in the endpoint table. A task is found from when its namespace is
-served until it is let go of.
+Managers do not know these networks, so they are not in the endpoint table. The worker sends the names with each task's
+namespace, and they resolve for as long as that namespace is registered.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from swarmpy.worker.dataplane.protocol import LocalPlace, TaskNamespace
 
 
 class LocalNames:
-    """Addresses by network and name, and tasks by network and address; names are lower-cased."""
+    """An index of tasks on node-local networks, for forward and reverse lookups. Names are lower-cased."""
 
     def __init__(self) -> None:
         self._tasks: dict[str, TaskNamespace] = {}
@@ -24,7 +24,7 @@ class LocalNames:
         self._networks: dict[str, dict[str, LocalPlace]] = {}  # by network and task
 
     def put(self, namespace: TaskNamespace) -> None:
-        """Know a task by what it says now."""
+        """Add or replace a task's names."""
         self.drop(namespace.task_id)
         self._tasks[namespace.task_id] = namespace
         for place in namespace.places:
@@ -33,7 +33,7 @@ class LocalNames:
                 self._named[place.network_id, name.lower()][namespace.task_id] = place.address
 
     def drop(self, task_id: str) -> None:
-        """Forget a task; of an unknown one it is done already."""
+        """Remove a task. Unknown tasks are ignored."""
         before = self._tasks.pop(task_id, None)
         for place in before.places if before is not None else ():
             _discard(self._networks, place.network_id, task_id)
@@ -41,16 +41,15 @@ class LocalNames:
                 _discard(self._named, (place.network_id, name.lower()), task_id)
 
     def clear(self) -> None:
-        """Forget all tasks."""
         self._tasks.clear()
         self._named.clear()
         self._networks.clear()
 
     def find(self, scope: Collection[str], name: str) -> tuple[str, ...]:
-        """Return the addresses that a name has on some networks, `<name>.<network>` among the names; () for none.
+        """Return the addresses of `name` or `<name>.<network>` on the given networks, or () if there are none.
 
         Args:
-            scope: ids of networks. That of a task stands for the names that it alone has for others.
+            scope: network IDs. It may include a task ID, which enables that task's private aliases for others.
         """
         for task_id in sorted(scope):
             own = self._tasks.get(task_id)
@@ -69,9 +68,9 @@ class LocalNames:
         return tuple(dict.fromkeys(address for there in addresses for address in there))
 
     def owner(self, scope: Collection[str], address: IPv4Address) -> tuple[str, ...] | None:
-        """Return the labels that an address stands for; () if it is nobody's, None if it is of none of the networks.
+        """Return the PTR labels for an address: () if it is unassigned, None if it is outside the networks in `scope`.
 
-        It is the first of its names that a record can hold: one of a container may be longer, or end with a dot.
+        Use the task's first name that is valid in DNS. A container name may be too long or end with a dot.
         """
         places = [place for task in self._tasks.values() for place in task.places if place.network_id in scope]
         for place in places:
@@ -83,7 +82,7 @@ class LocalNames:
 
 
 def _discard(groups: dict[Any, dict[str, Any]], key: object, task_id: str) -> None:
-    """Remove a task from a group, and the group with its last task."""
+    """Remove a task from a group, and delete the group if it becomes empty."""
     group = groups.get(key, {})
     group.pop(task_id, None)
     if not group:

@@ -1,4 +1,4 @@
-"""The machine's name servers, read again when their file changes."""
+"""The host's upstream DNS servers, reloaded when resolv.conf changes."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ log = structlog.get_logger()
 
 
 class Resolvers:
-    """What `path` (a resolv.conf) names, but for this node's own name server.
+    """The servers listed in the resolv.conf at `path`, excluding this node's own DNS server.
 
-    They are asked from where this process is, so those on the machine's loopback are as good as any.
+    They are queried from this process's network namespace, so servers on the host's loopback work too.
 
     Args:
-        is_own: tells whether an address is where this node's name server answers at port 53.
+        is_own: returns whether this node's DNS server listens on port 53 of an address.
     """
 
     def __init__(self, path: Path, *, clock: Clock, is_own: Callable[[str], bool]) -> None:
@@ -33,7 +33,7 @@ class Resolvers:
         self._servers: tuple[str, ...] = ()
 
     def servers(self) -> tuple[str, ...]:
-        """Return the servers in the file's order; the file is looked at once a second at most."""
+        """Return the servers in file order. The file is checked at most once a second."""
         now_s = self._clock.monotonic()
         if now_s - self._looked_s >= LOOK_S:
             self._looked_s = now_s
@@ -50,11 +50,11 @@ class Resolvers:
         except OSError as error:
             if self._seen is not None or not self._servers:
                 log.warning("the machine's name servers cannot be read", path=str(self._path), error=str(error))
-            self._seen = None  # what was read before stays: a file is away while it is replaced
+            self._seen = None  # keep the old servers: the file may be missing while it is replaced
 
 
 def name_servers(text: str) -> tuple[str, ...]:
-    """Return the addresses that a resolv.conf names, each once; what is no address is passed over."""
+    """Return the unique `nameserver` addresses in a resolv.conf, skipping invalid ones."""
     found: dict[str, None] = {}
     for line in text.splitlines():
         match line.split():
@@ -64,7 +64,7 @@ def name_servers(text: str) -> tuple[str, ...]:
 
 
 def is_address(text: str) -> bool:
-    """Tell whether a text is an IP address, with a zone (`fe80::1%eth0`) or without."""
+    """Return whether `text` is an IP address, optionally with a zone ID (`fe80::1%eth0`)."""
     try:
         ipaddress.ip_address(text)
     except ValueError:

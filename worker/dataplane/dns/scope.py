@@ -1,15 +1,15 @@
-"""What names mean to a task, by the networks it is on: it knows whom it shares one with, and nobody else. Pure.
+"""Name resolution for tasks. A task resolves only services and tasks that share a network with it. Pure.
 
-Beside the names of `view`, with and without `.swarm` behind them:
+These names resolve in addition to those in `view`, with or without the `.swarm` suffix:
 
-<alias>                                    in place of <service>; one that several services have means all of them
-<host name>                                the backends that call themselves so, where no service has that name
+<alias>                                    in place of <service>; a shared alias resolves to all its services
+<host name>                                the backends with that hostname, unless a service has that name
 <service>.<network>                        the service on that network
-<service>.<slot>.<task id>[.<network>]     one task, ready or not; with the node's id for a slot it has none of
-<address>.in-addr.arpa                     PTR: the last two, of an address that the asker can reach; a single
-                                           container's is <name>.<network>
+<service>.<slot>.<task id>[.<network>]     one task, ready or not; the node ID replaces a missing slot
+<address>.in-addr.arpa                     PTR to one of the last two forms, for addresses on the client's networks;
+                                           <name>.<network> for a standalone container
 
-On networks of this node alone a container is found by its name and aliases, also with the network's behind them.
+On node-local networks a container resolves by its name and aliases, optionally followed by the network name.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ _REVERSE: Final = ("in-addr", "arpa")
 
 
 def view_of(zone: Zone, scope: Scope) -> View:
-    """Return what a task on these networks sees."""
+    """Return the DNS view for a task attached to the networks in `scope`."""
     return ScopedView(zone, scope) if scope else OutsiderView(zone)
 
 
 class OutsiderView(NodeView):
-    """What a task on no network sees: what askers on other machines do, also without `.swarm`; the rest is outside."""
+    """The view of a task on no network: that of a remote client, with `.swarm` optional and other names external."""
 
     def __init__(self, zone: Zone) -> None:
         super().__init__(zone, local=False)
@@ -56,7 +56,7 @@ class OutsiderView(NodeView):
 
 
 class ScopedView(View):
-    """What a task on the networks `scope` sees."""
+    """The view of a task attached to the networks in `scope`."""
 
     def __init__(self, zone: Zone, scope: Scope) -> None:
         super().__init__(zone)
@@ -82,7 +82,7 @@ class ScopedView(View):
         return found or self._hosts(whole) or self._local(whole)
 
     def _hosts(self, name: str) -> Name | None:
-        """Find tasks by what they call themselves. No token tells when one goes, so no answer is kept."""
+        """Look up tasks by hostname. The result is not cached, because no token would invalidate it."""
         neighbours = self.zone.table.neighbours
         called = neighbours.called(name)
         found = []
@@ -93,7 +93,9 @@ class ScopedView(View):
         return Name(addresses_of(found)) if found else None
 
     def _local(self, name: str) -> Name | None:
-        """Find a container on the networks of this node alone. No token tells when it goes, so no answer is kept."""
+        """Look up a container on node-local networks. The result is not cached, because no token
+        would invalidate it.
+        """
         addresses = self.zone.local.find(self._scope, name)
         return Name(addresses) if addresses else None
 
@@ -102,7 +104,7 @@ class ScopedView(View):
             return True
         networks = self.zone.table.neighbours.networks.values()
         if len(labels) > 1 and any(network.name.lower() == labels[-1] for network in networks):
-            return super().is_ours(labels[:-1])  # a service by the name of a network that is not the asker's
+            return super().is_ours(labels[:-1])  # <service>.<network> for a network the client is not on
         return len(labels) > 1 and is_part(labels[0]) and bool(self._services(".".join(labels[1:])))
 
     def service(self, name: str, tokens: tuple[str, ...]) -> Name | None:
@@ -125,9 +127,9 @@ class ScopedView(View):
         return Name(addresses, tokens, service=own, peers=members[own], backends=chosen[own])
 
     def _services(self, name: str) -> list[tuple[ServiceEndpoint, Scope]]:
-        """Return the services that a name means, each with those of the asker's networks where it means them.
+        """Return the services that `name` refers to, each with the client's networks on which it does.
 
-        It is the one of that name, else those that have it for an alias.
+        A service with exactly that name takes precedence over services that have it as an alias.
         """
         there: defaultdict[str, set[str]] = defaultdict(set)
         for network_id in self._scope:
@@ -137,7 +139,7 @@ class ScopedView(View):
         return [pair for pair in found if pair[0].name.lower() == name] or found
 
     def _members(self, endpoint: ServiceEndpoint, there: Scope) -> tuple[Backend, ...]:
-        """Return a service's backends as the asker reaches them: an address of a network, and target ports."""
+        """Return a service's backends as the client reaches them: by network address and target port."""
         ports = dict.fromkeys(HostPort(target=p.target, port=p.target, transport=p.transport) for p in endpoint.ports)
         rows = self.zone.table.neighbours.rows
         members = []
@@ -149,7 +151,7 @@ class ScopedView(View):
         return tuple(members)
 
     def _reached(self, row: Neighbour, there: Scope) -> Iterator[str]:
-        """Yield the addresses of a task on these networks that the asker reaches."""
+        """Yield a task's addresses on the networks `there` that the client can reach."""
         networks = self.zone.table.neighbours.networks
         for place in row.addresses:
             if place.network_id not in there:
@@ -160,9 +162,9 @@ class ScopedView(View):
                 yield place.address
 
     def _front(self, endpoint: ServiceEndpoint, there: Scope, ready: tuple[Backend, ...]) -> Iterable[str]:
-        """Return what a name of the whole service holds on these networks.
+        """Return the addresses for a service name on these networks: its VIP, or else those of its ready tasks.
 
-        A service that is being moved to another network has VIPs on both: the one with more ready tasks behind it.
+        A service that is moving between networks has a VIP on both. Pick the one with more ready tasks.
         """
         fronts = [share for share in endpoint.networks if share.network_id in there and share.vip]
         if not fronts:
@@ -172,7 +174,7 @@ class ScopedView(View):
         return (max(fronts, key=lambda share: behind[share.network_id]).vip,)
 
     def _one_task(self, labels: Labels) -> Name | None:
-        """Find a task by what a PTR record says of it."""
+        """Look up a task by its PTR name, `<service>.<slot>.<task id>[.<network>]`."""
         match list(labels):
             case [name, place, task_id, *network] if len(network) < 2 and is_task_id(task_id):
                 row = self.zone.table.neighbours.rows.get(task_id)
@@ -186,7 +188,7 @@ class ScopedView(View):
         return None
 
     def _on_network(self, labels: Labels, tokens: tuple[str, ...]) -> Name | None:
-        """Find a service by its name or alias and that of a network."""
+        """Look up `<service or alias>.<network>`."""
         networks = self._networks_named(labels[-1])
         if not networks or len(labels) < 2:
             return None
@@ -197,7 +199,7 @@ class ScopedView(View):
         return [n for n in self._scope if n in networks and networks[n].name.lower() == name]
 
     def _reverse(self, labels: Labels) -> Name | Absence:
-        """Say whose an address is: of a task or a VIP, on one of the asker's networks."""
+        """Do a reverse (PTR) lookup of a task address or VIP on one of the client's networks."""
         try:
             address = IPv4Address(".".join(reversed(labels)))
         except AddressValueError:
@@ -221,7 +223,7 @@ class ScopedView(View):
 
 
 def _found(view: View, labels: Labels) -> Name | Absence | None:
-    """Look a name up with or without `.swarm`; None if it is neither there nor below `swarm.`."""
+    """Look up a name with or without `.swarm`. Return None if it is unknown and outside the `swarm.` zone."""
     if tuple(labels[-1:]) == (APEX,):
         return view.below(labels[:-1]) or Absence.NO_SUCH_NAME
     return view.bare(labels)
@@ -232,24 +234,24 @@ def _is_on(shares: Iterable[ServiceNetwork], network_id: str) -> bool:
 
 
 def _place(row: Neighbour) -> str:
-    """Return what stands for a task's place in its name."""
+    """Return the slot label of a task's DNS name: its slot number, or its node ID if it has no slot."""
     return str(Place(row.slot, row.node_id)).lower()
 
 
 def _own_name(endpoint: ServiceEndpoint, row: Neighbour | None, network_id: str) -> tuple[str, ...]:
-    """Return what a service, its task, or a single container is called on a network: a name that leads back."""
+    """Return the PTR labels of a service, task or standalone container. The name resolves back to its address."""
     if row is None:
         return (endpoint.name,)
     if row.task_id != endpoint.service_id:
         return (endpoint.name, _place(row), row.task_id)
-    # A single container is a service of its own, named by its id; people call it by its aliases, the first of all.
+    # A standalone container is its own service, named by its ID. Users know it by its first alias.
     aliases = (alias for share in endpoint.networks if share.network_id == network_id for alias in share.aliases)
     names = (tuple(alias.split(".")) for alias in aliases)
     return next(filter(is_name, names), (endpoint.name,))
 
 
 def _tokens(labels: Labels) -> tuple[str, ...]:
-    """Return all names that a look-up of `labels` may go by; whichever of them changes, the answer may."""
+    """Return the cache invalidation tokens for `labels`: every service name that the lookup may depend on."""
     tokens = []
     for base in (labels, labels[:-1]):
         tokens += [".".join(base), ".".join(base[1:])]

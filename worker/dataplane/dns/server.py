@@ -1,4 +1,4 @@
-"""The DNS server of a data plane: one zone, one port over UDP and TCP, answers kept for each kind of asker."""
+"""The node's DNS server: one zone on one UDP and TCP port, with separate caches for local and remote clients."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ log = structlog.get_logger()
 
 
 class Openings(Protocol):
-    """Opens the ports of services' VIPs (`swarmpy.worker.dataplane.vip_ports`)."""
+    """Opens the ports of service VIPs on demand (see `swarmpy.worker.dataplane.vip_ports`)."""
 
     def ask(self, service_id: str) -> None: ...
 
@@ -37,13 +37,13 @@ class Openings(Protocol):
 
 
 class DnsServer:
-    """Serves `zone` on `address`, on the first of `ports` that can be had over both transports.
+    """Serves `zone` on `address`, on the first of `ports` that can be bound for both UDP and TCP.
 
     Args:
-        on_bound: called once the port is known (`port`, 0 before).
-        on_problem: called with why no port can be had, once; it is tried again.
-        on_cleared: called when that is over.
-        vips: opens services' ports for programs on this machine; None: they are open.
+        on_bound: called once `port` is set (it is 0 until then).
+        on_problem: called once with the reason if no port can be bound. Binding is retried.
+        on_cleared: called when a retry succeeds.
+        vips: opens VIP ports on demand for local clients; None if they are always open.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class DnsServer:
         self.port = 0
 
     def _answer_later(self, responder: Responder, packet: bytes, _query: Query, send: Callable[[bytes], None]) -> None:
-        """Answer a program on this machine once the ports are open that it is about to connect to."""
+        """Defer the response to a local client until the VIP ports it is about to connect to are open."""
 
         def answer() -> None:
             said = responder.reply(packet)
@@ -105,18 +105,18 @@ class DnsServer:
         self._vips.when_open(answer)
 
     def drop(self, tokens: Iterable[str]) -> None:
-        """Forget the answers that depend on these service names."""
+        """Evict the cached responses that depend on these service names."""
         tokens = tuple(tokens)
         for responder in self._responders:
             responder.drop(tokens)
 
     def clear(self) -> None:
-        """Forget every kept answer."""
+        """Clear the response caches."""
         for responder in self._responders:
             responder.clear()
 
     def counters(self) -> dict[str, int]:
-        """Return queries by result, cache hits, lost UDP answers, and open TCP connections."""
+        """Return query counts by result, cache hits, dropped UDP responses, and open TCP connections."""
         total: Counter[str] = Counter()
         for responder in self._responders:
             total.update(responder.counters())
@@ -125,7 +125,7 @@ class DnsServer:
         return dict(total)
 
     async def run(self) -> None:
-        """Bind, as soon as that is possible, and serve until cancelled."""
+        """Bind, retrying with backoff, and serve until cancelled."""
         delay_s = FIRST_RETRY_S
         first = Port("udp", self._address, self._ports[0])
         while (error := await self._bind()) is not None:
@@ -141,7 +141,7 @@ class DnsServer:
         await self._tcp.sweep()
 
     async def _bind(self) -> SwarmError | None:
-        """Try the ports; return why the last one failed, or None."""
+        """Bind the first available port. Return None on success, otherwise the last error."""
         failure: SwarmError | None = None
         for number in self._ports:
             try:
@@ -171,7 +171,7 @@ class DnsServer:
             undo.pop_all()
 
     async def close(self) -> None:
-        """Stop serving; the provider keeps its copies of the sockets."""
+        """Stop serving. The socket provider keeps its copies of the sockets."""
         if self._udp is not None:
             self._udp.close()
         await self._tcp.close()

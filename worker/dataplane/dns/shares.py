@@ -1,4 +1,4 @@
-"""Services by what they are called on each network, and by their VIPs there. Pure."""
+"""An index of services by their name and VIP on each network. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarmpy.model.endpoints import ServiceEndpoint
 
 
 class Shares:
-    """Ids of services by network and name (their own and their aliases, lower-cased), and by network and VIP."""
+    """Maps (network, lower-cased name or alias) and (network, VIP) to service IDs."""
 
     def __init__(self) -> None:
         self._named: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
@@ -29,11 +29,11 @@ class Shares:
             _discard(self._vips, (share.network_id, share.vip), endpoint.service_id)
 
     def named(self, network_id: str, name: str) -> Sequence[str]:
-        """Return the services that have a name on a network, in the order of their ids."""
+        """Return the sorted IDs of the services with this name or alias on a network."""
         return sorted(self._named.get((network_id, name), ()))
 
     def vip_owner(self, network_id: str, address: str) -> str:
-        """Return the service that has a VIP, empty if none has; of several, the one with the lowest id."""
+        """Return the ID of the service that owns a VIP (the lowest if several do), or "" if none does."""
         return min(self._vips.get((network_id, address), ()), default="")
 
 

@@ -1,4 +1,4 @@
-"""The name server of one task: sockets in its network namespace, over UDP and TCP, that know by themselves who asks."""
+"""The per-task DNS server. Its UDP and TCP sockets are in the task's network namespace, which identifies the client."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ MOST_CONNECTIONS: Final = 32
 
 
 class Responders(NamedTuple):
-    """What answers askers of one scope."""
+    """The UDP and TCP responders shared by tasks on the same set of networks."""
 
     udp: Responder
     tcp: Responder
 
 
 class _Replies:
-    """The responder that a task's connections have now: it changes with the task's networks."""
+    """An indirection that lets open TCP connections switch responder when the task's networks change."""
 
     def __init__(self, responder: Responder) -> None:
         self.responder = responder
@@ -37,10 +37,10 @@ class _Replies:
 
 
 class TaskServer:
-    """Serves a task's sockets, which it owns, until `close`.
+    """Serves DNS on a task's sockets, which it owns, until `close`.
 
     Args:
-        upstream: returns whom to ask about the outside; None if that is not for this task.
+        upstream: returns the servers for external names, or None if this task's queries are not forwarded.
     """
 
     def __init__(
@@ -69,19 +69,19 @@ class TaskServer:
         self._loop.add_reader(udp, self._readable)
 
     async def start(self, tcp: socket.socket) -> None:
-        """Serve a listening socket, too."""
+        """Start serving TCP on a listening socket."""
         await self._tcp.start(tcp)
 
     def answer_with(self, responders: Responders) -> None:
-        """Answer as to another scope from now on."""
+        """Switch to the responders of another set of networks."""
         self._responder, self._tcp_replies.responder = responders
 
     def expire(self) -> None:
-        """Close connections that have been silent for long."""
+        """Close idle TCP connections."""
         self._tcp.expire()
 
     async def close(self) -> None:
-        """Stop answering, and close the sockets: a namespace lasts as long as there are any."""
+        """Stop serving and close the sockets, which would otherwise keep the namespace alive."""
         self._loop.remove_reader(self._udp)
         self._udp.close()
         asked = tuple(self._asked)
@@ -104,7 +104,7 @@ class TaskServer:
     def _send(self, answer: bytes, asker: tuple[str, int]) -> None:
         try:
             self._udp.sendto(answer, asker)
-        except OSError:  # a full send buffer, an asker that is gone; it asks again
+        except OSError:  # send buffer full or client gone; clients retry
             self._responder.count("lost")
 
     def _outside_by_udp(self, packet: bytes, query: Query, asker: tuple[str, int]) -> None:
@@ -117,10 +117,10 @@ class TaskServer:
         self._forward(request, self._tcp_replies.responder, send)
 
     def _forward(self, request: Request, responder: Responder, send: Callable[[bytes], None]) -> None:
-        """Have a question answered elsewhere; say so at once if that cannot be."""
+        """Forward a query upstream, or send an error response at once if that is not possible."""
         upstream = self._upstream()
         if upstream is None:
-            # Nothing of the outside exists in here. After REFUSED or SERVFAIL musl's resolver waits for 5 s.
+            # Forwarding is off. Use NXDOMAIN, because musl's resolver waits 5 s after REFUSED or SERVFAIL.
             send(responder.refuse(request.packet, request.query, RCode.NXDOMAIN))
             return
 

@@ -1,8 +1,10 @@
-"""The name servers inside tasks' network namespaces: which there are, and bringing what is open to that.
+"""Management of the DNS servers inside the tasks' network namespaces.
 
-The worker says which namespaces there are (`serve`, `forget`, `replace`); `run` opens sockets in them, and lets go of
-those that are gone, said or not. The sockets outlive this process, as those of ports do: what is asked while it
-restarts the next one answers. Tasks on the same networks share the kept answers.
+The worker registers namespaces (`serve`, `forget`, `replace`). `run` opens sockets in them, and releases the sockets of
+namespaces that are gone, whether or not the worker reported it.
+
+Like those of published ports, the sockets outlive this process, so queries sent during a restart are answered by its
+successor. Tasks on the same networks share a response cache.
 """
 
 from __future__ import annotations
@@ -31,24 +33,24 @@ from swarmpy.worker.dataplane.sockets import Port, SocketProvider, bind_socket
 
 LOOK_S: Final = 2.0
 CACHE_BYTES: Final = 8 << 20
-"""What kept answers may take for all tasks together; each scope has the same share of it."""
+"""Total size of the response caches of all tasks, split evenly between scopes (sets of networks)."""
 T = TypeVar("T")
 log = structlog.get_logger()
 
 
 class Namespaces(Protocol):
-    """How network namespaces are looked at and entered (`swarmpy.worker.dataplane.namespaces`)."""
+    """Access to network namespaces (see `swarmpy.worker.dataplane.namespaces`)."""
 
     def identity(self, path: Path) -> int | None:
-        """Return what tells the namespace pinned at `path` from all others; None if none is."""
+        """Return a unique ID of the namespace pinned at `path`, or None if there is none."""
 
     def open_in(self, path: Path, make: Callable[[], T]) -> T:
-        """Return what `make` makes in the namespace pinned at `path`."""
+        """Call `make` inside the namespace pinned at `path` and return its result."""
 
 
 @dataclass(slots=True)
 class _Open:
-    """A task's name server, and what it was opened for."""
+    """A running task DNS server, with the namespace and scope it serves."""
 
     namespace: TaskNamespace
     identity: int
@@ -57,12 +59,12 @@ class _Open:
 
 
 class TaskServers:
-    """Keeps name servers in the namespaces of this node's tasks.
+    """Runs a DNS server in the network namespace of each of this node's tasks.
 
     Args:
-        zone: what names mean; told of each change before `changed` is called here.
-        on_served: called when names are served in a task's namespace, and with why they are not.
-        on_lost: called when a namespace is found to be gone.
+        zone: the names to serve. Apply each change to it before calling `changed`.
+        on_served: called when a task's DNS server is up, or with the reason why it is not.
+        on_lost: called when a namespace turns out to be gone.
     """
 
     def __init__(
@@ -91,18 +93,18 @@ class TaskServers:
         self._failing: dict[str, str] = {}
         self._counted: Counter[str] = Counter()
         self._has_left = False
-        # Said since the last look: their namespaces may be others, though pinned where they were.
+        # Tasks registered since the last check. The same path may now pin a different namespace.
         self._said: set[str] = set()
         self._next_look_s = 0.0
         self._changed = asyncio.Event()
 
     @property
     def wanted(self) -> tuple[TaskNamespace, ...]:
-        """The namespaces in which names are to be served."""
+        """The namespaces that should have a DNS server."""
         return tuple(self._wanted.values())
 
     def serve(self, namespaces: Iterable[TaskNamespace]) -> None:
-        """Serve names in these, too; each is answered with a `TaskServed`."""
+        """Add or update namespaces. Each is acknowledged with a `TaskServed`."""
         for namespace in namespaces:
             self._wanted[namespace.task_id] = namespace
             self._said.add(namespace.task_id)
@@ -119,14 +121,20 @@ class TaskServers:
             self._changed.set()
 
     def replace(self, namespaces: Iterable[TaskNamespace]) -> None:
-        """Serve names in these and no others."""
+        """Replace the full set of namespaces."""
         self._wanted.clear()
         self._zone.local.clear()
-        self._has_left = True  # perhaps of tasks that a former process had, and this one has never heard of
+        self._has_left = True  # a previous process may have left sockets of tasks unknown to this one
         self.serve(namespaces)
 
     def changed(self, tokens: Iterable[str], tasks: Iterable[str], *, networks: bool) -> None:
-        """Follow the zone: the names behind `tokens`, these tasks' networks, or networks themselves have changed."""
+        """Invalidate caches and update scopes after a zone change.
+
+        Args:
+            tokens: the service names that changed.
+            tasks: the tasks whose network attachments changed.
+            networks: whether any network itself changed.
+        """
         tokens = tuple(tokens)
         for responders in self._scopes.values():
             for responder in responders:
@@ -138,11 +146,11 @@ class TaskServers:
             self._rescope(there)
 
     def clear(self) -> None:
-        """Forget every kept answer."""
+        """Clear all response caches."""
         self.changed((), (), networks=True)
 
     def counters(self) -> Counter[str]:
-        """Return queries by result, of scopes that are no more, too."""
+        """Return query counts by result, including those of scopes that no longer exist."""
         total = self._counted.copy()
         for responders in self._scopes.values():
             for responder in responders:
@@ -150,7 +158,7 @@ class TaskServers:
         return total
 
     async def run(self) -> None:
-        """Follow what is wanted until cancelled."""
+        """Reconcile the running servers with the registered namespaces until cancelled."""
         while True:
             self._changed.clear()
             await self._reconcile()
@@ -159,7 +167,7 @@ class TaskServers:
                 there.server.expire()
 
     async def close(self) -> None:
-        """Close every socket; what is wanted stays known."""
+        """Close all sockets, but keep the list of registered namespaces."""
         for task_id in tuple(self._open):
             await self._shut(task_id)
 
@@ -176,7 +184,7 @@ class TaskServers:
         for task_id, identity in identities.items():
             namespace = self._wanted.get(task_id)
             if namespace is None:
-                continue  # forgotten meanwhile
+                continue  # removed in the meantime
             if identity is None:
                 log.info("a task's network namespace is gone", task=task_id, path=namespace.netns)
                 self._lost(namespace)
@@ -185,7 +193,7 @@ class TaskServers:
         self._failing = {t: problem for t, problem in self._failing.items() if t in self._wanted}
 
     def _look(self) -> dict[str, int | None]:
-        """Return what tells the wanted namespaces from others: all are looked at at times, else what was said alone."""
+        """Return each registered namespace's ID. Recheck all every `LOOK_S`; in between, only new or updated ones."""
         known = {task_id: there.identity for task_id, there in self._open.items() if task_id not in self._said}
         self._said.clear()
         now_s = self._clock.monotonic()
@@ -201,13 +209,13 @@ class TaskServers:
         self._on_lost()
 
     async def _start(self, namespace: TaskNamespace, identity: int) -> None:
-        """Open a task's name server; one that cannot be opened is tried again with the next look."""
+        """Start a task's DNS server. A failure is retried in the next reconcile pass."""
         task_id = namespace.task_id
         try:
             await self._bind(namespace, identity)
         except SwarmError as error:
             if error.code is Code.NOT_FOUND:
-                return  # gone since the look: the next one sees it
+                return  # the namespace just vanished; the next pass handles it
             if self._failing.get(task_id) != error.message:
                 log.warning("names are not served inside a task", task=task_id, error=error.message)
             self._failing[task_id] = error.message
@@ -235,7 +243,7 @@ class TaskServers:
         await server.start(tcp)
 
     async def _socket(self, transport: TransportName, namespace: TaskNamespace, identity: int) -> socket.socket:
-        """Return a socket of a task's name server, in its namespace."""
+        """Return a socket for a task's DNS server, bound inside its namespace."""
         place = Port(transport, TASK_NAME_SERVER, namespace.port)
         path = Path(namespace.netns)
         return await self._sockets.share(
@@ -250,7 +258,7 @@ class TaskServers:
     def _upstream(self, namespace: TaskNamespace) -> Upstream | None:
         if not namespace.forward:
             return None
-        # Many files name this server among those to ask: it would ask itself until nobody on the node can ask any more.
+        # Many configurations list this server as an upstream. The loop would use up the node's forwarding capacity.
         servers = tuple(server for server in namespace.servers if server != TASK_NAME_SERVER)
         if not servers:
             return Upstream(self._resolvers.servers(), lambda make: make(), namespace.task_id)
@@ -260,7 +268,7 @@ class TaskServers:
     def _scope(self, namespace: TaskNamespace) -> Scope:
         row = self._zone.table.neighbours.rows.get(namespace.task_id)
         known = [place.network_id for place in row.addresses] if row else []
-        own = (namespace.task_id,) if namespace.nicknames else ()  # what it alone knows keeps its answers apart
+        own = (namespace.task_id,) if namespace.nicknames else ()  # private aliases need a separate cache
         return frozenset((*namespace.networks, *known, *own))
 
     def _rescope(self, there: _Open) -> None:
@@ -283,7 +291,7 @@ class TaskServers:
         return found
 
     def _leave(self, scope: Scope) -> None:
-        """Drop what is kept for a scope that no task has any more."""
+        """Drop a scope's responders and caches if no task uses it any more."""
         if all(there.scope != scope for there in self._open.values()):
             for responder in self._scopes.pop(scope):
                 self._counted.update(responder.counters())
@@ -297,7 +305,7 @@ class TaskServers:
 
 
 def _names(wanted: Mapping[str, TaskNamespace], identities: Mapping[str, int | None]) -> set[str]:
-    """Return what the sockets of these tasks' name servers go by."""
+    """Return the names under which the socket provider holds these tasks' DNS sockets."""
     return {
         _name(transport, namespace, identity)
         for task_id, namespace in wanted.items()

@@ -1,4 +1,4 @@
-"""DNS over TCP: two length bytes and a message, any number of them on a connection (RFC 7766)."""
+"""DNS over TCP (RFC 7766): any number of messages per connection, each with a two-byte length prefix."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarmpy.worker.dataplane.sockets import BACKLOG
 MAX_CONNECTIONS: Final = 256
 IDLE_S: Final = 10.0
 SWEEP_S: Final = 1.0
-_PIPELINED: Final = 64  # answers made in one go before others get the loop
+_PIPELINED: Final = 64  # queries answered before yielding to the event loop
 
 
 Send = Callable[[bytes], None]
@@ -23,19 +23,19 @@ Outside = Callable[[bytes, Query, Send], None]
 
 
 class Replies(Protocol):
-    """What answers packets (`swarmpy.worker.dataplane.dns.answers.Responder`)."""
+    """Answers query packets (see `swarmpy.worker.dataplane.dns.answers.Responder`)."""
 
     def reply(self, packet: bytes) -> bytes | Query | None: ...
 
 
 class TcpServer:
-    """Accepts DNS connections of listening sockets; `sweep` must run beside it.
+    """Accepts DNS connections on a listening socket. `sweep` must run alongside it.
+
+    Above `max_connections` the longest-idle connection is closed, so a client cannot lock others out by holding
+    connections open.
 
     Args:
-        outside: looks up what `near` and `far` return as a query, and sends the answer; without it they return none.
-
-    Over `max_connections`, the connection that has been silent longest is closed: a client that holds
-    connections open cannot lock others out.
+        outside: resolves and answers the queries that `near` and `far` hand back. If None, they must hand back none.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class TcpServer:
         self._active: dict[Connection, float] = {}  # in the order of last activity
 
     async def start(self, sock: socket.socket) -> None:
-        """Serve a listening socket, which is owned from here on."""
+        """Serve on a listening socket, and take ownership of it."""
         self._own = sock.getsockname()[0]
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(self._connection, sock=sock, backlog=BACKLOG)
@@ -81,19 +81,19 @@ class TcpServer:
         return len(self._active)
 
     async def sweep(self) -> None:
-        """Close connections that were silent for `IDLE_S`; runs until cancelled."""
+        """Periodically close idle connections until cancelled."""
         while True:
             await self._clock.sleep(SWEEP_S)
             self.expire()
 
     def expire(self) -> None:
-        """Close connections that have been silent for `IDLE_S`."""
+        """Close connections that have been idle for `IDLE_S`."""
         oldest_s = self._clock.monotonic() - IDLE_S
         for connection in [c for c, seen_s in self._active.items() if seen_s <= oldest_s]:
             connection.close()
 
     async def close(self) -> None:
-        """Stop accepting, and end every connection."""
+        """Stop accepting and close all connections."""
         for connection in tuple(self._active):
             connection.close()
         if self._server is not None:
@@ -102,13 +102,13 @@ class TcpServer:
 
 
 class Connection(asyncio.Protocol):
-    """One client: cuts its bytes into messages and answers them in order.
+    """One client connection. Splits the stream into queries and answers them in order.
 
     Args:
-        responder: gives the responder for an asker's address.
-        seen: called with the connection whenever it says something.
-        gone: called with the connection, and None, at its end.
-        outside: looks up what is a matter of the outside; its answers may come in another order.
+        responder: returns the responder for a client address.
+        seen: called with the connection on any activity.
+        gone: called with `(connection, None)` when it closes.
+        outside: resolves external names. Its responses may be sent out of order.
     """
 
     def __init__(
@@ -129,7 +129,7 @@ class Connection(asyncio.Protocol):
         self._responder: Replies
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's is one in form only
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's transport is only duck-typed
         self._responder = self._choose(transport.get_extra_info("peername")[0])
         self._seen(self)
 
@@ -155,9 +155,9 @@ class Connection(asyncio.Protocol):
             elif answer is not None and self._outside is not None:
                 self._outside(packet, answer, self._send)
             else:
-                self.close()  # on a stream there is nothing to wait for after nonsense
+                self.close()  # nothing useful can follow garbage on a stream
                 return
-        # More is waiting: what has been read must be answered before more is read.
+        # Backpressure: answer the buffered queries before reading more.
         self._transport.pause_reading()
         self._scheduled = asyncio.get_running_loop().call_soon(self._answer)
 
@@ -180,11 +180,11 @@ class Connection(asyncio.Protocol):
         self._gone(self, None)
 
     def cut(self) -> None:
-        """End the connection now: one that does not read would otherwise stay until it does."""
+        """Abort the connection. A graceful close would wait for a client that is not reading."""
         self._transport.abort()
 
     def close(self) -> None:
-        """End the connection after what was answered has been sent; one that does not read is cut."""
+        """Close the connection after flushing responses, or abort it if the client is not reading."""
         if self._paused or self._transport.is_closing():
             self._transport.abort()
         else:

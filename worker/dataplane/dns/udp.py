@@ -1,7 +1,7 @@
-"""DNS over UDP: the socket is read directly, a bounded burst at a time.
+"""DNS over UDP. The socket is read directly, in bounded bursts.
 
-Measured beside uvloop's DatagramProtocol with the same answers: 127,000-135,000 queries/s against 119,000-130,000
-(dnsperf, one core), and the burst bounds what a flood of queries may delay the balancer on the same loop.
+This handles 127,000-135,000 queries/s, against 119,000-130,000 with uvloop's DatagramProtocol (dnsperf, one core). The
+burst limit also bounds how long a query flood can delay the load balancer on the same event loop.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Later = Callable[[bytes, Query, Callable[[bytes], None]], None]
 
 
 class Readers(Protocol):
-    """The part of an event loop that is needed here."""
+    """The subset of the event loop API that this module uses."""
 
     def add_reader(self, fd: socket.socket, callback: Callable[[], None], /) -> None: ...
 
@@ -32,13 +32,13 @@ class Readers(Protocol):
 
 
 class UdpServer:
-    """Answers datagrams of a bound socket, which it owns, until `close`.
+    """Answers queries on a UDP socket, which it owns, until `close`.
 
     Args:
         sock: bound UDP socket.
-        near: answers askers on this machine: their source is loopback, or the server's own address.
-        far: answers all others.
-        later: takes a query of `near` that cannot be answered at once, and how to send its answer.
+        near: answers local clients, whose source is loopback or the server's own address.
+        far: answers all other clients.
+        later: called with a query that `near` cannot answer at once, and a function to send the response.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class UdpServer:
         self._near = near.reply
         self._far = far.reply
         self._own = sock.getsockname()[0]
-        self.lost = 0  # answers that the kernel did not take
+        self.lost = 0  # responses that could not be sent
         loop.add_reader(sock, self._readable)
 
     def _readable(self) -> None:
@@ -64,39 +64,39 @@ class UdpServer:
             answer = reply(packet)
             if isinstance(answer, bytes):
                 answers.append((answer, asker))
-            elif answer is not None and self._later is not None:  # nothing else is forwarded for these askers
+            elif answer is not None and self._later is not None:  # deferred; this server never forwards
                 self._later(packet, answer, partial(self._send, asker))
         send = self._sock.sendto
         for answer, asker in answers:
             try:
                 send(answer, asker)
-            except OSError:  # a full send buffer or an unreachable asker; it asks again
+            except OSError:  # send buffer full or client unreachable; clients retry
                 self.lost += 1
 
     def _send(self, asker: Any, answer: bytes) -> None:
         try:
             self._sock.sendto(answer, asker)
-        except OSError:  # closed meanwhile, too
+        except OSError:  # the socket may also have been closed by now
             self.lost += 1
 
     def close(self) -> None:
-        """Stop answering and close the socket."""
+        """Stop serving and close the socket."""
         self._loop.remove_reader(self._sock)
         self._sock.close()
 
 
 def received(sock: socket.socket) -> list[tuple[bytes, Any]]:
-    """Return the datagrams that have arrived, `BURST` of them at most, each with who sent it.
+    """Return up to `BURST` pending datagrams, each with its sender.
 
-    All are read before the first one is answered: in turns a query would cost a sixth more.
+    Reading them all before responding is faster: alternating reads and writes costs a sixth more per query.
     """
     receive, found = sock.recvfrom, []
-    with contextlib.suppress(OSError):  # BlockingIOError: drained; others belong to a datagram sent before
+    with contextlib.suppress(OSError):  # BlockingIOError: drained; other errors concern an earlier send
         for _ in range(BURST):
             found.append(receive(_READ_BYTES))  # noqa: PERF401 - what came before an error stays
     return found
 
 
 def is_loopback(host: str) -> bool:
-    """Tell whether an asker's address is one of this machine's loopback."""
+    """Return whether `host` is a loopback address."""
     return host.startswith("127.") or host == "::1"

@@ -1,4 +1,4 @@
-"""What a name server's answer is worth, and which server is asked next. Pure."""
+"""Classification of upstream DNS responses, and the order in which to try servers. Pure."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ TROUBLED_S: Final = 10.0
 
 
 class Worth(enum.Enum):
-    """What may be made of an answer."""
+    """The classification of an upstream response."""
 
-    FOREIGN = enum.auto()  # it answers another question, or nothing: as if it had not come
-    FAILURE = enum.auto()  # this server cannot or will not say; another one might
+    FOREIGN = enum.auto()  # does not match the query; ignore it
+    FAILURE = enum.auto()  # error response; another server may succeed
     TRUNCATED = enum.auto()
     GOOD = enum.auto()
 
 
 def judge(answer: bytes, packet: bytes, query: Query) -> Worth:
-    """Say what an answer is worth that came from the server to which `packet`, which is `query`, was sent."""
+    """Classify an upstream server's response to `packet`, whose parsed form is `query`."""
     if len(answer) < wire.HEADER_BYTES or answer[:2] != packet[:2]:
         return Worth.FOREIGN
     flags = int.from_bytes(answer[2:4], "big")
@@ -51,7 +51,7 @@ def _asks(answer: bytes, query: Query) -> bool:
 
 
 class Order:
-    """The order in which servers are asked: as they are listed, but those that gave no answer lately are last."""
+    """Orders upstream servers as configured, but with recently unresponsive ones last."""
 
     def __init__(self) -> None:
         self._silent_until_s: dict[str, float] = {}
@@ -62,14 +62,14 @@ class Order:
         return sorted(servers, key=lambda server: server in self._silent_until_s)
 
     def silent(self, server: str, now_s: float, *, asked_s: float) -> None:
-        """Take note of a server that did not answer what it was asked at `asked_s`.
+        """Record that a server did not respond to a query sent at `asked_s`.
 
-        Who has answered anybody since then is there, and only takes long to find this one name.
+        A server that has answered another query since then is not demoted: it is up, and only slow for this name.
         """
         if self._spoke_s.get(server, -math.inf) <= asked_s:
             self._silent_until_s[server] = now_s + TROUBLED_S
 
     def spoke(self, server: str, now_s: float) -> None:
-        """Take note of a server that did."""
+        """Record that a server responded."""
         self._silent_until_s.pop(server, None)
         self._spoke_s[server] = now_s

@@ -1,10 +1,10 @@
-"""What names mean to one kind of asker: the grammar of names, and what services hold for askers on no network. Pure.
+"""The grammar of DNS names, and their resolution for clients that are not on a cluster network. Pure.
 
-<service>             the VIP to askers on this machine, else its nodes' addresses; with dnsrr the tasks'
+<service>             the VIP for local clients, otherwise its nodes' addresses; with dnsrr, the tasks' addresses
 tasks.<service>       the addresses of all tasks that are backends
-<slot>.<service>      the backend in that slot; <task id>.<service> names one task, too
-_<port>._tcp.<name>   SRV: where that port (by name or target number) of the name's tasks is
-<short>.<stack>       the service `<stack>_<short>` of a stack, in place of <service> anywhere above
+<slot>.<service>      the backend in that slot; <task id>.<service> also selects one task
+_<port>._tcp.<name>   SRV records for that port (by name or target number) of the name's tasks
+<short>.<stack>       the stack's service `<stack>_<short>`; can replace <service> anywhere above
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Labels = Sequence[str]
 
 
 class Absence(enum.Enum):
-    """Why a name holds nothing: it does not exist, is nobody's business here, or is a matter of the outside."""
+    """The reason a lookup found nothing: the name does not exist, is refused, or is external and may be forwarded."""
 
     NO_SUCH_NAME = enum.auto()
     NOT_OURS = enum.auto()
@@ -34,38 +34,38 @@ class Absence(enum.Enum):
 
 
 class View(ABC):
-    """The names of `zone` as one kind of asker sees them."""
+    """The names in `zone` as seen by one kind of client."""
 
     def __init__(self, zone: Zone) -> None:
         self.zone = zone
 
     @abstractmethod
     def find(self, labels: Labels) -> Name | Absence:
-        """Return what a name holds, or why nothing; `labels` are lower-cased, without the root."""
+        """Resolve a name, or return why it has no records. `labels` are lower-cased and exclude the root."""
 
     @abstractmethod
     def service(self, name: str, tokens: tuple[str, ...]) -> Name | None:
-        """Return what the name of a service holds; None if there is none that the asker may know."""
+        """Resolve a service name. Return None if no such service is visible to the client."""
 
     @abstractmethod
     def part(self, part: str, name: str, tokens: tuple[str, ...]) -> Name | None:
-        """Return what `tasks`, a slot or a task id of a service holds."""
+        """Resolve `<part>.<service>`, where `part` is `tasks`, a slot or a task ID."""
 
     def below(self, labels: Labels) -> Name | None:
-        """Return what a name below `swarm.` holds, given without that label."""
+        """Resolve a name in the `swarm.` zone, given without that suffix."""
         if not labels:
             return Name(addresses=(self.zone.server_address,), apex=True)
         found = self.bare(labels)
         if found is None and len(labels) == 1 and self.zone.is_stack(labels[0]):
-            return Name()  # a stack: names are below it
+            return Name()  # a stack name exists because it has subdomains
         return found
 
     def bare(self, labels: Labels) -> Name | None:
-        """Return what the name of a service, of its tasks or of their ports holds."""
+        """Resolve a service, task or SRV name that has no zone suffix."""
         if not labels:
             return None
         if labels[0] in _TRANSPORTS:
-            # Names of ports are below it, so it exists (RFC 8020), but it holds nothing itself.
+            # An empty non-terminal (RFC 8020): it exists because SRV names are below it, but has no records.
             return None if self.tasks(labels[1:]) is None else Name()
         if labels[0].startswith("_") and len(labels) > 2 and labels[1] in _TRANSPORTS:
             return self._port(labels[0][1:], _TRANSPORTS[labels[1]], labels[2:])
@@ -82,7 +82,7 @@ class View(ABC):
         return None
 
     def tasks(self, labels: Labels) -> Name | None:
-        """Return what a service, or some of its tasks, holds, by one of its names."""
+        """Resolve a name that refers to a service or to some of its tasks."""
         match list(labels):
             case [name]:
                 return self.service(name, (name,))
@@ -97,7 +97,7 @@ class View(ABC):
         return None
 
     def is_ours(self, labels: Labels) -> bool:
-        """Tell whether a name has the form of a service's, or of its tasks', whoever may know it: it stays here."""
+        """Return whether a name refers to a cluster service or task, visible or not. Such names are never forwarded."""
         if labels[:1] and labels[0] in _TRANSPORTS:
             return self.is_ours(labels[1:])
         match list(labels):
@@ -118,7 +118,7 @@ class View(ABC):
 
 
 class NodeView(View):
-    """What askers on no network see: VIPs of this node's loopback if they are on this machine, else nodes."""
+    """The view of clients on no cluster network: local ones get loopback VIPs, remote ones get node addresses."""
 
     def __init__(self, zone: Zone, *, local: bool) -> None:
         super().__init__(zone)
@@ -154,22 +154,22 @@ class NodeView(View):
 
 
 def chosen_by(part: str, backends: tuple[Backend, ...]) -> tuple[Backend, ...] | None:
-    """Return which of a service's tasks `tasks`, a slot (of a global service: a node), or a task id means."""
+    """Return the backends selected by `tasks`, a slot (node ID for a global service) or a task ID; else None."""
     if part == "tasks":
         return backends
     return tuple(b for b in backends if part in (str(Place(b.slot, b.node_id)).lower(), b.task_id.lower())) or None
 
 
 def addresses_of(backends: Iterable[Backend]) -> tuple[str, ...]:
-    """Return each address once, in the order of the backends."""
+    """Return the backends' unique addresses, in order."""
     return tuple(dict.fromkeys(b.address for b in backends))
 
 
 def is_part(label: str) -> bool:
-    """Tell whether a label before a service's name means some of its tasks, were they there."""
+    """Return whether a label has the form of a task selector: `tasks`, a slot number or a task ID."""
     return label == "tasks" or label.isdecimal() or is_task_id(label)
 
 
 def is_task_id(label: str) -> bool:
-    """Tell whether a label has the form of a task's id."""
+    """Return whether a label has the form of a task ID."""
     return len(label) == _TASK_ID_LETTERS and label.isascii() and label.isalnum()

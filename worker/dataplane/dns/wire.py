@@ -1,8 +1,8 @@
-"""DNS messages as bytes: reading a query strictly, encoding records. Sans-IO and pure.
+"""The DNS wire format: strict query parsing and record encoding. Sans-IO and pure.
 
-Not dnslib: at 80 us a query and 20 us a record, a service of 1,000 tasks would stop the loop, which the balancer
-shares, for tens of milliseconds at each change, and a flood of unknown names all the time. Here a miss costs
-microseconds. The tests read every answer with dnslib, which so remains the judge of what is written here.
+dnslib is too slow here, at 80 us per query and 20 us per record. Each change to a 1,000-task service would block the
+event loop, which the load balancer shares, for tens of milliseconds. A flood of unknown names would block it
+constantly. With this module a cache miss costs microseconds. The tests validate every response with dnslib.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ HEADER_BYTES: Final = 12
 MAX_LABEL: Final = 63
 MAX_NAME: Final = 255
 IN: Final = 1
-OWNER: Final = b"\xc0\x0c"  # the question's name, wherever the question stands: it always starts at 12
+OWNER: Final = b"\xc0\x0c"  # compression pointer to the query name, which is always at offset 12
 
 QR, AA, TC, RD, RA, CD = 0x8000, 0x0400, 0x0200, 0x0100, 0x0080, 0x0010
 OPCODE_MASK: Final = 0x7800
@@ -34,7 +34,7 @@ _SOA_TIMES = struct.Struct("!IIIII")
 
 
 class QType(IntEnum):
-    """The record types that mean something here."""
+    """The record types that this server handles."""
 
     A = 1
     NS = 2
@@ -62,7 +62,7 @@ class RCode(IntEnum):
 
 
 class Edns(NamedTuple):
-    """The asker's OPT record: version, UDP payload in bytes, DO bit, and whether it carries options."""
+    """The client's OPT record: version, UDP payload size, DO bit, and whether it carries options."""
 
     version: int
     payload_bytes: int
@@ -71,7 +71,7 @@ class Edns(NamedTuple):
 
 
 class Query(NamedTuple):
-    """A well-formed query. `labels` are lower-cased, without the root; `end` is where its question ends."""
+    """A well-formed query. `labels` are lower-cased and exclude the root; `end` is the offset after the question."""
 
     flags: int
     labels: tuple[bytes, ...]
@@ -82,7 +82,7 @@ class Query(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """A packet to be answered with a bare header and this code."""
+    """An invalid or unsupported packet, to be answered with only a header carrying `rcode`."""
 
     rcode: RCode
 
@@ -92,7 +92,7 @@ class MalformedError(ValueError):
 
 
 def parse(packet: bytes) -> Query | Refusal | None:
-    """Read one query; None means that no answer may be sent (a response, or no readable id and flags)."""
+    """Parse a query. Return None if the packet must be dropped: it is a response, or too short for an ID and flags."""
     if len(packet) < 4 or packet[2] & 0x80:
         return None
     if len(packet) < HEADER_BYTES:
@@ -113,7 +113,10 @@ def parse(packet: bytes) -> Query | Refusal | None:
 
 
 def read_name(packet: bytes, at: int) -> tuple[tuple[bytes, ...], int]:
-    """Return the lower-cased labels at `at` and where they end. Pointers are refused: there is nothing before."""
+    """Return the lower-cased labels at offset `at`, and the offset after them.
+
+    Compression pointers are rejected, because there is no earlier name to point to.
+    """
     labels: list[bytes] = []
     start = at
     while True:
@@ -147,9 +150,9 @@ def _read_additionals(packet: bytes, at: int, count: int) -> Edns | None:
 
 
 def head(flags: int, rcode: int, answers: int, authorities: int, additionals: int, *, questions: int = 1) -> bytes:
-    """Return the ten header bytes after the id: an authoritative response to a query with `flags`.
+    """Return the ten header bytes after the ID, for an authoritative response to a query with `flags`.
 
-    The flags TC and RA are taken from `flags`, where the caller has set them.
+    TC and RA are copied from `flags`, so the caller sets them there.
     """
     echoed = flags & (OPCODE_MASK | RD | CD | TC | RA)
     bits = QR | AA | echoed | (rcode & 0xF)
@@ -159,13 +162,13 @@ def head(flags: int, rcode: int, answers: int, authorities: int, additionals: in
 
 
 def opt(edns: Edns, rcode: int) -> bytes:
-    """Return our OPT record in answer to the asker's."""
+    """Return the OPT record for the response to an EDNS query."""
     extended = (rcode >> 4) << 24 | (0x8000 if edns.dnssec_ok else 0)
     return b"\0" + _FIXED.pack(QType.OPT, EDNS_PAYLOAD_BYTES, extended, 0)
 
 
 def is_name(labels: Sequence[str]) -> bool:
-    """Tell whether these labels make a name that a record can hold."""
+    """Return whether the labels form a DNS name within the length limits."""
     return all(0 < len(label) <= MAX_LABEL for label in labels) and sum(len(label) + 1 for label in labels) < MAX_NAME
 
 
@@ -182,7 +185,7 @@ def address_record(owner: bytes, address: str) -> bytes:
 
 
 def srv_record(target: bytes, port: int) -> bytes:
-    """Return an SRV record of the question's name; `target` is an encoded name (RFC 2782: uncompressed)."""
+    """Return an SRV record for the query name. `target` is an encoded name (uncompressed, per RFC 2782)."""
     return OWNER + _SRV.pack(QType.SRV, IN, TTL_S, 6 + len(target), 0, 0, port) + target
 
 
@@ -195,13 +198,13 @@ def soa_record(zone: tuple[bytes, ...], ttl_s: int) -> bytes:
 
 
 def ns_record(zone: tuple[bytes, ...]) -> bytes:
-    """Return the zone's NS record: the zone's own name, whose address is this server's."""
+    """Return the zone's NS record. It points to the zone apex, which resolves to this server."""
     owner = encode_name(zone)
     return owner + _FIXED.pack(QType.NS, IN, TTL_S, len(owner)) + owner
 
 
 def pointer_record(name: bytes) -> bytes:
-    """Return a PTR record of the question's name that says an encoded name."""
+    """Return a PTR record from the query name to the encoded `name`."""
     return OWNER + _FIXED.pack(QType.PTR, IN, TTL_S, len(name)) + name
 
 

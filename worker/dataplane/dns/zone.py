@@ -1,6 +1,6 @@
-"""Which names there are: services, stacks, and names on networks, read from the endpoint table. Pure.
+"""The DNS zone: service, stack and per-network names, derived from the endpoint table. Pure.
 
-What a name means depends on who asks (`view`, `scope`).
+How a name resolves depends on the client (see `view` and `scope`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ APEX: Final = "swarm"
 
 
 class Front(enum.Enum):
-    """What a service's name holds for programs on this machine: its VIP, once its ports are open there, or nodes."""
+    """The target of a service name for local clients: its VIP, its VIP once the ports are opened, or node addresses."""
 
     VIP = enum.auto()
     UNOPENED = enum.auto()
@@ -30,7 +30,7 @@ class Front(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class TaskPort:
-    """Where one task's port is: the task's own name (labels without the apex), its port, the address of both."""
+    """The data of one SRV record: the task's name (labels without the apex), port and address."""
 
     target: tuple[str, ...]
     port: int
@@ -39,12 +39,14 @@ class TaskPort:
 
 @dataclass(frozen=True, slots=True)
 class Name:
-    """An existing name: its addresses, and the tasks that its SRV records point to.
+    """A resolved name: its addresses, and the tasks that its SRV records point to.
 
-    `tokens` are the (lower-cased) names whose change may change this one; without any, what was found must not
-    be kept. `peers` are all ready backends of the service, `backends` those of the name. `pointer` are the labels
-    that an address stands for. `unopened` is the service whose VIP nobody has asked for before: its ports are opened
-    before the answer leaves.
+    Attributes:
+        tokens: the lower-cased names whose change invalidates this result. If empty, it must not be cached.
+        peers: all ready backends of the service.
+        backends: the backends that this name selects.
+        pointer: the PTR target of a reverse lookup.
+        unopened: the ID of a service whose VIP is queried for the first time. Its ports are opened before responding.
     """
 
     addresses: tuple[str, ...] = ()
@@ -59,12 +61,12 @@ class Name:
     unopened: str = ""
 
     def task_ports(self) -> tuple[TaskPort, ...]:
-        """Return one entry for each port of each task, in the order of slots."""
+        """Return one entry per port of each task, in slot order."""
         if len(self.service) > MAX_LABEL:
-            return ()  # reached by a stack's short name, but no record can hold the long one
+            return ()  # resolved by its short name in a stack; the full name is too long for a label
         crowd = Counter(b.slot for b in self.peers)
-        # A slot names its task only while it holds one: in a start-first update it holds two, and the
-        # tasks of a global service all have slot 0.
+        # Use the slot as the label only if it is unique. A slot has two tasks during a start-first update, and all
+        # tasks of a global service have slot 0.
         labels = ((b, str(b.slot) if b.slot and crowd[b.slot] == 1 else b.task_id) for b in self.backends)
         return tuple(
             TaskPort((label.lower(), self.service), port.port, backend.address)
@@ -75,11 +77,14 @@ class Name:
 
 
 class Zone:
-    """Services by name in `table`; `apply` must follow each of its changes.
+    """An index of the services in `table` by name. Call `apply` after every change to the table.
 
-    `vip_prefix` ("127.93", empty while there is none) renders VIPs; `server_address` is this server's own. `node_id`
-    is this node's, empty while it is not known. `front` says what a service's name holds on this machine. `local` are
-    the names on networks of this node alone, which follow its tasks and not the table.
+    Attributes:
+        vip_prefix: the /16 prefix of VIPs, such as "127.93"; empty if there is none yet.
+        server_address: this DNS server's address.
+        node_id: this node's ID; empty until known.
+        front: returns what a service's name resolves to for local clients.
+        local: names on node-local networks. They come from this node's tasks, not from the table.
     """
 
     def __init__(self, table: EndpointTable, *, server_address: str) -> None:
@@ -95,7 +100,7 @@ class Zone:
         self._stacks: Counter[str] = Counter()
 
     def apply(self, change: Change) -> frozenset[str]:
-        """Take over a change of the table; return the tokens of the names that it may have changed."""
+        """Apply a table change, and return the cache tokens of the names it may affect."""
         tokens = set()
         for service_id in change.moves.services & self._known.keys():
             tokens |= _tokens(self._known[service_id])
@@ -119,22 +124,22 @@ class Zone:
         return frozenset(tokens)
 
     def endpoint(self, name: str) -> ServiceEndpoint | None:
-        """Return the service of a lower-cased name."""
+        """Return the service with this lower-cased name, if any."""
         return self._known.get(self._ids.get(name, ""))
 
     def service(self, service_id: str) -> ServiceEndpoint | None:
         return self._known.get(service_id)
 
     def is_stack(self, name: str) -> bool:
-        """Tell whether a lower-cased name is that of a stack with services."""
+        """Return whether a stack with this lower-cased name has any services."""
         return bool(self._stacks[name])
 
     def is_network(self, name: str) -> bool:
-        """Tell whether a lower-cased name is that of a network."""
+        """Return whether a network has this lower-cased name."""
         return any(network.name.lower() == name for network in self.table.neighbours.networks.values())
 
     def in_stack(self, name: str, stack: str) -> bool:
-        """Tell whether there is a service `name` that belongs to `stack`; both lower-cased."""
+        """Return whether service `name` exists and belongs to `stack`. Both are lower-cased."""
         endpoint = self.endpoint(name)
         return endpoint is not None and endpoint.stack.lower() == stack
 

@@ -1,6 +1,6 @@
-"""The balancer: accepts on published ports and VIPs, and carries connections to ready tasks in strict turn.
+"""The load balancer: accepts on published ports and VIPs, and proxies to ready tasks in strict round-robin order.
 
-Owns its listening descriptors (given by the data plane process), every connection through them, and their
-counters. Reads endpoints as the data plane passes them on. Writes nothing to disk. DESIGN.md says how a
-connection is served and what was measured.
+It owns the listening sockets that the data plane process gives it, all their connections, and the counters. It receives
+endpoints from the data plane and writes nothing to disk. DESIGN.md describes the life of a connection and has
+benchmarks.
 """

@@ -1,4 +1,4 @@
-"""Takes up a new connection, if the limits leave room for it, or leaves it to another process."""
+"""Admission control: accept a new connection within the limits, or hand it to another process."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ _MOST_CUT: Final = 4
 
 
 def admit(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble: bytes) -> None:
-    """Carry a client to a backend of the pool, or reset it: so it sees a failure, not an empty answer."""
+    """Proxy a client to a backend of `pool`, or reset the connection if the service is at its limit.
+
+    A reset makes the client see an error rather than an empty response.
+    """
     if _has_room(shared, pool.service) or _make_room(shared, pool.service):
         sock.setblocking(False)
         kind = HttpConnection if is_http else TcpConnection
@@ -30,7 +33,7 @@ def admit(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble: byt
 
 
 def hand_over(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble: bytes) -> bool:
-    """Offer a client to other processes, with the turn of the next backend; return whether one has it now."""
+    """Offer a client, with the next backend in the rotation, to other processes. Return whether one took it."""
     offer, member, service = shared.hand_over, pool.rotation.next(), pool.service
     if offer is None or member is None:
         return False
@@ -47,7 +50,7 @@ def _has_room(shared: Shared, service: Service) -> bool:
 
 
 def _make_room(shared: Shared, service: Service) -> bool:
-    """Cut idle connections of the service, a few at most; return whether it may hold one more now."""
+    """Close a few of the service's idle connections, and return whether it now has capacity for another."""
     for _ in range(_MOST_CUT):
         idle = service.clients.idle(shared.clock.monotonic(), shared.limits.reclaim_idle_s)
         if idle is None:

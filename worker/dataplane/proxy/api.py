@@ -1,4 +1,4 @@
-"""What the data plane process and the balancer tell each other."""
+"""Types shared by the data plane process and the load balancer."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ TransportName = Literal["tcp", "udp"]
 TRANSPORT_NAMES: Final[dict[Transport, TransportName]] = {Transport.TCP: "tcp", Transport.UDP: "udp"}
 
 SPARE_DESCRIPTORS: Final = 64
-"""Descriptors left for listeners, logs, sockets of the control side, and the event loop."""
+"""File descriptors reserved for listeners, logs, control sockets and the event loop."""
 
 
 _MOST_FLOWS: Final = 16384
 
 
 class ListenKey(NamedTuple):
-    """Where a listener is bound: an address of this node and a port."""
+    """Identifies a listener by local address, port and transport."""
 
     address: str
     port: int
@@ -27,11 +27,11 @@ class ListenKey(NamedTuple):
 
 
 class Arrival(NamedTuple):
-    """What a new connection is for.
+    """Routing information for an accepted connection that is handed to another process.
 
     Attributes:
-        task_id: the backend whose turn it is.
-        preamble: is sent to each backend before the client's first byte.
+        task_id: the next backend in round-robin order.
+        preamble: the PROXY protocol header, sent to the backend before the client's first byte.
     """
 
     service_id: str
@@ -51,28 +51,28 @@ def descriptor_budget() -> int:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds of the balancer. What is beyond them is refused and counted, never queued without end.
+    """Load balancer limits and timeouts. Excess load is refused and counted, never queued without bound.
 
     Attributes:
-        max_connections: client connections of the whole process; one service holds no more than it leaves free.
-        max_connections_per_service: client connections of one service; None leaves the bound above only.
-        reclaim_idle_s: a service at its bound gets a new connection in place of one without a byte for this long.
-        max_held: client connections that wait for a backend, in the whole process.
-        hold_s: how long a connection waits for a backend before it is closed (HTTP: answered with 503).
-        connect_timeout_s: how long one backend may take to accept before the next one is tried.
-        rest_s: how long a backend that failed to accept is passed over while others are there.
-        high_water_bytes: most bytes kept for a slow reader, each way; the sender is not read meanwhile.
-        replay_bytes: largest HTTP request kept to be sent again when a reused backend connection was dead.
-        linger_s: how long an HTTP client that was answered and told to go is read before it is cut.
-        idle_timeout_s: connections without a byte for this long are cut; None cuts none.
-        farewell_s: how long `Balancer.bid_farewell` waits for HTTP clients to ask once more and be told to go.
-        patience_s: how long `Balancer.finish` waits for what is under way, and for plain connections.
-        drain_s: how long `Balancer.close` lets connections end by themselves. With the two before it makes 8 s: the
-            supervisor kills after 10.
-        max_flows: UDP clients of the whole process; one service has no more than it leaves free.
-        flow_idle_s: a UDP client is forgotten once it has been silent for this long, or up to a minute longer.
-        reclaim_flow_s: a service at its bound gets a new UDP client in place of one that was silent for this long.
-        answer_s: how long a withdrawn backend may answer what it was asked by UDP.
+        max_connections: client connections per process. One service may hold at most as many as remain free.
+        max_connections_per_service: an additional per-service cap, or None.
+        reclaim_idle_s: a service at its limit may close a connection idle for this long to admit a new one.
+        max_held: client connections per process that may wait for a backend.
+        hold_s: how long a connection waits for a backend before it is closed (HTTP: 503).
+        connect_timeout_s: connect timeout per backend, after which the next one is tried.
+        rest_s: how long a backend is skipped after a failed connect, if others are available.
+        high_water_bytes: buffer limit per direction for a slow reader. The sender is not read until it drains.
+        replay_bytes: the largest HTTP request kept for a retry in case a reused backend connection is dead.
+        linger_s: how long to keep reading from an HTTP client after its final response, before closing.
+        idle_timeout_s: connections idle for this long are closed; None disables this.
+        farewell_s: how long `Balancer.bid_farewell` waits to send HTTP clients `Connection: close`.
+        patience_s: how long `Balancer.finish` waits for in-flight requests and plain TCP connections.
+        drain_s: how long `Balancer.close` waits for connections to end. The three shutdown timeouts add up to 8 s; the
+            supervisor kills the process after 10 s.
+        max_flows: UDP flows per process. One service may have at most as many as remain free.
+        flow_idle_s: a UDP flow expires after this long without traffic, or up to a minute later.
+        reclaim_flow_s: a service at its limit may close a UDP flow idle for this long to admit a new one.
+        answer_s: how long a withdrawn backend may still respond to UDP requests.
     """
 
     max_connections: int = field(default_factory=descriptor_budget)
@@ -97,20 +97,20 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class CounterRow:
-    """Counts of one target port of a service, or of one backend of it, since the balancer started.
+    """Cumulative counters for one target port of a service, or for one backend of that port.
 
     Attributes:
         service_id: the service.
         port: the service's target port.
-        task_id: the backend, or empty for what clients did, all listeners of the port together.
+        task_id: the backend, or empty for the client-side totals of all the port's listeners.
         connections: accepted from clients, or opened to the backend.
-        active: open now.
-        failed: connects to the backend that were refused or timed out; for clients, cut by an error.
-        refused: clients turned away by a limit, or because no backend came in time.
-        reclaimed: idle clients cut to make room for new ones, as the service held all that it may.
+        active: connections open now.
+        failed: for a backend, refused or timed-out connects; for clients, connections ended by an error.
+        refused: clients rejected by a limit, or because no backend became available in time.
+        reclaimed: idle connections closed to admit new ones while the service was at its limit.
         held: clients that had to wait for a backend.
-        requests: HTTP requests answered in full, 0 for TCP.
-        transport: of the port; a UDP client counts as a connection as long as it is known.
+        requests: completed HTTP requests; 0 for TCP.
+        transport: the port's transport. A UDP flow counts as a connection.
         bytes_in: from clients to backends.
         bytes_out: from backends to clients.
     """

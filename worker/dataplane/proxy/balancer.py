@@ -1,4 +1,4 @@
-"""The balancer of one data plane: its listeners, services and connections, driven by endpoint updates."""
+"""The load balancer of one process: its listeners, services and connections, driven by endpoint updates."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ _LOOKS_AT_FLOWS: Final = 8
 
 
 class Balancer:
-    """Carries connections from listeners to ready backends; single-threaded, on `loop`.
+    """Proxies connections from listeners to ready backends. Single-threaded, on `loop`.
 
     Args:
         loop: the running event loop.
         clock: monotonic time for deadlines.
-        source: the address that backends are connected to from; empty to have the system choose.
-        limits: bounds; None for the defaults of `Limits`.
-        on_busy_changed: called soon after `busy()` changed; several changes may come as one call.
+        source: the source address for backend connections; empty lets the kernel choose.
+        limits: None for the defaults of `Limits`.
+        on_busy_changed: called soon after `busy()` changes. Several changes may be coalesced.
     """
 
     def __init__(
@@ -74,12 +74,12 @@ class Balancer:
     # -- endpoints
 
     def apply(self, services: Mapping[str, ServiceEndpoint], backends: Mapping[str, tuple[Backend, ...]]) -> None:
-        """Bring an endpoints update into force.
+        """Apply an endpoints update.
 
         Args:
-            services: the services that changed, by id; a port's new protocol holds for new connections.
-            backends: the whole ready list of each service that changed, by service id, ordered by slot. Those that
-                are not in it any more are withdrawn, and get no other connection.
+            services: the changed services, by ID. A port's new protocol applies to new connections only.
+            backends: the full list of ready backends of each changed service, by service ID, in slot order. Backends
+                missing from it are withdrawn and get no new connections.
         """
         for service_id, ready in backends.items():
             self._set_backends(self._service(service_id), ready)
@@ -89,7 +89,7 @@ class Balancer:
                 listener.update(changed)
 
     def remove_service(self, service_id: str) -> None:
-        """Withdraw all backends of a service and turn away who waits; `unlisten` closes its listeners."""
+        """Withdraw a service's backends and reject its waiting clients. Use `unlisten` to close its listeners."""
         service = self._services.get(service_id)
         if service is None:
             return
@@ -103,7 +103,7 @@ class Balancer:
         return self._busy.task_ids()
 
     def has_connections(self) -> bool:
-        """Return whether there are clients by TCP."""
+        """Return whether any TCP client is connected."""
         return bool(self._shared.connections)
 
     def _service(self, service_id: str) -> Service:
@@ -126,7 +126,7 @@ class Balancer:
             pool.set_backends(backends)
 
     def _forget_if_unused(self, service: Service) -> None:
-        """Drop what has neither listener nor connection; ask again later while connections go on."""
+        """Drop pools without listeners, and then the service if unused. Pools with connections are rechecked later."""
         used = {id(listener.pool) for listener in self._listeners.values()}
         for at, pool in list(service.pools.items()):
             if id(pool) in used:
@@ -141,10 +141,10 @@ class Balancer:
     # -- listeners
 
     async def listen(self, key: ListenKey, sock: socket.socket, service_id: str, port: ServicePort) -> None:
-        """Serve `port` of a service on a bound (TCP: listening) socket, which is the balancer's from now on.
+        """Serve a service's `port` on a bound (for TCP, listening) socket, and take ownership of the socket.
 
         Raises:
-            SwarmError: ALREADY_EXISTS, `key` is being listened on; the socket stays the caller's.
+            SwarmError: ALREADY_EXISTS if `key` has a listener. The caller then still owns the socket.
         """
         if key in self._listeners:
             raise SwarmError(
@@ -156,7 +156,7 @@ class Balancer:
         self._listeners[key] = kind(self._shared, key, sock, pool, port)
 
     async def unlisten(self, key: ListenKey) -> None:
-        """Stop accepting at `key` and close its socket; connections go on. Unknown keys are ignored."""
+        """Close the listener at `key`, if any. Established connections continue."""
         listener = self._listeners.pop(key, None)
         if listener is not None:
             listener.close()
@@ -167,7 +167,7 @@ class Balancer:
         self._shared.hand_over = others
 
     def adopt(self, sock: Socket, arrival: Arrival) -> None:
-        """Carry a connection that another process has accepted; its socket is the balancer's."""
+        """Proxy a connection that another process accepted, and take ownership of its socket."""
         self._shared.reactor.has_copies = True
         pool = self._pool(arrival.service_id, arrival.target, Transport.TCP)
         if (member := pool.members.get(arrival.task_id)) is not None:
@@ -179,21 +179,24 @@ class Balancer:
         pools = itertools.chain.from_iterable(service.pools.values() for service in self._services.values())
         return list(itertools.chain.from_iterable(pool.rows() for pool in pools))
 
-    # -- an orderly stop, in its three phases
+    # -- graceful shutdown, in three phases
 
     async def bid_farewell(self) -> None:
-        """Tell HTTP clients to go, with the answers to their next requests; wait for that up to `limits.farewell_s`."""
+        """Shutdown phase 1: add `Connection: close` to HTTP responses; wait up to `limits.farewell_s` for clients."""
         shared = self._shared
         shared.draining = True
         told = {connection for connection in shared.connections if connection.can_be_told()}
         await self._await_end(told, shared.limits.farewell_s)
 
     async def finish(self) -> None:
-        """Let what is under way end for up to `limits.patience_s`, then cut it. HTTP ports serve whoever comes."""
+        """Shutdown phase 2: wait up to `limits.patience_s` for in-flight work, then abort it.
+
+        HTTP ports keep accepting new clients.
+        """
         shared = self._shared
         for key, listener in tuple(self._listeners.items()):
             if isinstance(listener, Listener) and not listener.is_http:
-                await self.unlisten(key)  # who came now could not be told to go, and would be cut soon
+                await self.unlisten(key)  # new TCP clients cannot be drained and would soon be aborted
         busy = {connection for connection in shared.connections if connection.is_busy()}
         shared.patient = True
         await self._await_end(busy, shared.limits.patience_s)
@@ -203,7 +206,7 @@ class Balancer:
                 connection.abort()
 
     async def close(self) -> None:
-        """Stop accepting, let connections end for up to `limits.drain_s`, then cut the rest."""
+        """Shutdown phase 3: stop accepting, wait up to `limits.drain_s` for connections, then abort the rest."""
         shared = self._shared
         for key in list(self._listeners):
             await self.unlisten(key)
@@ -216,7 +219,7 @@ class Balancer:
         self.abort()
 
     def abort(self) -> None:
-        """Cut all connections, and leave the event loop; there must be no listeners."""
+        """Abort all connections and detach from the event loop. All listeners must be closed first."""
         shared = self._shared
         for connection in list(shared.connections):
             connection.abort()
@@ -236,16 +239,16 @@ class Balancer:
                     await shared.left.wait()
 
     async def _await_answers(self) -> None:
-        """Let UDP clients have the answers to what they have asked."""
+        """Wait briefly for outstanding UDP responses."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._shared.limits.answer_s):
                 await self._shared.flowless.wait()
 
-    # -- time
+    # -- timers
 
     @property
     def rests(self) -> bool:
-        """Whether nobody is there: nothing can fall due, so no timer wakes this process before somebody comes."""
+        """Whether the load balancer is idle, with its sweep timer stopped until the next socket event."""
         return self._shared.reactor.at_next_event is not None
 
     def _announce_busy(self) -> None:
@@ -287,7 +290,7 @@ class Balancer:
             shared.reactor.at_next_event = self._sweep_later
 
     def _forget_silent_flows(self, now_s: float) -> None:
-        """Look at some of each service's UDP clients, and close those that have been silent for long."""
+        """Check a few of each service's UDP flows, and close those that have expired."""
         for service in self._services.values():
             for _ in range(_LOOKS_AT_FLOWS if len(service.flows) else 0):
                 silent = service.flows.idle(now_s, self._shared.limits.flow_idle_s)
@@ -295,7 +298,7 @@ class Balancer:
                     silent.close()
 
     def _cut_idle(self, now_s: float, timeout_s: float) -> None:
-        """Cut the connections whose byte counts have not moved since the last look, one time-out ago."""
+        """Close connections whose byte counts have not changed since the previous check, one timeout ago."""
         self._idle_at_s = now_s + timeout_s
         seen, self._seen_bytes = self._seen_bytes, {}
         for connection in list(self._shared.connections):

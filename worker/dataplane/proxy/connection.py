@@ -1,4 +1,4 @@
-"""What every proxied connection does: find a backend, wait for one, count itself, and end once."""
+"""The base of all proxied connections: backend selection, waiting for a backend, counters and teardown."""
 
 from __future__ import annotations
 
@@ -20,27 +20,30 @@ OUT_OF_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS
 _HUP: Final = 0x10
 
 HandOver = Callable[[Socket, Arrival, tuple[Backend, ...], bool], bool]
-"""Is told a client, its service's backends, and whether there is room here; says whether a process took a copy."""
+"""Offers a client to other processes, and returns whether one took it.
+
+The arguments are the socket, its `Arrival`, the service's backends, and whether this process has capacity.
+"""
 
 
 @dataclass(slots=True)
 class Shared:
-    """What all connections of one balancer have in common.
+    """State shared by all connections of one load balancer.
 
     Attributes:
         connecting: connections whose backend has not accepted yet.
-        held: connections that wait for a backend.
-        lingering: HTTP clients that were told to go.
-        connections: all of them.
-        draining: the process is going to stop: HTTP answers say so.
-        closing: it accepts no more, and what is idle is closed.
-        patient: it waits for what is under way, and for nobody who is idle.
-        leaving: while draining, the connections whose end is waited for.
-        left: set when the last of them has ended.
-        flows: who sends datagrams, of all UDP ports.
-        parting: those of them whose backend is withdrawn, and may answer for a moment.
+        held: connections waiting for a backend.
+        lingering: HTTP clients that are expected to close.
+        connections: all connections.
+        draining: shutdown has started, so HTTP responses carry `Connection: close`.
+        closing: listeners are closed, and idle connections are being closed.
+        patient: shutdown is waiting for in-flight requests only, not for idle clients.
+        leaving: the connections that the current shutdown phase waits for.
+        left: set when `leaving` becomes empty.
+        flows: the UDP flows of all ports.
+        parting: flows whose backend is withdrawn but may still respond briefly.
         flowless: set while there are no flows.
-        hand_over: how other processes are offered the connections that are accepted here.
+        hand_over: offers accepted connections to other processes.
     """
 
     loop: asyncio.AbstractEventLoop
@@ -62,14 +65,14 @@ class Shared:
     hand_over: HandOver | None = None
 
     def let_go(self, connection: Connection) -> None:
-        """Wait for a connection no longer."""
+        """Stop waiting for a connection in the current shutdown phase."""
         self.leaving.discard(connection)
         if not self.leaving:
             self.left.set()
 
 
 class Dial:
-    """A socket on its way to a backend."""
+    """A non-blocking connect to a backend that is still in progress."""
 
     __slots__ = ("connection", "sock")
 
@@ -88,14 +91,14 @@ class Dial:
 
 
 class Connection:
-    """A client's connection. Subclasses say how bytes move once a backend is there.
+    """A proxied client connection. Subclasses implement the data transfer once a backend is connected.
 
     Attributes:
-        client: the client's end.
-        member: the backend this connection is attached to, while connecting and after.
-        preamble: what each backend is sent before the client's first byte.
-        upstream: the backend's end, once connected.
-        tried: backends that failed since the client's bytes were last delivered to none.
+        client: the client-side socket.
+        member: the backend that is connected or being connected to.
+        preamble: sent to each backend before the client's first byte.
+        upstream: the backend-side socket, once connected.
+        tried: the backends that have failed in the current round of connect attempts.
     """
 
     __slots__ = (
@@ -134,13 +137,13 @@ class Connection:
         return End(self.shared.reactor, sock, self)
 
     def begin(self) -> None:
-        """Take up work; called once, after construction."""
+        """Start handling the connection. Called once, after construction."""
         raise NotImplementedError
 
     # -- finding a backend
 
     def dial(self) -> None:
-        """Connect to the next backend; wait for one if none is left to try."""
+        """Connect to the next backend, or wait if none is left to try."""
         shared, pool = self.shared, self.pool
         while True:
             now_s = shared.clock.monotonic()
@@ -163,14 +166,14 @@ class Connection:
         shared.reactor.add(sock, self._dial)
 
     def on_connected(self, events: int) -> None:
-        """The backend accepted: begin to move bytes."""
+        """Start proxying now that the backend has accepted."""
         dial = self._dial
         assert dial is not None, "a connect was under way"
         self._dial = None
         self.shared.connecting.discard(self)
         self.tried = ()
         if self.was_held:
-            # Only now: a backend that refuses must not start the wait anew.
+            # Cleared only on success, so that a refusing backend does not restart the hold timeout.
             self.was_held = False
             self.shared.held.discard(self)
         upstream = self._make_end(dial.sock)
@@ -183,7 +186,7 @@ class Connection:
             upstream.on_events(events)
 
     def on_connect_failed(self) -> None:
-        """The backend refused or took too long: try the next one, no byte was sent yet."""
+        """Try the next backend after a refused or timed-out connect. This is safe because nothing was sent yet."""
         member = self.member
         assert member is not None, "a connect was under way"
         self._drop_dial()
@@ -203,7 +206,7 @@ class Connection:
         self._release()
 
     def _hold(self, now_s: float) -> None:
-        """Wait for a backend: a new one, or one of those that failed once it has rested."""
+        """Queue the connection until a new backend appears or a failed one can be retried."""
         held = self.shared.held
         if self not in held:
             if len(held) >= self.shared.limits.max_held:
@@ -216,9 +219,10 @@ class Connection:
         self.pool.waiting[self] = None
 
     def retry(self) -> None:
-        """Try again the backends that failed before, unless the client has left without a word.
+        """Retry the backends that failed, unless the client hung up without sending anything.
 
-        One that ends its stream behind its request waits for the answer. Of HTTP the request has been read already.
+        A client that half-closes after its request still expects a response. For HTTP, that request has already been
+        read.
         """
         if self.client.hung_up and not (self.client.received_bytes or self.client.has_input()):
             self.close()
@@ -227,7 +231,7 @@ class Connection:
         self.dial()
 
     def on_hold_expired(self) -> None:
-        """No backend came in time."""
+        """Give up because no backend became available in time."""
         self.pool.waiting.pop(self, None)
         self.shared.held.discard(self)
         self.pool.refused += 1
@@ -238,43 +242,43 @@ class Connection:
     # -- for subclasses
 
     def _start(self, upstream: End) -> None:
-        """Begin to move bytes between `client` and `upstream`."""
+        """Start transferring data between `client` and `upstream`."""
         raise NotImplementedError
 
     def _has_bytes(self) -> bool:
-        """Whether `_start` will send something."""
+        """Return whether `_start` will send data immediately."""
         raise NotImplementedError
 
     def on_no_backend(self) -> None:
-        """There is none, and no more waiting."""
+        """Fail the connection because no backend is available."""
         self.abort()
 
     def on_withdrawn(self) -> None:
-        """The backend is to get no new work: one not reached yet is given up, others go on until they end."""
+        """Handle the backend's withdrawal: move a pending connect elsewhere, but let an established one finish."""
         if self._dial is not None:
             self._drop_dial()
             self.dial()
 
     def can_be_told(self) -> bool:
-        """Whether the client can be told, with an answer, that the process is going to stop."""
+        """Return whether a response can tell the client to disconnect (HTTP `Connection: close`)."""
         return False
 
     def is_busy(self) -> bool:
-        """Whether something may be under way; plain bytes do not tell."""
+        """Return whether work may be in flight. Always true for plain TCP, where this cannot be known."""
         return True
 
     def on_closing(self) -> None:
-        """The process is stopping; a plain connection may go on until it ends or is cut."""
+        """Handle the last shutdown phase. A plain TCP connection continues until it ends or is aborted."""
 
-    # -- counting and ending
+    # -- counters and teardown
 
     def total_bytes(self) -> int:
-        """Return a number that changes whenever bytes move; only good for comparing with an earlier one."""
+        """Return a value that changes whenever data is transferred. Use it only to detect activity."""
         upstream = self.upstream
         return 2 * self.client.received_bytes + (upstream.received_bytes if upstream is not None else 0)
 
     def awaits_answer(self) -> bool:
-        """Whether the client is silent because it is the backend's turn; plain bytes do not tell."""
+        """Return whether the client is waiting for a response. Always false for plain TCP, where this is unknown."""
         return False
 
     def traffic(self) -> tuple[int, int]:
@@ -294,7 +298,7 @@ class Connection:
             self.pool.bytes_out += bytes_out
 
     def drop_upstream(self, *, reset: bool = False) -> None:
-        """Close the backend's end and leave the client without one."""
+        """Close the backend connection, but keep the client connected."""
         if self._dial is not None:
             self._drop_dial()
         upstream = self.upstream
@@ -307,7 +311,7 @@ class Connection:
             self.client.blocked = True
 
     def close(self, *, reset: bool = False) -> None:
-        """End the connection on both sides; once is enough."""
+        """Close both sides of the connection. Idempotent."""
         if self.closed:
             return
         self.closed = True
@@ -328,14 +332,14 @@ class Connection:
         self.close()
 
     def abort(self) -> None:
-        """End the connection so that both sides see that it was cut."""
+        """Close the connection with a TCP reset to both sides."""
         self.close(reset=True)
 
     def crash(self) -> None:
         self.pool.failed += 1
         self.abort()
 
-    # -- events of the ends
+    # -- `End` callbacks
 
     def on_broken(self, end: End) -> None:
         if not self.closed:

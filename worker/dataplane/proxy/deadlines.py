@@ -1,4 +1,4 @@
-"""Things that wait for the same length of time: the order of arrival is the order of the deadlines."""
+"""A timeout queue for items that share one delay, so that insertion order is also expiry order."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ class Deadlines(Generic[T]):
         return iter(tuple(self._due_s))
 
     def add(self, item: T, now_s: float) -> None:
-        """Start the wait of `item`, which must not be waiting here already."""
+        """Start the timeout for `item`, which must not be in the queue already."""
         assert item not in self._due_s, "an item waits once"
         self._due_s[item] = now_s + self.delay_s
 
     def discard(self, item: T) -> None:
-        """End the wait of `item`, if it waits."""
+        """Cancel the timeout for `item`, if any."""
         self._due_s.pop(item, None)
 
     def expired(self, now_s: float) -> list[T]:
-        """Take out and return, oldest first, the items whose time is up at monotonic `now_s`."""
+        """Remove and return the items that have expired at monotonic time `now_s`, oldest first."""
         taken: list[T] = []
         for item, due_s in self._due_s.items():
             if due_s > now_s:

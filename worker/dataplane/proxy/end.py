@@ -1,4 +1,4 @@
-"""One socket of a proxied connection: moves what it receives to its peer, no faster than that takes it."""
+"""One side of a proxied connection: a socket that copies received data to its peer, with backpressure."""
 
 from __future__ import annotations
 
@@ -13,42 +13,42 @@ from swarmpy.worker.dataplane.proxy.reactor import BROKEN, HUNG_UP, READABLE, WR
 
 ORDINARY: Final = READABLE | WRITABLE
 _MORE: Final = int(socket.MSG_MORE)
-"""Has the kernel hold the last bytes back, so that they and the end of the stream are one packet."""
+"""Makes the kernel hold back the last bytes, so that they share a packet with the FIN."""
 _NONE: Final = struct.pack("i", 0)
 _FAILED: Final = -1
 _ROUNDS: Final = 8
-"""Full buffers moved in one turn before other sockets get theirs."""
+"""Full buffers to copy before yielding to other sockets."""
 RESET: Final = struct.pack("ii", 1, 0)
 
 
 class Owner(Protocol):
-    """The connection that an end belongs to: told of the rare events."""
+    """The connection that owns an `End`. It gets callbacks for everything except ordinary data."""
 
     def on_end_of_stream(self, end: End) -> None:
-        """`end` will receive no more."""
+        """Handle EOF on `end`."""
 
     def on_flushed(self, end: End) -> None:
-        """Nothing is pending to `end` any more."""
+        """Handle the send buffer of `end` becoming empty."""
 
     def on_broken(self, end: End) -> None:
-        """The socket of `end` failed."""
+        """Handle a socket error on `end`."""
 
     def crash(self) -> None:
-        """Give the connection up."""
+        """Abort the connection after an unexpected exception."""
 
 
 class End:
-    """A connected, non-blocking stream socket.
+    """A connected, non-blocking stream socket: one side of a proxied connection.
 
     Attributes:
-        peer: the other end; unset until there is one. An end without a peer must be `blocked`.
-        blocked: nothing is read: there is no peer yet, it is slow, or the stream has ended.
-        readable: an edge arrived while blocked, so there may be something to read.
-        failed: a write failed, so the stream cannot end in order any more.
-        hung_up: the end of the stream is in sight, so reading goes on until it is met.
-        at_eof: the end of the stream was met.
-        pending: bytes to this socket that it did not take yet.
-        received_bytes: read from this socket so far.
+        peer: the other side; unset until there is one. An end without a peer must be `blocked`.
+        blocked: reading is paused, because the peer is missing or slow, or the stream has ended.
+        readable: an epoll edge arrived while blocked, so there may be data to read.
+        failed: a write failed, so the stream can no longer end cleanly.
+        hung_up: the remote side has closed, so reading continues until EOF.
+        at_eof: EOF was reached.
+        pending: outgoing bytes that the socket has not accepted yet.
+        received_bytes: total bytes read from this socket.
     """
 
     __slots__ = (
@@ -96,7 +96,7 @@ class End:
         if events != ORDINARY or self.blocked or self.pending or self.hung_up:
             self.on_any_events(events)
             return
-        # What nearly every event is: `_move`, without a call for it (DESIGN.md has the gain).
+        # Fast path for nearly all events: `_move`, inlined. DESIGN.md has the measurements.
         try:
             size = self._recv_into(self._buffer)
         except OSError as error:
@@ -114,7 +114,7 @@ class End:
             self.pump()
 
     def on_any_events(self, events: int) -> None:
-        """Act on `events` whatever they are, and whatever state this end is in."""
+        """Handle any epoll events in any state. This is the slow path of `on_events`."""
         if events & (HUNG_UP | BROKEN):
             self.hung_up = True
             self._ends_in_order = not (events & BROKEN or self.failed)
@@ -131,7 +131,7 @@ class End:
         self.owner.crash()
 
     def pump(self) -> None:
-        """Move what has arrived to the peer, until there is no more, the peer is full, or others wait."""
+        """Copy received data to the peer until none is left, the peer is full, or it is time to yield."""
         if self.blocked:
             return
         for _ in range(_ROUNDS):
@@ -140,7 +140,7 @@ class End:
         self._reactor.again(self)
 
     def _move(self) -> bool:
-        """Move one buffer to the peer; return whether there may be more to read now."""
+        """Copy one buffer to the peer. Return whether there may be more to read now."""
         size = self.receive()
         if not size:
             return False
@@ -151,7 +151,7 @@ class End:
         return self._settle(sent, size)
 
     def receive(self) -> int:
-        """Read into the shared buffer; return the number of bytes, 0 if there are none now or never again."""
+        """Read into the shared buffer. Return the byte count, or 0 on EOF, error or no data."""
         try:
             size = self._recv_into(self._buffer)
         except OSError as error:
@@ -163,9 +163,9 @@ class End:
         return size
 
     def _settle(self, sent: int, size: int) -> bool:
-        """Keep what the peer did not take of `size` bytes; return whether there may be more to read now."""
+        """Buffer the unsent part of `size` bytes. Return whether there may be more to read now."""
         if sent == size:
-            # A short read emptied the socket: the next byte or the end brings a new edge.
+            # A short read drained the socket, so new data or EOF will trigger a new epoll edge.
             return size == self._buffer_bytes or self.hung_up
         if sent != _FAILED:
             self.peer.pending = bytes(self._view[sent:size])
@@ -177,14 +177,14 @@ class End:
             self.fail_reading()
 
     def _on_nothing_sent(self, error: OSError) -> int:
-        """Return 0 if the socket is only full; else give it up and return `_FAILED`."""
+        """Handle a send error: return 0 if the socket is merely full, otherwise fail it and return `_FAILED`."""
         if isinstance(error, BlockingIOError):
             return 0
         self.fail_writing()
         return _FAILED
 
     def end_reading(self) -> None:
-        """The stream has ended: in order, unless the socket had failed before."""
+        """Handle EOF, which counts as a clean close unless a write failed earlier."""
         self.at_eof = self.blocked = True
         if self.failed:
             self.owner.on_broken(self)
@@ -192,14 +192,14 @@ class End:
             self.owner.on_end_of_stream(self)
 
     def fail_reading(self) -> None:
-        """The stream has ended in a failure."""
+        """Handle a read error."""
         self.at_eof = self.blocked = True
         self.owner.on_broken(self)
 
     def fail_writing(self) -> None:
-        """The socket takes no more: deliver what it said before (an early answer), then call it broken.
+        """Handle a write error: forward any data already received (an early response), then report the failure.
 
-        The failure is told to one system call only; the reads after it see what looks like an orderly end.
+        The kernel reports the error to only one system call. Later reads see what looks like a clean EOF.
         """
         self.failed = self.hung_up = True
         self._ends_in_order = False
@@ -212,10 +212,10 @@ class End:
             self.pump()
 
     def write(self, data: memoryview | bytes, *, is_last: bool = False) -> bool:
-        """Send `data`, keep what the socket does not take; return False if some is pending or it failed.
+        """Send `data` and buffer the remainder. Return False if data is left pending or the write failed.
 
         Args:
-            is_last: writing is shut down next, and both go in one packet.
+            is_last: a write shutdown follows, so send the data and the FIN in one packet.
         """
         if self.pending:
             self.pending += bytes(data)
@@ -231,7 +231,7 @@ class End:
         return False
 
     def flush(self) -> None:
-        """Send what is pending; once it is gone, let the peer read again."""
+        """Send pending data, and notify the owner once all of it is sent, so that the peer can read again."""
         try:
             sent = self._send(self.pending)
         except BlockingIOError:
@@ -245,15 +245,15 @@ class End:
         self.owner.on_flushed(self)
 
     def waits_for_peer(self) -> bool:
-        """Whether reading goes on once a slow peer has taken what is pending to it."""
+        """Return whether reading is paused only until a slow peer drains its send buffer."""
         return not self.at_eof and hasattr(self, "peer") and bool(self.peer.pending)
 
     def has_input(self) -> bool:
-        """Say whether bytes wait to be read. Not by a peek: that would take the word of a reset away."""
+        """Return whether there is unread data. Uses FIONREAD, because a peek would consume a pending reset error."""
         return fcntl.ioctl(self.sock.fileno(), termios.FIONREAD, _NONE) != _NONE
 
     def unblock(self) -> None:
-        """Read again, at once if something arrived meanwhile."""
+        """Resume reading, immediately if data arrived in the meantime."""
         if self.at_eof or not self.blocked:
             return
         self.blocked = False
@@ -262,16 +262,16 @@ class End:
             self.pump()
 
     def shut_down_writing(self) -> None:
-        """Tell the other side that no more comes; its own direction goes on."""
+        """Half-close the socket (send FIN). Reading continues."""
         try:
             self.sock.shutdown(socket.SHUT_WR)
         except OSError:
-            return  # the other side is gone already: its own events say so
+            return  # already disconnected; the socket's events will report that
 
     def close(self, *, reset: bool = False) -> None:
-        """Close the socket; with `reset` the other side sees a failure instead of an orderly end."""
+        """Close the socket. With `reset`, send RST instead of FIN."""
         if reset:
-            with contextlib.suppress(OSError):  # not connected any more, so there is nobody to tell
+            with contextlib.suppress(OSError):  # already disconnected, so no reset is needed
                 self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
         self.blocked = self.at_eof = True
         self.pending = b""

@@ -1,4 +1,4 @@
-"""A client connection whose HTTP/1.1 messages are followed, so that it can change backends between requests."""
+"""An HTTP/1.1-aware proxied connection, which can switch backends between requests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _UNAVAILABLE: Final = error_response(
 
 
 class HttpEnd(End):
-    """An end whose bytes pass through its connection's tracker until that has become opaque."""
+    """An `End` that passes its data through the connection's HTTP tracker, until the connection becomes a tunnel."""
 
     __slots__ = ("_connection",)
 
@@ -59,17 +59,18 @@ class HttpEnd(End):
 
 
 class HttpConnection(TcpConnection):
-    """Attached to a backend from a request's first byte on, until the backend closes or is withdrawn.
+    """A proxied HTTP connection. It picks a backend on the first request, and keeps it until that closes or is
+    withdrawn.
 
-    Without a request in flight the client does not notice that its backend went: its next request goes to the
-    next one. Once the exchange is opaque (upgrade, CONNECT, HTTP/2) it is a TCP connection like any other.
+    If the backend goes away between requests, the client does not notice: its next request goes to another one. After
+    an upgrade, CONNECT or HTTP/2 preface it behaves like a plain TCP connection.
 
     Attributes:
-        announced: an answer said `Connection: close`, so no request comes after those seen.
-        exchange: what was asked and answered so far.
-        replay: the unanswered request, as long as it may have to be sent to another backend.
-        reused: the backend connection has answered before, so it may turn out to be closed already.
-        finishing: the client gets what is pending and no more; what it sends is ignored.
+        announced: a response carried `Connection: close`, so no further requests are expected.
+        exchange: tracks the requests and responses so far.
+        replay: the unanswered request, kept while it may need a retry on another backend.
+        reused: the backend connection has served a response before, so it may be stale.
+        finishing: pending data is being flushed to the client, and its input is ignored.
     """
 
     __slots__ = ("announced", "exchange", "finishing", "replay", "reused")
@@ -89,10 +90,10 @@ class HttpConnection(TcpConnection):
         self.client.unblock()
 
     def is_tunnel(self) -> bool:
-        """Whether both ends are to be treated as bytes."""
+        """Return whether data is passed through without HTTP tracking."""
         return self.exchange.opaque and self.upstream is not None
 
-    # -- bytes, which are valid during the call only
+    # -- data callbacks; `data` is valid only during the call
 
     def on_request(self, data: memoryview) -> None:
         if self.finishing:
@@ -103,7 +104,7 @@ class HttpConnection(TcpConnection):
             self.shared.lingering.discard(self)
         exchange.request(data)
         if upstream is None:
-            if not exchange.idle:  # else only line ends between requests
+            if not exchange.idle:  # otherwise these were just blank lines between requests
                 self.replay = bytes(data)
                 self.client.blocked = True
                 self.dial()
@@ -127,12 +128,12 @@ class HttpConnection(TcpConnection):
 
     def on_response(self, upstream: End, data: memoryview) -> None:
         if self.exchange.idle:
-            # Nobody asked: a farewell such as 408 to a connection it found too long idle.
+            # An unsolicited response, such as a 408 before the backend closes an idle connection.
             self._detach()
             return
         exchange = self.exchange
         answered = exchange.answered
-        # Not while more are to come: the client would take those behind it for unanswered.
+        # Announce the close only on the last outstanding response, or the client would give up on later ones.
         last_begins = not exchange.answering and exchange.begun == answered + 1
         exchange.response(data)
         self.replay = b""
@@ -154,7 +155,10 @@ class HttpConnection(TcpConnection):
         return marked
 
     def _on_answered(self, count: int, is_done: bool, is_last: bool) -> None:
-        """Count answers that have ended; `is_done`: nothing else is asked; `is_last`: and no request is to follow."""
+        """Account for `count` completed responses.
+
+        `is_done` means that no request is outstanding, and `is_last` that the connection should also close.
+        """
         member = self.member
         assert member is not None, "only an attached backend answers"
         self.pool.requests += count
@@ -168,27 +172,27 @@ class HttpConnection(TcpConnection):
         if member.withdrawn:
             self._detach()
         if self.shared.patient:
-            self.shared.let_go(self)  # its next request is another one, and is told
+            self.shared.let_go(self)  # no longer in flight; its next response announces the close
 
     def awaits_answer(self) -> bool:
         return self.exchange.complete > self.exchange.answered and not self.is_tunnel()
 
-    # -- parting
+    # -- closing
 
     def _detach(self) -> None:
-        """Leave the backend between two requests; the client does not notice."""
+        """Disconnect from the backend between requests, without affecting the client."""
         self.drop_upstream()
         self.client.unblock()
 
     def _finish(self) -> None:
-        """Let the client have what is pending, then close."""
+        """Flush pending data to the client, then close."""
         self.drop_upstream()
         self.finishing = True
         if not self.client.pending:
             self._part()
 
     def _part(self) -> None:
-        """Close in an order that lets the client read the answer: our end, then its end, then the socket."""
+        """Do a lingering close, so that the client can read the response: send FIN, wait for its FIN, then close."""
         if self.client.at_eof:
             self.close()
             return
@@ -217,7 +221,7 @@ class HttpConnection(TcpConnection):
         return self.is_tunnel() or not self.exchange.idle
 
     def on_closing(self) -> None:
-        """Close between two requests; one that has arrived is answered, and a client that has just come waited for."""
+        """Close the connection if it is between requests. Serve a pending request, and let a new client send one."""
         if self.finishing or not self.exchange.idle or self.client.has_input():
             return
         if self.exchange.begun:
@@ -231,7 +235,7 @@ class HttpConnection(TcpConnection):
             super().close(reset=reset)
             self.exchange.end()
 
-    # -- events of the ends
+    # -- `End` callbacks
 
     def on_end_of_stream(self, end: End) -> None:
         exchange = self.exchange
@@ -244,7 +248,7 @@ class HttpConnection(TcpConnection):
         elif exchange.idle:
             self._finish()
         elif exchange.begun != exchange.complete:
-            self.abort()  # half a request: it will never be answered
+            self.abort()  # an incomplete request will never be answered
 
     def on_broken(self, end: End) -> None:
         if self.closed:
@@ -260,7 +264,7 @@ class HttpConnection(TcpConnection):
             self._on_upstream_gone(broken=True)
         elif not end.waits_for_peer():
             end.hung_up = True
-            end.pump()  # what it said before it broke counts; this is called again at its end
+            end.pump()  # forward what it sent before failing; this method runs again at EOF
 
     def on_flushed(self, end: End) -> None:
         if self.is_tunnel():
@@ -277,11 +281,11 @@ class HttpConnection(TcpConnection):
         if exchange.idle:
             self._detach()
         elif self.reused and self.replay and self._may_replay():
-            # It had closed the idle connection before the request arrived, so no work was lost.
+            # The backend closed the idle connection before the request arrived, so a retry is safe.
             self.drop_upstream()
             self.dial()
         elif exchange.answered == exchange.begun:
-            self._finish()  # answered before the request was read to its end
+            self._finish()  # the response came before the whole request was read
         elif not exchange.answering:
             self.pool.failed += 1
             self._answer_and_finish(_BAD_GATEWAY)
@@ -289,7 +293,7 @@ class HttpConnection(TcpConnection):
             self.pool.failed += 1
             self.abort()
         else:
-            self._finish()  # the end of the stream is the end of the answer
+            self._finish()  # the response body is delimited by EOF
 
     def _may_replay(self) -> bool:
         exchange = self.exchange

@@ -1,8 +1,10 @@
-"""Where HTTP/1.1 requests and responses begin and end, from the bytes of both directions. No input or output.
+"""Tracking of HTTP/1.1 message boundaries in both directions of a connection. Sans-IO.
 
-Bytes are followed, never changed: a mistake here could delay a drain, not corrupt a message. What cannot be followed is
-a tunnel from there on, and for client and backend to agree on. httptools (llhttp) parses; what it cannot be told (a
-response to HEAD has no body, a request to upgrade may have one, methods are an open set) is done by hand.
+The tracker observes bytes and never modifies them, so a bug here can delay a drain but not corrupt a message. If it
+cannot parse the stream, the connection becomes a tunnel and is left to client and backend.
+
+httptools (llhttp) does the parsing. Three cases that it cannot be configured for are handled here: responses to HEAD
+have no body, upgrade requests may have one, and any method name is allowed.
 """
 
 from __future__ import annotations
@@ -22,19 +24,19 @@ _LARGEST_HEAD_BYTES: Final = 256 * 1024
 _SWITCHING: Final = 101
 _REQUEST_LINE: Final = re.compile(rb"(?:\r?\n)*([!#$%&'*+.^_`|~\w-]+)(?= [^ \r\n]+ HTTP/1\.[01]\r?\n)", re.ASCII)
 _UPGRADE: Final = re.compile(rb"\nUpgrade(?=:)", re.IGNORECASE)
-# What every other proxy takes, too: a mere LF at the end of a line, a length beside chunks.
+# Accept what other proxies accept, such as bare LF line endings, or Content-Length with chunked encoding.
 _LENIENT: Final = {
     "lenient_headers": True,
     "lenient_chunked_length": True,
     "lenient_transfer_encoding": True,
     "lenient_optional_cr_before_lf": True,
-    "lenient_optional_lf_after_cr": True,  # this, too, for the first line of a request
+    "lenient_optional_lf_after_cr": True,  # also needed for the request line
     "lenient_spaces_after_chunk_size": True,
 }
 
 
 def error_response(status: str, sentence: str, *headers: str) -> bytes:
-    """Return a complete response in plain text that ends the connection."""
+    """Return a complete plain-text HTTP response with `Connection: close`."""
     body = f"{sentence}\n".encode()
     lines = (
         f"HTTP/1.1 {status}",
@@ -47,9 +49,9 @@ def error_response(status: str, sentence: str, *headers: str) -> bytes:
 
 
 def announce_close(data: bytes) -> bytes:
-    """Return `data`, which begins with a response, with `Connection: close` as its first header field.
+    """Insert `Connection: close` as the first header of the response that `data` starts with.
 
-    A 1xx response and a status line that is not complete are returned as they are.
+    Return `data` unchanged for a 1xx response or an incomplete status line.
     """
     status = _STATUS.match(data)
     line_end = data.find(b"\n") + 1
@@ -63,19 +65,18 @@ class _Parser(Protocol):
 
 
 class Exchange:
-    """The messages of one client connection, whichever backends they go to.
+    """Tracks the HTTP requests and responses of one client connection, across all its backends.
 
-    Feed `request` and `response` with the bytes in the order in which they were received.
+    Call `request` and `response` with the data in the order it was received.
 
     Attributes:
-        begun: requests whose first byte was seen.
-        complete: requests seen to their end.
-        answered: responses seen to their end (1xx are not counted).
-        answering: a byte of the first unanswered request's response was seen.
-        keep_alive: whether the last answered request and its response let the connection go on.
-        opaque: messages can be followed no more (upgrade, CONNECT, HTTP/2, whatever is not understood): treat both
-            directions as bytes.
-        replayable: the newest request is idempotent and has no body so far.
+        begun: the number of requests started.
+        complete: the number of requests fully received.
+        answered: the number of responses fully received, excluding 1xx.
+        answering: the response to the oldest unanswered request has started.
+        keep_alive: whether the last request and response allow reusing the connection.
+        opaque: tracking has stopped (upgrade, CONNECT, HTTP/2 or a parse error), so treat the data as raw bytes.
+        replayable: the latest request is idempotent and has no body so far.
     """
 
     __slots__ = (
@@ -108,7 +109,7 @@ class Exchange:
         self._final = False
         self._methods: deque[bytes] = deque()
         self._head_buffer = b""
-        self._head = b""  # what has come of a request whose header is not complete
+        self._head = b""  # the request so far, while its headers are incomplete
         self._requests = _RequestEvents(self)
         self._request_parser: _Parser = self._requests.new_parser()
         self._responses = _ResponseEvents(self)
@@ -121,11 +122,11 @@ class Exchange:
 
     @property
     def unanswered(self) -> int:
-        """Requests whose responses have not ended."""
+        """The number of requests without a complete response."""
         return self.begun - self.answered
 
     def request(self, data: bytes | memoryview) -> None:
-        """Follow bytes from the client."""
+        """Track data received from the client."""
         if self.opaque or self._final:
             return
         if not self.begun and bytes(data[: len(_H2_PREFACE)]) == _H2_PREFACE:
@@ -136,7 +137,7 @@ class Exchange:
             self._request_parser.feed_data(data)
         except httptools.HttpParserUpgrade as upgrade:
             if self._methods[-1] == b"CONNECT":
-                self._request_parser = self._requests.new_parser()  # it may be refused
+                self._request_parser = self._requests.new_parser()  # the backend may refuse the CONNECT
                 self.opaque = upgrade.args[0] < len(data)
                 return
             self.begun -= 1
@@ -155,10 +156,10 @@ class Exchange:
         if self._head or (may_begin and self.begun == begun):
             self._read_again(self._head + bytes(data))
         else:
-            self.opaque = True  # nobody has kept where the request begins
+            self.opaque = True  # cannot re-parse: the start of the request was not buffered
 
     def _keep_head(self, data: bytes | memoryview, *, begins: bool) -> None:
-        """Keep what has come of a request until its header is complete: it may have to be read again."""
+        """Buffer a request until its headers are complete, in case it must be re-parsed."""
         is_whole = self.begun == self.answered + len(self._methods)
         if is_whole or len(self._head) + len(data) > _LARGEST_HEAD_BYTES:
             self._head = b""
@@ -166,10 +167,10 @@ class Exchange:
             self._head += bytes(data)
 
     def _read_again(self, data: bytes) -> None:
-        """Follow a request whose method the parser does not know, or which asks for an upgrade, in words that it knows.
+        """Re-parse a request that has an unknown method or an Upgrade header, in a form that llhttp accepts.
 
-        The server may pass over the upgrade, so what is behind the header is the body: another protocol begins with
-        the answer.
+        The server may ignore the upgrade, so data after the headers is treated as the body. The protocol switches only
+        with the response.
         """
         line = _REQUEST_LINE.match(data)
         if line is None:
@@ -187,7 +188,7 @@ class Exchange:
             self.opaque = True
 
     def response(self, data: bytes | memoryview) -> None:
-        """Follow bytes from a backend; at least one request must be unanswered."""
+        """Track data received from a backend. At least one request must be unanswered."""
         while not self.opaque and len(data):
             self.answering = True
             if self._methods and self._methods[0] == b"HEAD":
@@ -200,12 +201,12 @@ class Exchange:
             return
 
     def end(self) -> None:
-        """Let go of the parsers, which refer back to this object."""
+        """Release the parsers to break their reference cycles with this object."""
         del self._requests.parser, self._responses.parser
         del self._requests, self._responses, self._request_parser, self._response_parser
 
     def _bodiless_response(self, data: bytes | memoryview) -> bytes:
-        """Take the header of a response to HEAD; return what lies behind it."""
+        """Consume the headers of a response to HEAD, and return the remaining bytes."""
         held = self._head_buffer + bytes(data)
         end = _HEAD_END.search(held)
         if end is None:
@@ -236,7 +237,7 @@ class Exchange:
 
 
 class _RequestEvents:
-    """What httptools calls while it parses requests."""
+    """httptools callbacks for the request parser."""
 
     __slots__ = ("_exchange", "parser")
     __deletable__ = ("parser",)
@@ -257,7 +258,7 @@ class _RequestEvents:
         exchange._methods.append(method)
         exchange.replayable = method in _REPLAYABLE
         if method == b"HEAD" and len(exchange._methods) > 1:
-            # llhttp cannot be told between two pipelined responses that the second one has no body.
+            # There is no way to tell llhttp that a later pipelined response has no body.
             exchange.opaque = True
 
     def on_body(self, _body: bytes) -> None:
@@ -270,7 +271,7 @@ class _RequestEvents:
 
 
 class _ResponseEvents:
-    """What httptools calls while it parses responses."""
+    """httptools callbacks for the response parser."""
 
     __slots__ = ("_exchange", "parser")
     __deletable__ = ("parser",)

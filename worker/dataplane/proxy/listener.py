@@ -1,4 +1,4 @@
-"""Accepts connections on one socket."""
+"""The load balancer's TCP accept loop."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Listener:
         return self.port.app_protocol is AppProtocol.HTTP
 
     def on_events(self, events: int) -> None:
-        """Accept what is queued, a bounded number at a time."""
+        """Accept up to `_BATCH` queued connections."""
         accept, family = self._sock._accept, self._family  # type: ignore[attr-defined]  # what `accept` itself calls
         for _ in range(_BATCH):
             try:
@@ -63,7 +63,7 @@ class Listener:
             self._take(Socket(family, _STREAM, 0, descriptor), peer)
 
     def update(self, service: ServiceEndpoint) -> None:
-        """Take over what changed about this port; connections already accepted stay as they are."""
+        """Update this port's settings from `service`. Existing connections are unaffected."""
         for port in service.ports:
             same = (port.target, port.published, port.transport) == (
                 self.port.target,
@@ -74,7 +74,7 @@ class Listener:
                 self.port = port
 
     def crash(self) -> None:
-        """The failed connection was cut by its own; accepting goes on."""
+        """Do nothing: a failure in one connection must not stop the listener."""
 
     def _take(self, sock: Socket, peer: Endpoint) -> None:
         shared, pool, version = self._shared, self.pool, self.port.proxy_protocol
@@ -83,11 +83,11 @@ class Listener:
             admit(shared, pool, sock, self.is_http, first)
 
     def _asked(self, sock: Socket) -> Endpoint:
-        """Return where the client connected: the kernel may have led it to the socket from there."""
+        """Return the address that the client connected to. With DNAT it may differ from the socket's own."""
         return sock.getsockname() if self._is_everywhere else (self.key.address, self.key.port)
 
     def _pause(self) -> None:
-        """Leave connections in the queue for a moment: there are no descriptors for more."""
+        """Pause accepting briefly after running out of file descriptors. Clients wait in the backlog."""
         log.warning(
             "no file descriptor is left to accept a connection with; raise the limit of open files (LimitNOFILE)",
             address=self.key.address,
@@ -101,7 +101,7 @@ class Listener:
             self._shared.reactor.add_listener(self._sock, self)
 
     def close(self) -> None:
-        """Stop accepting; what was accepted goes on."""
+        """Stop accepting. Established connections continue."""
         self._closed = True
         self._shared.reactor.remove(self._sock)
         self._shared.reactor.close(self._sock)

@@ -1,4 +1,4 @@
-"""The backends of one target port of a service, the connections to them, and those that wait for one."""
+"""Backend pools: the backends of one service port, their connections, and the clients waiting for a backend."""
 
 from __future__ import annotations
 
@@ -21,40 +21,40 @@ _CONGESTION: Final = Path("/proc/sys/net/ipv4/tcp_congestion_control")
 
 
 class Attached(Holder, Protocol):
-    """What leads to a backend, as its pool sees it."""
+    """The pool's interface to a TCP connection or UDP flow that uses a backend."""
 
     def on_withdrawn(self) -> None:
-        """The backend this is attached to takes no new work."""
+        """Handle the withdrawal of the attached backend, which must get no new work."""
 
     def traffic(self) -> tuple[int, int]:
-        """Return the bytes (in, out) since it was attached to its present backend."""
+        """Return the bytes (in, out) transferred since attaching to the current backend."""
 
 
 class Passing(Attached, Hashable, Protocol):
-    """A client of which nobody knows when it has come to its end."""
+    """The pool's interface to a UDP flow, which has no explicit end."""
 
     def close(self) -> None:
-        """Forget it."""
+        """Close the flow."""
 
 
 class Client(Attached, Protocol):
-    """A client connection as its pool sees it."""
+    """The pool's interface to a TCP client connection."""
 
     def dial(self) -> None:
-        """Try to reach a backend, now that there may be one."""
+        """Try to connect, now that a backend may be available."""
 
     def retry(self) -> None:
-        """Try every backend again, now that those that failed have rested."""
+        """Retry all backends, including those that failed earlier."""
 
     def on_hold_expired(self) -> None:
-        """No backend came in time."""
+        """Give up because no backend became available in time."""
 
     def on_reclaimed(self) -> None:
-        """This connection has been idle, and another client of the service needs its place."""
+        """Close this idle connection to admit another client of the service."""
 
 
 def set_keepalive(sock: Socket) -> None:
-    """Let the kernel find out within two minutes that the other machine is gone; idle connections are kept."""
+    """Enable TCP keepalive, so that a dead peer is detected within two minutes. Idle connections stay open."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 60)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10)
@@ -63,7 +63,7 @@ def set_keepalive(sock: Socket) -> None:
 
 @functools.cache
 def system_paces() -> bool:
-    """Whether the system's congestion control is one that sets a timer for each packet."""
+    """Return whether the default congestion control is BBR, whose pacing sets a timer per packet."""
     try:
         return _CONGESTION.read_text().startswith("bbr")
     except OSError:
@@ -71,16 +71,16 @@ def system_paces() -> bool:
 
 
 def set_no_pacing(sock: Socket) -> None:
-    """Spare a loopback connection the work of pacing: no link there is ever congested."""
+    """Switch a loopback socket from BBR to Reno. Loopback is never congested, so pacing only wastes CPU."""
     if system_paces():
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
         except OSError:
-            return  # a kernel or container without it; the default does as well
+            return  # Reno is unavailable in this kernel or container; the default works too
 
 
 class Member:
-    """One backend at one target port, and what went to it."""
+    """One backend of a pool, with its connections and counters."""
 
     __slots__ = (
         "address",
@@ -98,9 +98,10 @@ class Member:
     )
 
     def __init__(self, task_id: str, address: tuple[str, int], source: str = "") -> None:
-        """
+        """Create a pool member.
+
         Args:
-            source: this node's data address, by which other nodes know it; empty to have the system choose.
+            source: the address to connect from, which is this node's data address; empty lets the kernel choose.
         """
         self.task_id = task_id
         self.address = address
@@ -116,10 +117,10 @@ class Member:
         self.bytes_out = 0
 
     def open_socket(self, *, has_bytes: bool) -> tuple[Socket | None, int]:
-        """Begin to connect; return the socket, or None and the error number.
+        """Start a non-blocking connect. Return `(socket, 0)`, or `(None, errno)` on failure.
 
         Args:
-            has_bytes: something is sent as soon as it is connected: the handshake's last packet goes with that.
+            has_bytes: data will be sent right after connecting, so the handshake's final ACK can ride on it.
         """
         try:
             sock = Socket(self.family, _STREAM)
@@ -141,7 +142,7 @@ class Member:
         return None, code
 
     def open_datagram_socket(self) -> socket.socket:
-        """Return a socket between a client and the backend alone; OSError if there is none."""
+        """Return a UDP socket connected to the backend, for one client's flow. Raises OSError on failure."""
         sock = socket.socket(self.family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         if self.source:
             self._bind(sock)
@@ -153,19 +154,19 @@ class Member:
         return sock
 
     def _bind(self, sock: Socket) -> None:
-        """Connect with the data address, also where the way to the backend would have another one."""
+        """Bind to the data address, even if the route to the backend would pick another source address."""
         try:
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
             sock.bind((self.source, 0))
         except OSError:
-            return  # it has left this machine, or is of the other family
+            return  # the address is no longer local, or has the wrong family
 
 
 class BusySet:
-    """The withdrawn tasks that still have connections, over all services.
+    """The withdrawn tasks, across all services, that still have connections.
 
     Args:
-        on_changed: called, within the event that caused it, when a task enters or leaves.
+        on_changed: called synchronously when a task enters or leaves the set.
     """
 
     __slots__ = ("_counts", "_on_changed")
@@ -175,25 +176,24 @@ class BusySet:
         self._on_changed = on_changed
 
     def add(self, task_id: str) -> None:
-        """Count one more withdrawn port of the task as having connections."""
+        """Record that one more port of a withdrawn task still has connections."""
         self._counts[task_id] = self._counts.get(task_id, 0) + 1
         if self._counts[task_id] == 1:
             self._on_changed()
 
     def remove(self, task_id: str) -> None:
-        """Count one fewer."""
+        """Record that one port of a withdrawn task no longer counts as busy."""
         self._counts[task_id] -= 1
         if not self._counts[task_id]:
             del self._counts[task_id]
             self._on_changed()
 
     def task_ids(self) -> frozenset[str]:
-        """Return the tasks counted now."""
         return frozenset(self._counts)
 
 
 class Service:
-    """What a service's target ports share: the list of backends, the client connections, and who sends datagrams."""
+    """State shared by all target ports of a service: backends, TCP connections and UDP flows."""
 
     __slots__ = ("backends", "clients", "flows", "pools", "service_id", "source")
 
@@ -207,12 +207,12 @@ class Service:
 
 
 class Pool:
-    """One target port of a service, shared by every listener of it.
+    """The backend pool for one target port of a service, shared by all listeners of that port.
 
     Attributes:
-        members: the ready backends, by task id.
-        leaving: withdrawn backends that still have connections here.
-        waiting: clients without a backend, in the order in which they came.
+        members: the ready backends, by task ID.
+        leaving: withdrawn backends that still have connections.
+        waiting: clients waiting for a backend, in arrival order.
     """
 
     __slots__ = (
@@ -255,7 +255,7 @@ class Pool:
         self.bytes_out = 0
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
-        """Use those of `backends` that serve this port; the others are withdrawn, and waiting clients are served."""
+        """Set the members to those `backends` that serve this port. Withdraw the others, and wake waiting clients."""
         known = {member.address: member for member in (*self.leaving, *self.members.values())}
         wanted: dict[str, Member] = {}
         for backend in backends_for(backends, TargetPort(self.port, self.transport)):
@@ -285,13 +285,13 @@ class Pool:
             client.dial()
 
     def retry(self) -> None:
-        """Let the waiting clients try again, backends that failed them included."""
+        """Let the waiting clients retry all backends, including those that failed."""
         waiting, self.waiting = self.waiting, {}
         for client in waiting:
             client.retry()
 
     def turn_away(self) -> None:
-        """End the wait of every client: no backend will come."""
+        """Reject all waiting clients, because no backend will become available."""
         for client in list(self.waiting):
             client.on_hold_expired()
 
@@ -301,7 +301,7 @@ class Pool:
         member.connections += 1
 
     def release(self, member: Member, client: Attached, *, bytes_in: int, bytes_out: int) -> None:
-        """End what `attach` began, with the bytes that went through since then."""
+        """Detach `client` from `member`, and record the bytes transferred since `attach`."""
         member.attached.remove(client)
         member.bytes_in += bytes_in
         member.bytes_out += bytes_out
@@ -319,7 +319,7 @@ class Pool:
             client.on_withdrawn()
 
     def rows(self) -> list[CounterRow]:
-        """Return the counters: the clients' row first, then one for each backend, leaving ones last."""
+        """Return the counters: the client-side row, then one row per backend, with draining backends last."""
         present = {member: _traffic(member.attached) for member in (*self.members.values(), *self.leaving)}
         bytes_in = self.bytes_in + sum(traffic[0] for traffic in present.values())
         bytes_out = self.bytes_out + sum(traffic[1] for traffic in present.values())
@@ -358,7 +358,7 @@ class Pool:
 
 
 def backend_address(backend: Backend, target: int, transport: Transport = Transport.TCP) -> tuple[str, int] | None:
-    """Return where `backend` listens for port `target`, or None if it does not, or only for its own machine."""
+    """Return the backend's address for port `target`, or None if it lacks the port or binds it only to loopback."""
     for port in backend.ports:
         if port.target == target and port.transport is transport:
             address = port.reached_at(backend.address)

@@ -1,6 +1,6 @@
-"""The PROXY protocol's header, by which a backend learns who its client is. Pure.
+"""Encoding of the PROXY protocol header, which passes the client's address to the backend. Pure.
 
-As in https://www.haproxy.org/download/1.8/doc/proxy-protocol.txt; version 1 is a line of text, version 2 is binary.
+See https://www.haproxy.org/download/1.8/doc/proxy-protocol.txt. Version 1 is a line of text; version 2 is binary.
 """
 
 from __future__ import annotations
@@ -12,20 +12,20 @@ from typing import Any, Final
 TEXT: Final = 1
 BINARY: Final = 2
 _SIGNATURE: Final = b"\r\n\r\n\x00\r\nQUIT\n"
-_PROXIED: Final = 0x21  # version 2, on behalf of somebody
+_PROXIED: Final = 0x21  # version 2, PROXY command
 _FAMILIES: Final = {4: (b"TCP4", 0x11), 6: (b"TCP6", 0x21)}
 _HEAD: Final = struct.Struct("!BBH")
 _PORTS: Final = struct.Struct("!HH")
 
 Endpoint = tuple[Any, ...]
-"""Address and port, as sockets tell them: of IPv6 two more numbers follow."""
+"""A socket address: (host, port), plus two more fields for IPv6."""
 
 
 def preamble(version: int, client: Endpoint, local: Endpoint) -> bytes:
-    """Return what goes before the client's first byte; nothing for version 0.
+    """Return the PROXY protocol header to send before the client's data; empty for version 0.
 
     Args:
-        client: address and port of the client.
+        client: the client's address and port.
         local: the address and port that it connected to.
     """
     if not version:
@@ -39,7 +39,7 @@ def preamble(version: int, client: Endpoint, local: Endpoint) -> bytes:
 
 
 def _plain(address: str) -> IPv4Address | IPv6Address:
-    """Return an address without its zone (`%eth0`), and an IPv4 one that is wrapped into IPv6 as what it is."""
+    """Parse an address, dropping any zone ID (`%eth0`) and unwrapping IPv4-mapped IPv6 addresses."""
     found = ip_address(address.partition("%")[0])
     return (found.ipv4_mapped or found) if isinstance(found, IPv6Address) else found
 

@@ -1,7 +1,7 @@
-"""Readiness of many sockets, as one edge-triggered epoll set inside the event loop.
+"""An edge-triggered epoll reactor nested inside the asyncio event loop.
 
-The loop sees a single descriptor. A socket is registered once, for both directions, and never modified:
-stopping to read is simply not reading. DESIGN.md has the figures against one loop handle a socket.
+The loop sees a single file descriptor. Each socket is registered once, for both directions, and never modified: to
+pause a socket, just stop reading it. DESIGN.md benchmarks this against one loop handle per socket.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import structlog
 log = structlog.get_logger()
 
 Socket = socket.SocketType
-"""The interpreter's own class. What `socket.socket` adds to it costs more than the system call at each accept."""
+"""The C-level socket type. Creating the `socket.socket` wrapper costs more than the accept system call."""
 READABLE: Final = select.EPOLLIN
 WRITABLE: Final = select.EPOLLOUT
 HUNG_UP: Final = select.EPOLLRDHUP
@@ -26,39 +26,39 @@ _STREAM: Final = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.E
 _LISTENER: Final = select.EPOLLIN
 _BATCH: Final = 256
 _BATCHES: Final = 4
-"""Batches in one turn: what arrived during one is taken up without a round through the event loop."""
+"""epoll batches per wake-up, so that events arriving meanwhile are handled without another loop iteration."""
 
 
 class Target(Protocol):
-    """What a socket's events go to."""
+    """A handler for a socket's epoll events."""
 
     def on_events(self, events: int) -> None:
-        """Act on epoll `events`; never blocks."""
+        """Handle epoll `events` without blocking."""
 
     def crash(self) -> None:
-        """Give up the connection, after `on_events` raised."""
+        """Abort the connection after `on_events` raised."""
 
 
 class Pumpable(Protocol):
-    """Something that had more to read than one turn allows."""
+    """A reader that yielded to other sockets while it still had data to read."""
 
     def pump(self) -> None:
-        """Go on reading."""
+        """Resume reading."""
 
     def crash(self) -> None:
-        """Give up the connection, after `pump` raised."""
+        """Abort the connection after `pump` raised."""
 
 
 class Reactor:
-    """Dispatches readiness to targets; owns the epoll descriptor and the one buffer that every read goes into.
+    """Dispatches epoll events to handlers. Owns the epoll descriptor and the read buffer that all sockets share.
 
     Args:
         loop: the running event loop; any that has `add_reader`.
         buffer_bytes: size of the shared read buffer.
 
     Attributes:
-        at_next_event: is called once, before whatever comes next is dispatched.
-        has_copies: another process may still have a descriptor of a socket that is closed here.
+        at_next_event: a one-shot callback that runs before the next event is dispatched.
+        has_copies: another process may still hold a descriptor for a socket that is closed here.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, buffer_bytes: int) -> None:
@@ -75,34 +75,35 @@ class Reactor:
         loop.add_reader(self._epoll.fileno(), self._ready)
 
     def add(self, sock: Socket, target: Target) -> None:
-        """Send the events of a stream socket to `target`, each edge once."""
+        """Register a stream socket with `target` as its handler, edge-triggered."""
         descriptor = sock.fileno()
         self._targets[descriptor] = target
         self._epoll.register(descriptor, _STREAM)
 
     def add_listener(self, sock: Socket, target: Target) -> None:
-        """Send the events of a listening socket to `target`, as long as connections are queued."""
+        """Register a socket for read events with `target` as its handler, level-triggered."""
         descriptor = sock.fileno()
         self._targets[descriptor] = target
         self._epoll.register(descriptor, _LISTENER)
 
     def replace(self, sock: Socket, target: Target) -> None:
-        """Send the events of a socket added before to another target."""
+        """Change the handler of a registered socket."""
         self._targets[sock.fileno()] = target
 
     def remove(self, sock: Socket) -> None:
-        """Forget a socket without closing it; one that is not known stays so.
+        """Unregister a socket without closing it. Unknown sockets are ignored.
 
-        The kernel forgets a closed socket only with its last descriptor. So this comes first where there are others.
+        epoll drops a socket only when its last descriptor is closed, so call this before closing one that has
+        duplicates.
         """
         if self._targets.pop(sock.fileno(), None) is not None:
             self._epoll.unregister(sock.fileno())
 
     def close(self, sock: Socket) -> None:
-        """Forget and close a socket.
+        """Unregister and close a socket.
 
-        Within a batch of events the closing waits for its end: else a new connection could get the same
-        descriptor, and with it events of the old one.
+        During dispatch, the close is deferred to the end of the batch. Otherwise a new connection could reuse the
+        descriptor and receive the old one's events.
         """
         if self.has_copies:
             self.remove(sock)
@@ -114,13 +115,13 @@ class Reactor:
             sock.close()
 
     def again(self, reader: Pumpable) -> None:
-        """Call `reader.pump()` after the others had their turn."""
+        """Schedule `reader.pump()` for the next loop iteration, so that other sockets are served first."""
         if not self._again:
             self._loop.call_soon(self._run_again)
         self._again.append(reader)
 
     def shut_down(self) -> None:
-        """Leave the event loop, unless that is done; every target must be gone."""
+        """Detach from the event loop. Idempotent. All sockets must be unregistered first."""
         assert not self._targets, "sockets are still registered"
         if not self._epoll.closed:
             self._loop.remove_reader(self._epoll.fileno())
@@ -145,7 +146,7 @@ class Reactor:
                 self._closing.clear()
 
     def _dispatch(self, batch: Iterator[tuple[int, int]]) -> bool:
-        """Deliver the rest of `batch`; return True if one target failed and others may follow."""
+        """Dispatch the remaining events in `batch`. Return True if a handler raised and events may remain."""
         targets = self._targets
         target: Target | None = None
         try:
@@ -154,7 +155,7 @@ class Reactor:
                 if target is not None:
                     target.on_events(events)
         except Exception:
-            # The boundary between connections: a fault in one must not lose the edges of the others.
+            # Isolate failures: an exception in one connection must not lose the edge events of the others.
             log.exception("a connection failed inside the balancer and was cut")
             assert target is not None
             target.crash()
@@ -166,6 +167,6 @@ class Reactor:
         for reader in readers:
             try:
                 reader.pump()
-            except Exception:  # the same boundary
+            except Exception:  # isolate failures, as in `_dispatch`
                 log.exception("a connection failed inside the balancer and was cut")
                 reader.crash()

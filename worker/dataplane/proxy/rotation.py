@@ -1,4 +1,4 @@
-"""Whose turn it is: strict round robin, with a short rest for members that failed."""
+"""Strict round-robin selection, with a short cooldown for members that failed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ T = TypeVar("T", bound=Hashable)
 
 
 class Rotation(Generic[T]):
-    """A ring of n members: while the set is stable and none rests, any n picks in a row hit each once."""
+    """A round-robin ring. While its n members are unchanged and none is in cooldown, n picks return each one once."""
 
     __slots__ = ("_resting", "_ring")
 
@@ -22,7 +22,7 @@ class Rotation(Generic[T]):
         return len(self._ring)
 
     def replace(self, members: Iterable[T]) -> None:
-        """Make `members` the set: those that stay keep their turn, new ones come last, in the order given."""
+        """Set the members. Existing ones keep their position, and new ones are appended in the given order."""
         wanted = dict.fromkeys(members)
         kept = [member for member in self._ring if member in wanted]
         known = set(kept)
@@ -30,24 +30,24 @@ class Rotation(Generic[T]):
         self._resting = {member: until_s for member, until_s in self._resting.items() if member in wanted}
 
     def rest(self, member: T, until_s: float) -> None:
-        """Pass `member` over until monotonic time `until_s`, unless nothing else is left."""
+        """Skip `member` until monotonic time `until_s`, unless there is no alternative."""
         if member in self._ring:
             self._resting[member] = until_s
 
     def next(self) -> T | None:
-        """Return the member whose turn it is, whether it rests or not."""
+        """Return the next member without advancing, even if it is in cooldown."""
         return self._ring[0] if self._ring else None
 
     def skip(self) -> None:
-        """Move on by one: that member has had its turn elsewhere."""
+        """Advance by one, because another process has used the next member."""
         self._ring.rotate(-1)
 
     def turn_to(self, member: T) -> None:
-        """Move on to one of the members: those before it have had their turns elsewhere."""
+        """Advance to `member`, because other processes have used the members before it."""
         self._ring.rotate(-self._ring.index(member))
 
     def pick(self, now_s: float, tried: Collection[T] = ()) -> T | None:
-        """Return the member whose turn it is and move on; None if each one is in `tried` or there is none."""
+        """Return the next member that is not in `tried` and advance, or return None if there is none."""
         ring = self._ring
         if not ring:
             return None
@@ -59,7 +59,7 @@ class Rotation(Generic[T]):
         awake = [member for member in candidates if member not in self._resting]
         chosen = next(iter(awake or candidates), None)
         if chosen is not None:
-            # Those passed over stay ahead: their turn comes as soon as they are fit again.
+            # Skipped members stay at the front, so they are picked as soon as they recover.
             ring.remove(chosen)
             ring.append(chosen)
         return chosen

@@ -1,4 +1,4 @@
-"""How many connections a service may hold, and which idle one makes room for a new one."""
+"""Fair sharing of the connection limit between services, and selection of idle connections to evict."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ _LOOKS: Final = 16
 
 
 class Holder(Protocol):
-    """A client connection as the room of its service counts it."""
+    """A TCP connection or UDP flow that counts against its service's limit."""
 
     def total_bytes(self) -> int:
-        """Return a number that changes whenever bytes move."""
+        """Return a value that changes whenever data is transferred."""
 
     def awaits_answer(self) -> bool:
-        """Whether the backend owes it something, so that it is not idle however long it is silent."""
+        """Return whether the client is waiting for a response. Such a connection never counts as idle."""
 
 
 H = TypeVar("H", bound=Holder)
 
 
 def share(limits: Limits, *, connections: int) -> int:
-    """Return how many connections one service may hold while there are `connections` of all services.
+    """Return one service's connection limit, given the total `connections` of all services.
 
-    As many as are left: a service by itself gets half of the whole, one that comes later half of the rest, and a
-    newcomer always gets some. One that has more than is left, as others came, gets no new ones; so as connections
-    end, n services that want all they can have come to a part in n + 1 each.
+    The limit is the number of free slots. So a lone service can take half of the capacity, a second one half of the
+    rest, and a newcomer always gets some. A service above the limit gets no new connections. As connections end, n
+    saturated services converge on 1/(n + 1) of the capacity each.
     """
     left = limits.max_connections - connections
     most = limits.max_connections_per_service
@@ -36,10 +36,10 @@ def share(limits: Limits, *, connections: int) -> int:
 
 
 class Holders(Generic[H]):
-    """The connections of a service, ordered by when they were accepted or last looked at.
+    """A service's connections in a second-chance queue, used to find idle ones.
 
-    Nothing is noted while bytes move. `idle` looks at a few of those looked at longest ago: one whose byte count
-    has changed since then gets a second chance, and a place at the end.
+    Data transfer needs no bookkeeping. `idle` examines a few connections at the front of the queue, and moves those
+    that are not idle to the back.
     """
 
     __slots__ = ("_seen",)
@@ -51,17 +51,16 @@ class Holders(Generic[H]):
         return len(self._seen)
 
     def add(self, holder: H, now_s: float) -> None:
-        """Count a connection accepted at monotonic `now_s`."""
+        """Add a connection accepted at monotonic time `now_s`."""
         self._seen[holder] = (0, now_s)
 
     def remove(self, holder: H) -> None:
-        """Count it no more."""
         del self._seen[holder]
 
     def idle(self, now_s: float, idle_s: float) -> H | None:
-        """Return a connection that is known to have moved no byte for `idle_s`; None if the few looked at have.
+        """Return a connection that has been idle for `idle_s`, or None if none of those examined has.
 
-        The number of looks is bounded, so a flood of new connections costs the same however many there are.
+        At most `_LOOKS` are examined, so the cost per new client stays constant during a connection flood.
         """
         seen = self._seen
         for _ in range(min(_LOOKS, len(seen))):

@@ -1,4 +1,4 @@
-"""A connection carried as bytes."""
+"""Plain TCP proxying."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from swarmpy.worker.dataplane.proxy.end import End
 
 
 class TcpConnection(Connection):
-    """Both directions go on by themselves: the end of one is passed on, and the other continues."""
+    """A proxied byte stream with half-close support: EOF in one direction is forwarded while the other continues."""
 
     __slots__ = ()
 

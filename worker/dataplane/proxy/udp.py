@@ -1,7 +1,7 @@
-"""A UDP port of a service: who sends datagrams keeps a backend, and gets its answers from the port.
+"""UDP load balancing. Each client sticks to one backend, and gets its responses from the service port.
 
-Nothing says where a conversation ends, so a flow is a client's address and port, and the socket that its datagrams
-leave by. It ends by silence, to make room, or with its backend: the client's next datagram begins another one then.
+UDP has no end-of-conversation signal, so a flow is a client address and port plus a dedicated backend socket. A flow
+ends when it idles out, is evicted, or loses its backend. The client's next datagram then starts a new one.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ _MOST_HELD: Final = 1024
 
 
 class _PacketInfo(NamedTuple):
-    """How the kernel tells by which of its addresses a datagram came, and is told by which one the answer leaves.
+    """The layout of IP_PKTINFO or IPV6_PKTINFO data, used to respond from the address that a datagram was sent to.
 
-    `asked` is where the address stands in what it tells; in what it is told, `before` stands before it.
+    `asked` locates that address in received data. `before` is the padding that precedes it in sent data.
     """
 
     level: int
@@ -38,23 +38,23 @@ class _PacketInfo(NamedTuple):
     before: bytes
 
 
-_IPV4: Final = _PacketInfo(socket.IPPROTO_IP, 8, 8, slice(8, 12), bytes(4))  # in_pktinfo: interface, source, asked
+_IPV4: Final = _PacketInfo(socket.IPPROTO_IP, 8, 8, slice(8, 12), bytes(4))  # in_pktinfo: ifindex, spec_dst, addr
 _IPV6: Final = _PacketInfo(socket.IPPROTO_IPV6, 49, 50, slice(16), b"")  # in6_pktinfo: address, interface
 _NONE: Final = bytes(4)
 _SPACE: Final = socket.CMSG_SPACE(20)
 
 Client = tuple[Any, ...]
-"""A client as its relay tells it apart: its address and port; on the wildcard the address that it sent to, too."""
+"""A flow's key: the client's address and port, plus the destination address on a wildcard socket."""
 
 
 class Flow:
-    """What one client sends to one backend, and what that answers.
+    """The UDP traffic between one client and one backend.
 
     Attributes:
-        question: the last datagram, until something is answered: where nobody listens, it goes to another backend.
-        refused_by: who has refused that before.
-        held_until_s: when to give it up, if all have.
-        parting: the backend is withdrawn, and may answer for a moment.
+        question: the last datagram, kept until a response arrives so that it can be retried on another backend.
+        refused_by: the backends that have refused that datagram.
+        held_until_s: when to drop the datagram if all backends refuse it.
+        parting: the backend is withdrawn but may still respond briefly.
     """
 
     __slots__ = (
@@ -85,15 +85,13 @@ class Flow:
         self.bytes_out = 0
 
     def forward(self, data: memoryview | bytes) -> bool:
-        """Send a datagram to the backend; return False if it said of the one before that nobody listens there."""
+        """Send a datagram to the backend. Return False if it refused the previous one (ICMP port unreachable)."""
         try:
             self.sock.send(data)
         except ConnectionRefusedError:
             return False
         except OSError:
-            self.relay.pool.failed += (
-                1  # the socket is full, or the datagram too large for the way: lost, as any may be
-            )
+            self.relay.pool.failed += 1  # send buffer full or datagram too large: drop it, as UDP allows
             return True
         self.question = bytes(data)
         self.refused_by = ()
@@ -102,7 +100,7 @@ class Flow:
         return True
 
     def on_events(self, _events: int) -> None:
-        """Pass on what the backend has answered, a bounded number at a time."""
+        """Relay up to `_BATCH` responses from the backend to the client."""
         relay = self.relay
         view = relay.shared.reactor.view
         for _ in range(_BATCH):
@@ -118,7 +116,7 @@ class Flow:
             relay.answer(view[:size], self.client)
 
     def on_withdrawn(self) -> None:
-        """The backend takes no new work. It may answer for a moment; the client's next datagram goes elsewhere."""
+        """Route the client's next datagram elsewhere, but give the withdrawn backend a moment to respond."""
         self.relay.forget(self)
         if self.question is None:
             self.close()
@@ -128,14 +126,14 @@ class Flow:
             shared.parting.add(self, shared.clock.monotonic())
 
     def fail(self) -> None:
-        """Nobody listens there: pass the backend over for a moment."""
+        """Close the flow after a refusal, and put the backend in cooldown."""
         shared, pool = self.relay.shared, self.relay.pool
         self.member.failed += 1
         pool.rotation.rest(self.member, shared.clock.monotonic() + shared.limits.rest_s)
         self.close()
 
     def close(self) -> None:
-        """End the flow; once is enough."""
+        """Close the flow. Idempotent."""
         if self.closed:
             return
         self.closed = True
@@ -167,20 +165,20 @@ class Relay:
         self.port = port
         self._sock = sock
         self._flows: dict[Client, Flow] = {}
-        self._count = 0  # of the flows, those that are parting, too
+        self._count = 0  # open flows, including parting ones
         self._held: dict[Client, tuple[bytes, float]] = {}
         self._closed = False
         sock.setblocking(False)
         shared.reactor.add_listener(sock, self)
 
     def on_events(self, _events: int) -> None:
-        """Lead on what has arrived, a bounded number at a time."""
+        """Forward up to `_BATCH` datagrams from clients."""
         view = self.shared.reactor.view
         for _ in range(_BATCH):
             try:
                 size, client = self._receive()
             except OSError:
-                return  # nothing more has arrived; of an answer that did not get through there is nothing to be done
+                return  # drained, or an error about an earlier response, which we cannot fix
             flow = self._flows.get(client)
             if flow is not None:
                 if flow.forward(view[:size]):
@@ -192,10 +190,10 @@ class Relay:
     def begin(
         self, client: Client, data: bytes | None, refused: Flow | None = None, held_until_s: float = 0.0
     ) -> Flow | None:
-        """Lead a datagram, if there is one, to another backend than one that refused it; return the new flow.
+        """Open a flow to a backend that has not refused `data`, send it, and return the flow; None if that fails.
 
-        A backend's refusal says that it did not take the datagram, so nobody gets it twice. One that all have refused
-        is held, as they may be about to listen, and sent to one of them now and then.
+        A refusal means that the datagram was not delivered, so a retry cannot duplicate it. If all backends refuse,
+        they may still be starting, so the datagram is held and retried periodically.
         """
         tried: list[Member] = []
         while True:
@@ -227,26 +225,26 @@ class Relay:
     def _send_held(self) -> None:
         held, self._held = self._held, {}
         for client, (data, until_s) in held.items():
-            if client not in self._flows:  # else it has sent another one
+            if client not in self._flows:  # otherwise the client has sent a newer datagram
                 self.begin(client, data, held_until_s=until_s)
 
     def update(self, service: ServiceEndpoint) -> None:
-        """Of a UDP port nothing can change that would not be another port."""
+        """Do nothing: a UDP port has no settings that can change in place."""
 
     def answer(self, data: memoryview, client: Client) -> None:
-        """Send a backend's answer to a client."""
+        """Send a backend's response to a client."""
         try:
             self._send(data, client)
         except OSError:
-            self.pool.failed += 1  # the client is gone, or the socket full: lost, as any datagram may be
+            self.pool.failed += 1  # client gone or send buffer full: drop it, as UDP allows
 
     def forget(self, flow: Flow) -> None:
-        """Begin another flow when this one's client sends again."""
+        """Unmap a flow, so that its client's next datagram starts a new one."""
         if self._flows.get(flow.client) is flow:
             del self._flows[flow.client]
 
     def count_out(self, flow: Flow) -> None:
-        """A flow has ended."""
+        """Account for a closed flow, and close the socket if it was the last flow of a closed relay."""
         pool, shared = self.pool, self.shared
         pool.active -= 1
         pool.bytes_in += flow.bytes_in
@@ -261,10 +259,10 @@ class Relay:
             self._sock.close()
 
     def crash(self) -> None:
-        """One datagram could not be led on; the next ones are."""
+        """Do nothing: a failure on one datagram must not stop the relay."""
 
     def close(self) -> None:
-        """Take no more datagrams; what was asked may be answered for a moment, by the socket that stays for that."""
+        """Stop receiving. The socket stays open briefly to deliver outstanding responses."""
         self._closed = True
         self.shared.reactor.remove(self._sock)
         for flow in list(self._flows.values()):
@@ -279,7 +277,7 @@ class Relay:
         self._sock.sendto(data, client)
 
     def _open(self, client: Client, tried: Sequence[Member]) -> Flow | None:
-        """Return a flow to the next backend; None if there is no backend, or no room."""
+        """Open a flow to the next backend. Return None if there is no backend or no capacity."""
         shared, pool = self.shared, self.pool
         now_s = shared.clock.monotonic()
         member = pool.rotation.pick(now_s, tried)
@@ -305,7 +303,7 @@ class Relay:
         return flow
 
     def _has_room(self, now_s: float) -> bool:
-        """Say whether the service may have one more flow, if need be in place of one that is silent."""
+        """Return whether the service may open another flow, evicting an idle one if necessary."""
         shared, flows = self.shared, self.pool.service.flows
         if len(flows) < shared.limits.max_flows - len(shared.flows):
             return True
@@ -318,7 +316,7 @@ class Relay:
 
 
 class WildcardRelay(Relay):
-    """A socket on all addresses: an answer must leave by the one that was asked."""
+    """A relay on a wildcard address. It sends each response from the address that the client used."""
 
     def __init__(self, shared: Shared, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort) -> None:
         super().__init__(shared, key, sock, pool, port)
@@ -337,6 +335,6 @@ class WildcardRelay(Relay):
 
 
 def relay(shared: Shared, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort) -> Relay:
-    """Return the relay for a bound UDP socket, which is the relay's from now on."""
+    """Return a relay for a bound UDP socket. The relay takes ownership of the socket."""
     kind = WildcardRelay if ip_address(key.address).is_unspecified else Relay
     return kind(shared, key, sock, pool, port)
