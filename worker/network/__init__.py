@@ -1,8 +1,10 @@
-"""A node's networks: every task's place in them, made from links (`link`) and packet filter tables (`nft`).
+"""Container networking on a node: attaches tasks to networks with Linux links (`link`) and nftables tables (`nft`).
 
-Owns `run/netns/`, `run/addresses/`, `run/wiring/` and `network/` below the state directory, and on the machine links
-and tables whose names begin with the node's key. All of it follows from task and network ids: a restarted worker
-finds and a sweep removes what is there. Reads the endpoints' updates (`kernel_sync`); tells the data plane where to
-serve names. `wiring`, `view`, `reach` and `resolver` are pure; `machine` and `task_tables` change the kernel on one
-thread (`kernel_thread`), and are loaded when the first task needs them.
+The package owns `run/netns/`, `run/addresses/`, `run/wiring/` and `network/` in the state directory, and the host's
+links and tables that are named after the node's key. All names derive from task and network IDs, so a restarted worker
+can find what exists and a sweep can remove leftovers. It consumes endpoint updates (`kernel_sync`) and tells the data
+plane where to serve DNS.
+
+`wiring`, `view`, `reach` and `resolver` are pure. `machine` and `task_tables` modify the kernel from a single thread
+(`kernel_thread`), and are imported when the first task needs them.
 """

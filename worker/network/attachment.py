@@ -1,4 +1,4 @@
-"""A task's place in the networks, as whatever runs it needs it."""
+"""The network settings that a runtime needs to start a task."""
 
 from __future__ import annotations
 
@@ -14,11 +14,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Attachment:
-    """What a task has of the networks.
+    """The result of attaching a task to its networks.
 
-    `netns` is the path of its network namespace, empty for the node's own. `address` is where the node reaches it,
-    empty where it cannot. `own` are its addresses as other tasks know it, for its hosts file. `node` is where the task
-    reaches the node, empty where it cannot.
+    Attributes:
+        netns: the path of its network namespace; empty for host networking.
+        address: the address at which the node reaches the task; empty if it cannot.
+        own: the task's addresses as other tasks see them, for its hosts file.
+        node: the address at which the task reaches the node; empty if it cannot.
     """
 
     netns: str
@@ -29,7 +31,7 @@ class Attachment:
 
 
 def attached(wiring: Wiring, joint: VethPair, resolver: Resolver) -> Attachment:
-    """Return what a task has that was wired so."""
+    """Return the `Attachment` for a task's wiring and its veth pair to the host."""
     own = tuple(link.address for link in wiring.links) or (str(joint.address.ip),)
     node = "" if joint.gateway is None else str(joint.gateway)
     return Attachment(str(joint.namespace), str(joint.address.ip), resolver, own, node)

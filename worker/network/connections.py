@@ -1,4 +1,4 @@
-"""Who is connected to a task by its networks, as the kernel lists the sockets of its namespace."""
+"""Counting of a task's inbound TCP connections, from `/proc/net/tcp` in its network namespace."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from swarmpy.errors import SwarmError
 from swarmpy.worker.machine.namespace import visit
 
 _TABLES: Final = {"tcp": "sockstat", "tcp6": "sockstat6"}
-"""The kernel's lists of sockets, and where it says how many a namespace has of each kind."""
+"""Maps each socket table in `/proc/net` to the file with its per-namespace socket counts."""
 _LISTENING: Final = 0x0A
 _IN_USE: Final = frozenset({0x01, 0x03, 0x08})
-"""Established, being established, and those whose client has said all but may wait for an answer."""
+"""TCP states that count as in use: ESTABLISHED, SYN_RECV, and CLOSE_WAIT (the client may await a response)."""
 _IPV4_BYTES: Final = 4
 _log = structlog.get_logger()
 
 
 class Socket(NamedTuple):
-    """One row of the kernel's list."""
+    """One row of `/proc/net/tcp`."""
 
     address: IPv4Address
     port: int
@@ -33,13 +33,13 @@ class Socket(NamedTuple):
 
 
 def connections(places: Mapping[str, Path]) -> dict[str, int]:
-    """Return how many connections others have to each of some tasks. Blocks, for some 0.3 ms a task that has sockets.
+    """Count each task's inbound connections. Blocks for about 0.3 ms per task that has sockets.
 
     Args:
-        places: by task id, where its namespace is pinned.
+        places: the path of each task's network namespace, by task ID.
 
     Returns:
-        By task id; a task that cannot be looked at is left out.
+        The counts by task ID. Tasks that cannot be inspected are omitted.
     """
     found = {}
     for task_id, text in zip(places, visit(places.values(), _read), strict=True):
@@ -60,10 +60,10 @@ def parse(text: str) -> Iterator[Socket]:
 
 
 def count(sockets: Iterable[Socket], addresses: Collection[IPv4Address] = ()) -> int:
-    """Return how many of the sockets are connections that others began to a port that is listened at.
+    """Count the sockets that are connections from other hosts to a listening port.
 
     Args:
-        addresses: those of the task that count; none are all that it has but loopback.
+        addresses: the task's addresses to consider; if empty, all its non-loopback addresses.
     """
     rows = list(sockets)
     addresses = addresses or {row.address for row in rows if not row.address.is_loopback}
@@ -76,21 +76,21 @@ def count(sockets: Iterable[Socket], addresses: Collection[IPv4Address] = ()) ->
 
 def _place(text: str) -> tuple[IPv4Address, int]:
     address, _, port = text.partition(":")
-    # An address is printed as numbers of the machine's order; that of an IPv4 peer is the last of four.
+    # Addresses are printed as 32-bit words in host byte order. An IPv4-mapped address is the last of four.
     raw = bytes.fromhex(address)[-_IPV4_BYTES:]
     return IPv4Address(raw[::-1] if sys.byteorder == "little" else raw), int(port, 16)
 
 
 def in_use(text: str) -> int:
-    """Return how many TCP sockets there are that listen or are connected, by the text of `sockstat` or `sockstat6`."""
+    """Return the number of listening or connected TCP sockets, from the text of `sockstat` or `sockstat6`."""
     rows = (line.split() for line in text.splitlines() if line.startswith("TCP"))
     return sum(int(fields[fields.index("inuse") + 1]) for fields in rows)
 
 
 def _read() -> str:
-    """Return the lists of the namespace in which the calling thread is.
+    """Return the TCP socket tables of the calling thread's network namespace.
 
-    For each the kernel goes through the sockets of all namespaces, so one that is empty is not asked for.
+    Reading a table makes the kernel scan the sockets of all namespaces, so empty tables are skipped.
     """
     here, texts = Path("/proc/thread-self/net"), []
     for name, figures in _TABLES.items():

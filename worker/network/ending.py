@@ -1,4 +1,4 @@
-"""Takes what a node's networks have made off the machine, when it ends with its tasks; the worker is gone by then."""
+"""Teardown of a node's networking when the node stops along with its tasks. Runs after the worker has exited."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ _NOWHERE: Final = IPv4Address("127.0.0.1")
 
 
 def end_networks(state_dir: Path, key: str) -> list[str]:
-    """Remove links, namespaces, table and rules of the node; return a sentence for each that could not be.
+    """Remove the node's links, namespaces, nftables tables and rules. Return an error message for each failed step.
 
     Args:
-        key: the node's, which all their names follow from.
+        key: the node's key, from which all their names derive.
     """
     place = Place(state_dir, key, _NOWHERE)
     if why_unsupported() or not place.gateway_record.exists():
-        return []  # no task of this node was ever joined
+        return []  # no task was ever attached on this node
     problems = []
     ends: tuple[Callable[[Place], None], ...] = (_end_links, _end_rules, _end_protection)
     for end in ends:
@@ -43,7 +43,7 @@ def end_networks(state_dir: Path, key: str) -> list[str]:
         except SwarmError as error:
             problems.append(error.message)
     if not problems:
-        for made in (place.wiring, place.leases):  # by these the next worker would take it that there are tasks
+        for made in (place.wiring, place.leases):  # otherwise the next worker would assume that tasks exist
             shutil.rmtree(made, ignore_errors=True)
         (state_dir / "run" / LED).unlink(missing_ok=True)
     return problems
@@ -66,7 +66,7 @@ def _end_rules(place: Place) -> None:
     with NetfilterSocket.open() as sock:
         ours = {f"{PREFIX}{place.key}", f"{PORTS_PREFIX}{place.key}"}
         if not any(row.name.startswith(PREFIX) for row in dump.tables(sock) if row.name not in ours):
-            routing.stop()  # before the rules go that keep it for tasks; other nodes on this machine would need it
+            routing.stop()  # before removing the rules that restrict forwarding; other nodes on this host need it
         for table in sorted(ours):
             delete_table(sock, table)
         Forwarding(sock, place.key, names.prefix(place.key), legacy=LegacyTables()).remove()

@@ -1,4 +1,4 @@
-"""Published ports that the kernel balances: the part that changes tables, for the thread that owns them."""
+"""In-kernel load balancing of published ports: the nftables side, which runs on the network thread."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _log = structlog.get_logger()
 
 
 class KernelPorts:
-    """The kernel's published ports of one node."""
+    """Manages the DNAT rules for the published ports that the kernel load-balances on this node."""
 
     def __init__(
         self,
@@ -39,14 +39,15 @@ class KernelPorts:
         legacy: LegacyTables,
         clock_s: Callable[[], float],
     ) -> None:
-        """
+        """Create the manager.
+
         Args:
-            host: the table by which this node's containers are reached.
-            legacy: the machine's older tables.
-            clock_s: monotonic seconds.
+            host: the table that forwards host ports to this node's containers.
+            legacy: the host's iptables-legacy tables.
+            clock_s: returns monotonic seconds.
         """
         self.respects_firewalls = False
-        """Whether ports are the balancer's where a firewall is to judge them as it does where a program listens."""
+        """Whether to leave a port to the userspace load balancer if DNAT would bypass the host's firewall."""
         self._legacy = legacy
         self._sock = sock
         self._place = place
@@ -60,10 +61,10 @@ class KernelPorts:
         self._clients = UdpFlows(self._table, conntrack, clock_s)
 
     def lead(self, ports: Mapping[Place, tuple[Place, ...]]) -> None:
-        """Make these the ports, with the backends of each; those that the kernel cannot lead are the balancer's.
+        """Set all published ports and their backends. Those that cannot use DNAT stay with the load balancer.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         self._asked = ports
         self._objections = self._look_for_objections() if ports else Objections()
@@ -89,10 +90,10 @@ class KernelPorts:
         self._clients.from_balancer(new)
 
     def keep(self) -> None:
-        """Follow the machine's firewalls, which may have changed, and taken the table with them.
+        """Restore the table if it was flushed, and re-evaluate the ports if the host's firewall changed.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         self._table.ensure()
         if self._asked and self._look_for_objections() != self._objections:
@@ -102,13 +103,14 @@ class KernelPorts:
         return objections(self._sock, legacy=self._legacy.are_used(), careful=self.respects_firewalls)
 
     def connected(self, by: Iterable[Way]) -> frozenset[Way]:
-        """Return those of the ways by which there are connections; call it again as long as there are.
+        """Return the routes in `by` that still have connections. Poll this until none are left.
 
-        Who was not answered by the second call is forgotten: the next packet asks another task. By UDP that is so with
-        the first call, and what was asked before may be answered for a moment.
+        A TCP connection whose SYN is still unanswered at the second call is deleted from conntrack, so that its
+        retransmission goes to another task. UDP flows are deleted at the first call, but outstanding responses are
+        still delivered for a moment.
 
         Raises:
-            SwarmError: the kernel does not tell.
+            SwarmError: conntrack cannot be read.
         """
         ways: dict[Transport, list[Way]] = {transport: [] for transport in Transport}
         for way in by:
@@ -137,14 +139,14 @@ class KernelPorts:
         return frozenset(found)
 
     def end(self) -> None:
-        """Leave all ports to the balancer; connections stay where they are."""
+        """Delete the table, leaving all ports to the load balancer. Established connections are unaffected."""
         try:
             self._table.remove()
         except SwarmError as error:
             _log.error("the table of published ports is left behind", error=error.message)
 
     def _target(self, place: Place) -> Target:
-        """Return where a task is reached from here: a container of this node at its own address."""
+        """Return the DNAT target for a backend. A container on this node is addressed directly by its own IP."""
         address, key = IPv4Address(place.address), (TRANSPORTS[place.transport], place.port)
         is_own = address == self._place.data_address
         for there in self._host.publications:

@@ -1,6 +1,6 @@
-"""Brings the kernel's tables of this node to what the endpoints say, and knows how far they have come.
+"""Synchronization of this node's kernel network state with the cluster's endpoints.
 
-The first of several updates is acted on at once; those that come while that is done are then done together.
+An update is applied immediately. Updates that arrive while that is in progress are applied together afterwards.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from swarmpy.worker.network.wiring import Wiring
 
 AGAIN_S: Final = 1.0
 REST: Final = 4.0
-"""How much longer than the last change of all tables took the next one waits that may wait."""
+"""Non-urgent changes wait this many times as long as the last change to the tasks' tables took."""
 LONGEST_REST_S: Final = 1.0
 _log = structlog.get_logger()
 
 
 class Kernel(Protocol):
-    """Who changes the tables, in the order in which it is asked."""
+    """Applies changes to the kernel's tables, in the order requested."""
 
     async def follow(
         self,
@@ -38,21 +38,21 @@ class Kernel(Protocol):
         balances: Iterable[Balance],
         nodes: frozenset[IPv4Address] | None,
     ) -> frozenset[str]:
-        """Make the changes; return the tasks whose table could not be changed.
+        """Apply the changes, and return the IDs of tasks whose table could not be updated.
 
         Args:
-            nodes: the data addresses of all nodes; None if none has changed.
+            nodes: the data addresses of all nodes; None if unchanged.
         """
 
     async def tidy(self) -> bool:
-        """Do a part of what may come a little later; return whether there is more of it."""
+        """Do one step of deferred cleanup, and return whether more remains."""
 
 
 class KernelSync:
-    """What the cluster's endpoints are to the tasks of this node that have links of their own.
+    """Applies endpoint updates to the VIPs and overlay neighbours of this node's networked tasks.
 
-    `applied` is the endpoints' revision up to which the tables follow; without such tasks there is nothing to do.
-    Who is connected by networks is asked for by the runner itself, so nobody is `busy` here.
+    `applied` is the last endpoints revision that the kernel reflects. `busy` is always empty, because the task runner
+    itself checks for connections over networks.
     """
 
     busy: frozenset[str] = frozenset()
@@ -66,10 +66,10 @@ class KernelSync:
         self.reset(_nobody_waits)
 
     def reset(self, on_applied: Callable[[], None]) -> None:
-        """Begin anew, as in another cluster: what is in force stays until the first complete update.
+        """Discard all endpoints, as when joining another cluster. The kernel is untouched until a complete update.
 
         Args:
-            on_applied: called whenever `applied` has changed, but for calls of `take`.
+            on_applied: called whenever `applied` changes, except from within `take`.
         """
         self._on_applied = on_applied
         self._view = NetworkView(self._data_address)
@@ -79,7 +79,7 @@ class KernelSync:
         self.applied = 0
 
     def take(self, update: EndpointsUpdate) -> None:
-        """Take over an update; `applied` follows, at once if no task of this node has links."""
+        """Accept an update. `applied` advances once it is in effect, or immediately if no task is attached."""
         self._view.take(update)
         if not self._records.rows:
             self._view.take_dirt()
@@ -90,17 +90,17 @@ class KernelSync:
     def surroundings(
         self, pools: tuple[IPv4Network, ...], peers: Iterable[str], reserved: Iterable[IPv4Network] = ()
     ) -> Surroundings:
-        """Return what the subnet of this node's tasks is to keep clear of, as far as it is known now.
+        """Return the currently known addresses and subnets that this node's task subnet must not overlap.
 
         Args:
-            pools: where it may be.
-            peers: addresses of managers and nodes that are known otherwise.
-            reserved: subnets of networks that this node keeps by itself.
+            pools: the address pools to choose the subnet from.
+            peers: additional manager and node addresses.
+            reserved: the subnets of node-local networks.
         """
         return Surroundings(pools, self._view.nodes | ipv4_addresses(peers), self._view.subnets.union(reserved))
 
     def reach(self, wiring: Wiring) -> Reach | None:
-        """Return what a task finds on its networks as of now; None, and it is told later, if that is not known yet."""
+        """Return the neighbours and VIPs of a task's networks. If not known yet, return None and sync it later."""
         if not self._view.is_known:
             self._whole.add(wiring.task_id)
             return None
@@ -108,13 +108,13 @@ class KernelSync:
         return Reach(neighbours, self._view.vips(wiring.networks), self._view.nodes)
 
     def repeat(self) -> None:
-        """Set everything anew: the tables have been opened again."""
+        """Schedule a full resync, after the tables were reopened."""
         self._whole |= self._records.rows.keys()
         self._everything = True
         self._wake.set()
 
     async def run(self, kernel: Kernel) -> None:
-        """Follow until cancelled."""
+        """Apply updates until cancelled."""
         while True:
             await self._next()
             if not self._view.is_known:
@@ -123,12 +123,12 @@ class KernelSync:
                 self._wake.set()
                 await self._clock.sleep(AGAIN_S)
             elif self._records.networks():
-                # What is new comes before what may come later; but a part of that follows each round.
+                # New updates take priority over cleanup, but each pass does at least one cleanup step.
                 while await kernel.tidy() and not self._wake.is_set():
                     pass
 
     async def _next(self) -> None:
-        """Wait until there is something to do: an update has come, or what was put off is due."""
+        """Wait until an update arrives or deferred changes are due."""
         if not self._later.vips:
             await self._wake.wait()
         else:
@@ -136,9 +136,10 @@ class KernelSync:
         self._wake.clear()
 
     async def _round(self, kernel: Kernel) -> bool:
-        """Bring the tables to what is known now; return whether that was done for all tasks.
+        """Run one reconcile pass, and return whether it succeeded for all tasks.
 
-        A VIP that only got more backends may come later, when many do: every task's table is changed for each.
+        Changes that only add backends to a VIP may be deferred and batched, because each one updates every task's
+        table.
         """
         view = self._view
         revision = view.revision
@@ -171,7 +172,7 @@ class KernelSync:
         return not failed
 
     def _balances(self, dirty: Mapping[str, set[IPv4Address]], whole: set[str]) -> list[Balance]:
-        """Return what is to change in each task: all of its VIPs, or those that changed on its networks."""
+        """Return each task's VIP changes: a full sync for tasks in `whole`, otherwise only the changed VIPs."""
         found = []
         for wiring in self._records.rows.values():
             if not wiring.links:
@@ -193,4 +194,4 @@ class KernelSync:
 
 
 def _nobody_waits() -> None:
-    """What is called until a membership listens."""
+    """Do nothing. This is the default `on_applied` callback until the node joins a cluster."""

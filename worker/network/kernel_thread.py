@@ -1,4 +1,4 @@
-"""The thread on which the machine's links and tables are changed, in the order in which that is asked for."""
+"""The network thread, which makes all changes to the host's links and nftables tables in submission order."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 LOOK_S: Final = 10.0
 SETTLE_S: Final = 0.1
-"""From when a table was deleted: one program may delete several, and load its own after that."""
+"""Delay before repairing a deleted table, because a program may delete several and then load its own."""
 _TRY_AGAIN_S: Final = 5.0
 _OPEN_WITHIN_S: Final = 10.0
 _log = structlog.get_logger()
@@ -27,15 +27,15 @@ T = TypeVar("T")
 
 
 def removals(on_removed: Callable[[], None]) -> AbstractContextManager[None]:
-    """Have this called whenever somebody has deleted a table of the machine."""
-    # Not loaded by workers without tasks on networks.
+    """Return a context manager that calls `on_removed` whenever an nftables table on the host is deleted."""
+    # Imported lazily, because workers without networked tasks do not need it.
     from swarmpy.worker.machine.netfilter.removals import removals as of_tables
 
     return of_tables(on_removed)
 
 
 class KernelThread:
-    """Opens the machine's side once it is wanted, and again if that fails."""
+    """Runs a `Machine` on a dedicated thread. It is opened on demand, and reopened after a failure."""
 
     def __init__(
         self,
@@ -43,10 +43,11 @@ class KernelThread:
         clock: Clock,
         removals: Callable[[Callable[[], None]], AbstractContextManager[None]] = removals,
     ) -> None:
-        """
+        """Create the thread manager. Nothing is opened yet.
+
         Args:
-            make: opens the machine's side, and takes over what is there; called on the thread.
-            removals: calls what it is given whenever somebody has deleted a table of the machine.
+            make: opens the `Machine` and adopts existing kernel state. Called on the thread.
+            removals: subscribes a callback to deletions of nftables tables.
         """
         self._make = make
         self._removals = removals
@@ -65,15 +66,15 @@ class KernelThread:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """What is known to be in the way of tasks' packets, as sentences."""
+        """Messages describing known problems that block task traffic."""
         return () if self._machine is None else self._machine.problems
 
     def want(self) -> None:
-        """Have it opened."""
+        """Request that the `Machine` be opened, without waiting."""
         self._wanted.set()
 
     async def run(self, on_open: Callable[[], None]) -> None:
-        """Keep it open from when it is wanted until cancelled; links and tables outlive it."""
+        """Keep the `Machine` open from the first request until cancelled. Links and tables stay in the kernel."""
         await self._wanted.wait()
         while True:
             try:
@@ -85,30 +86,30 @@ class KernelThread:
                 await self._clock.sleep(_TRY_AGAIN_S)
 
     def open_anew(self) -> None:
-        """Have it closed and opened at once, for what `make` makes is another machine now."""
+        """Close and reopen the `Machine` immediately, because its configuration has changed."""
         self._is_old = True
         self._look.set()
 
     async def open(self) -> None:
-        """Return when it is open: a `submit` right after that is the next to be done.
+        """Wait until the `Machine` is open. A `submit` made right after this returns is the next to be queued.
 
         Raises:
-            SwarmError: UNAVAILABLE, it cannot be opened now; the sentence says why.
+            SwarmError: UNAVAILABLE if it cannot be opened now; the message says why.
         """
         self._wanted.set()
         try:
             async with asyncio.timeout(_OPEN_WITHIN_S):
-                while self._machine is None:  # `open_anew` may have closed again what was just opened
+                while self._machine is None:  # `open_anew` may already have closed it again
                     await self._opened.wait()
         except TimeoutError as error:
             sentence = self._problem or "the node's networks are not open yet"
             raise SwarmError(Code.UNAVAILABLE, sentence) from error
 
     def submit(self, change: Callable[[Machine], T]) -> asyncio.Future[T]:
-        """Have something done with the machine; calls are done in order.
+        """Run `change` with the `Machine` on the thread. Calls run in submission order.
 
         Raises:
-            SwarmError: UNAVAILABLE, it is not open; the sentence says why.
+            SwarmError: UNAVAILABLE if it is not open; the message says why.
         """
         if self._machine is None:
             raise SwarmError(Code.UNAVAILABLE, self._problem or "the node's networks are being opened")
@@ -131,7 +132,7 @@ class KernelThread:
                     self._look.clear()
                     await self.submit(_keep)
         except asyncio.CancelledError:
-            # Maybe with the balancer, as swarmpyd is restarted: clients would be refused until that is back.
+            # Keep the DNAT rules: if swarmpyd is restarting, the load balancer is down too and would refuse clients.
             worker_ends = True
             raise
         finally:
@@ -139,7 +140,7 @@ class KernelThread:
             self._machine = self._thread = None
             closing = asyncio.wrap_future(thread.submit(_close, opening, worker_ends))
             thread.shutdown(wait=False)
-            await finish(asyncio.wait([closing]))  # all that was asked for is done before it is opened again
+            await finish(asyncio.wait([closing]))  # finish all queued work before reopening
 
 
 def _keep(machine: Machine) -> None:
@@ -147,6 +148,6 @@ def _keep(machine: Machine) -> None:
 
 
 def _close(opening: Future[Machine], leads_on: bool) -> None:
-    """Close what was opened, also for a caller that did not wait for it."""
+    """Close the `Machine` if opening it succeeded, even if the caller stopped waiting for it."""
     if not opening.cancelled() and opening.exception() is None:
         opening.result().close(leads_on=leads_on)

@@ -1,4 +1,4 @@
-"""Brings the keys of encrypted networks, as the managers tell them, to the kernel."""
+"""Installation of the encrypted networks' keys, as sent by the managers, in the kernel."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _log = structlog.get_logger()
 
 
 class KeyFollowing:
-    """The newest ring that this node was told. Nobody else keeps it: the kernel goes on without the worker."""
+    """Holds the latest key ring and applies it to IPsec. The ring is not persisted: the kernel keeps its own keys."""
 
     def __init__(self, thread: KernelThread, clock: Clock) -> None:
         self._thread = thread
@@ -30,12 +30,12 @@ class KeyFollowing:
         self.ring: Ring = ()
 
     def take(self, ring: Ring) -> None:
-        """Take over a ring; it comes into force as soon as the node's networks are open."""
+        """Accept a new key ring. It takes effect as soon as the network thread is open."""
         self.ring = ring
         self._wake.set()
 
     async def run(self) -> None:
-        """Follow until cancelled. Who opens the machine's side gives it the ring that there is."""
+        """Apply ring changes until cancelled. Whoever opens a new `Machine` must pass it the current `ring`."""
         while True:
             await self._wake.wait()
             self._wake.clear()

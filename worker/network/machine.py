@@ -1,4 +1,4 @@
-"""The machine's side of a node's networks, for the one thread of its links: gateway, table, other firewalls."""
+"""The host's network state for one node: links, gateway, nftables tables and IPsec. Runs on the network thread."""
 
 from __future__ import annotations
 
@@ -43,16 +43,17 @@ _log = structlog.get_logger()
 
 
 class Machine:
-    """Links and tables of one node. Opening makes what is missing; closing leaves all as it is."""
+    """Manages one node's links and nftables tables. Opening creates what is missing; closing leaves them in place."""
 
     def __init__(self, place: Place, clock: Clock, rng: random.Random, surroundings: Surroundings) -> None:
-        """
+        """Open the netlink sockets, and create or adopt the gateway and the host table.
+
         Args:
-            rng: draws the order in which tasks take turns with the backends of a service.
-            surroundings: what the subnet of the node's tasks is to keep clear of.
+            rng: shuffles the order in which each task round-robins over a service's backends.
+            surroundings: the ranges that the tasks' subnet must not overlap.
 
         Raises:
-            SwarmError: the kernel refuses, or there is no free subnet.
+            SwarmError: the kernel rejects a request, or no subnet is free.
         """
         self._place = place
         self._kernel_ports: KernelPorts | None = None
@@ -74,7 +75,7 @@ class Machine:
             )
             self._forwarding = Forwarding(self._sock, place.key, gateway.prefix, legacy=LegacyTables())
             self.problems: tuple[str, ...] = ()
-            """What other firewalls do to tasks' packets, as sentences."""
+            """Messages describing other firewalls that drop task traffic."""
             self._hidden: frozenset[IPv4Address] = frozenset()
             self._look_for_hidden(surroundings.peers)
             self._addresses = dict(LeaseDirectory(place.leases).read(gateway.subnet).held)
@@ -98,8 +99,8 @@ class Machine:
         """Close the sockets.
 
         Args:
-            leads_on: whether the kernel leads published ports as it does now until they are opened again. Else they
-                are the balancer's: nobody would follow the endpoints.
+            leads_on: keep the DNAT rules of kernel-balanced ports until the next open. Otherwise the ports go back to
+                the load balancer, because nothing would keep the rules up to date.
         """
         self._tables.close()
         if self._kernel_ports is not None and not leads_on:
@@ -109,9 +110,9 @@ class Machine:
         self.links.close()
 
     def keep(self) -> None:
-        """Put back what others have changed of the node's table, and have the machine forward tasks' packets.
+        """Revert external changes to the node's network state, and make sure that the host forwards task traffic.
 
-        What its other firewalls drop all the same is said once, and stands in `problems`.
+        If another firewall still drops that traffic, log it once and list it in `problems`.
         """
         self.protection.keep()
         self._table.links = replace(self._table.links, is_router=routing.forward())
@@ -125,22 +126,22 @@ class Machine:
         self.links.lan.keep()
 
     def hold(self, gateways: Collection[IPv4Interface]) -> None:
-        """Be the gateway of these networks of this node, and of no others."""
+        """Set the full list of node-local networks for which the host is the gateway."""
         self.links.hold_gateways(gateways)
         self._table.hold(gateway.ip for gateway in gateways)
 
     def attach(self, wiring: Wiring, reach: Reach | None) -> VethPair | None:
-        """Give a task a namespace with all its links; return the way out, None if it has none.
+        """Create a task's namespace and all its links. Return its egress link, or None if it has none.
 
         Args:
-            reach: what is known of its networks; None if that is yet to come.
+            reach: the neighbours and VIPs of its networks; None if not known yet.
         """
         self.links.make_namespace(wiring.task_id)
         for link in wiring.links:
             self._ensure(link)
         if reach is not None:
             self._table.admit(reach.nodes)
-            # Before it joins: where its address is known as another node's still, the last word is that it is here.
+            # Do this before joining, so that the local entry overrides any stale remote one for this address.
             self._set_neighbours(reach.neighbours)
         for link in wiring.links:
             self._join(wiring, link)
@@ -159,7 +160,7 @@ class Machine:
         return joint
 
     def rewire(self, before: Wiring, wiring: Wiring, reach: Reach | None) -> VethPair:
-        """Give a task that runs other links, without touching those that stay; return its way out."""
+        """Change a running task's links, leaving unchanged ones alone. Return its egress link."""
         for link in before.links:
             if link not in wiring.links:
                 if link.row.is_lan:
@@ -181,7 +182,7 @@ class Machine:
         self.protection.forget(gone)
 
     def take_over(self, wirings: Iterable[Wiring]) -> None:
-        """Take over what follows the endpoints of a former worker's tasks: their networks and tables."""
+        """Adopt the networks and VIP tables of a previous worker's tasks, so that endpoint updates reach them."""
         wirings = tuple(wirings)
         self._house({one.task_id: tuple(IPv4Address(link.address) for link in one.homes) for one in wirings})
         self._sort(*wirings)
@@ -198,7 +199,7 @@ class Machine:
                 _log.error("networks of a running task cannot be taken over", task=wiring.task_id, error=error.message)
 
     def mend(self, wiring: Wiring) -> None:
-        """Make what is missing of the links of a former worker's task; what is there stays."""
+        """Recreate any missing links of a task adopted from a previous worker."""
         try:
             if self._is_here(wiring):
                 self.attach(wiring, None)
@@ -215,22 +216,22 @@ class Machine:
             self.links.join_network(wiring.task_id, link.row.id, _interface(link), link.inner, link.mac)
 
     def cut(self, wiring: Wiring) -> None:
-        """Take all links of a task away that would not go with its namespace, as others are in that."""
+        """Delete a task's links explicitly, because other containers keep its namespace alive."""
         for link in wiring.links:
             self.links.leave_network(wiring.task_id, link.row.id)
         self.links.leave_gateway(wiring.task_id)
 
     def _house(self, residents: Mapping[str, tuple[IPv4Address, ...]]) -> None:
-        """Note the addresses that tasks have on networks of this node; another may have that of one who leaves."""
+        """Record tasks' addresses on node-local networks. A new task may share an address with one that is leaving."""
         self._residents = {task_id: there for task_id, there in {**self._residents, **residents}.items() if there}
         self._table.house(itertools.chain.from_iterable(self._residents.values()))
 
     def _router(self, wiring: Wiring) -> str:
-        """Return the LAN's router by which a task gets out; a macvlan does not reach this node, should it be that."""
+        """Return the task's LAN router, or "" if that is this node, which a macvlan cannot reach."""
         return "" if wiring.router == str(self._place.data_address) else wiring.router
 
     def _sort(self, *wirings: Wiring) -> None:
-        """Note of tasks whether they are on the node's own bridge, and whether they get out by a LAN's router."""
+        """Update the host table's sets of tasks on the default bridge, and of tasks that route via a LAN."""
         tasks = {wiring.task_id for wiring in wirings}
         self._bridged = self._bridged - tasks | {one.task_id for one in wirings if one.bridged}
         self._turned = self._turned - tasks | {one.task_id for one in wirings if self._router(one)}
@@ -238,7 +239,7 @@ class Machine:
         self._table.turn(self._addresses[task_id] for task_id in self._turned if task_id in self._addresses)
 
     def _ensure(self, link: Link) -> None:
-        """Have a network on this node; one that is encrypted never sends a packet in clear. A LAN is there."""
+        """Create a link's network on this node, installing IPsec first if it is encrypted. LANs need no setup."""
         if link.row.is_lan:
             return
         segment = _segment(link)
@@ -247,10 +248,10 @@ class Machine:
         self.links.ensure_network(segment)
 
     def leave(self, task_id: str, unused: Iterable[str] = ()) -> None:
-        """Withdraw a task's ports and remove its namespace; of an unknown task it is done already.
+        """Unpublish a task's ports and remove its namespace. Unknown tasks are ignored.
 
         Args:
-            unused: the networks on which it was the last task of this node.
+            unused: networks to remove too, because this was their last task on the node.
         """
         self._tables.close_task(task_id)
         self.withdraw([task_id])
@@ -268,7 +269,7 @@ class Machine:
         balances: Iterable[Balance],
         nodes: Collection[IPv4Address] | None,
     ) -> frozenset[str]:
-        """Bring networks and tasks to what the endpoints say; return the tasks whose table could not be changed."""
+        """Apply endpoint changes, and return the IDs of tasks whose VIP table could not be updated."""
         if nodes is not None:
             self._table.admit(nodes)
             self._look_for_hidden(nodes)
@@ -276,13 +277,13 @@ class Machine:
         return self._tables.change(balances)
 
     def tidy(self) -> bool:
-        """Do a part of what may come a little later; return whether there is more of it."""
+        """Do one step of deferred cleanup, and return whether more remains."""
         return self._tables.tidy()
 
     def _look_for_hidden(self, peers: Iterable[IPv4Address]) -> None:
-        """Say once which managers and nodes this one cannot reach, as their addresses are in the subnet of its tasks.
+        """Log, once, the managers and nodes that are unreachable because the task subnet covers their addresses.
 
-        It stays all the same: tasks that run have addresses of it.
+        The subnet is not changed, because running tasks have addresses in it.
         """
         subnet = self.links.gateway().subnet
         hidden = frozenset(peer for peer in peers if peer in subnet)
@@ -303,7 +304,7 @@ class Machine:
             except SwarmError as error:
                 if error.code is not Code.FAILED_PRECONDITION:
                     raise
-                # Its last task has left meanwhile, or it is a LAN, where neighbours find each other.
+                # The network's last task has just left, or it is a LAN, which uses ordinary ARP.
 
     def publish(
         self,
@@ -313,12 +314,11 @@ class Machine:
         *,
         private: Collection[tuple[int, Transport]] = (),
     ) -> frozenset[Publication]:
-        """Make these all the ports of this machine that lead to a task's address; return them.
+        """Set all host ports that are forwarded (DNAT) to a task's address, and return them.
 
         Args:
-            bindings: one for each port, with the address that it is on; without any it is the port's, or the node's
-                data address.
-            private: target ports that only the cluster's nodes reach.
+            bindings: the host address of each port. If empty, use the port's own address or the node's data address.
+            private: target ports that only cluster nodes may reach.
         """
         wanted = frozenset(
             Publication(
@@ -335,7 +335,7 @@ class Machine:
         return wanted
 
     def withdraw(self, task_ids: Iterable[str]) -> None:
-        """Lead no port of this machine to tasks any more; connections stay. Of an unknown task it is done already."""
+        """Unpublish the tasks' host ports. Established connections continue. Unknown tasks are ignored."""
         for task_id in task_ids:
             address = self._addresses.get(task_id)
             if address is not None:
@@ -343,7 +343,7 @@ class Machine:
 
     @property
     def kernel_ports(self) -> KernelPorts:
-        """The published ports that the kernel balances."""
+        """The manager of the published ports that the kernel load-balances."""
         assert self._kernel_ports is not None, "it is open"
         return self._kernel_ports
 
@@ -351,10 +351,10 @@ class Machine:
         return IPv4Address(port.address) if port.address else self._place.data_address
 
     def sweep(self, is_held: Callable[[str], bool], networks: Callable[[], Collection[str]]) -> None:
-        """Take back what tasks that are not held have left behind, and networks that none of those held is on.
+        """Remove the leftovers of tasks for which `is_held` is false, and networks that no remaining task uses.
 
         Args:
-            networks: returns those that held tasks are on.
+            networks: returns the IDs of the networks in use.
         """
         there = {*namespace.pinned(self._place.pins), *self._addresses}
         held = {task_id for task_id in there if is_held(task_id)}
@@ -367,7 +367,7 @@ class Machine:
         self.protection.keep_only(of_held)
 
     def _change(self, wanted: Set[Publication], there: Set[Publication]) -> None:
-        """Publish what is wanted in place of what is there, and forget datagrams' old ways."""
+        """Replace the published ports `there` with `wanted`, and flush their stale UDP conntrack entries."""
         if wanted == there:
             return
         self._table.change(add=wanted - there, remove=there - wanted)

@@ -1,6 +1,7 @@
-"""Joins the tasks of a node to its networks and publishes their ports.
+"""The worker's networking API: attaches tasks to networks and publishes their ports.
 
-The machine is left as it is until the first task is to be joined: a node of process tasks has no links and no table.
+The host is not modified until the first task is attached, so a node with only process tasks has no links or nftables
+tables.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _log = structlog.get_logger()
 
 
 class Names(Protocol):
-    """Serves names inside tasks (`swarmpy.worker.dataplane.names.TaskNames`)."""
+    """Registers task namespaces for DNS (see `swarmpy.worker.dataplane.names.TaskNames`)."""
 
     async def serve(self, namespace: TaskNamespace) -> str: ...
     def forget(self, task_id: str) -> None: ...
@@ -59,9 +60,9 @@ class Names(Protocol):
 
 
 class NodeNetworks:
-    """The networks of one node. Calls wait until `run` has opened the machine's side; every call may be repeated.
+    """The networks of one node. Methods are idempotent, and wait until `run` has opened the network thread.
 
-    `kernel_sync` is to be given the cluster's endpoints while the node is in one.
+    While the node is in a cluster, feed the endpoint updates to `kernel_sync`.
     """
 
     def __init__(
@@ -76,21 +77,22 @@ class NodeNetworks:
         respects_firewalls: bool = False,
         peers: Callable[[], Iterable[str]] = tuple,
     ) -> None:
-        """
+        """Create the node's network manager.
+
         Args:
-            resolv_conf: the machine's, read anew for each task.
-            leads_ports_on: the addresses of published ports that name none, if the kernel is to balance them;
-                `publishing` is then to be given the endpoints, too.
-            respects_firewalls: whether it leaves those to the balancer that a firewall of the machine guards.
-            peers: returns addresses of managers and of this node, of which its tasks' subnet keeps clear.
+            resolv_conf: the host's resolv.conf, re-read for each task.
+            leads_ports_on: the default addresses of published ports, if the kernel should load-balance them.
+                `publishing` must then be fed the endpoint updates too.
+            respects_firewalls: leave ports to the userspace load balancer if a host firewall guards them.
+            peers: returns the addresses of managers and of this node, which the task subnet must avoid.
         """
         self._place = place
         self._clock, self._rng = clock, rng
         self._names = names
         self.gateways: Callable[[], Iterable[IPv4Interface]] = tuple
-        """Returns the gateways of networks that this node keeps by itself, each with its subnet."""
+        """Returns the gateway address and subnet of each node-local network."""
         self.parent_of: Callable[[str], str] = no_configuration
-        """Returns the parent that a configuration of this node names for LANs, empty for none."""
+        """Returns the macvlan parent interface set by a named node-local network configuration, or ""."""
         self._resolv_conf = resolv_conf
         self._peers = peers
         self._records = WiringRecords(place.wiring)
@@ -108,11 +110,11 @@ class NodeNetworks:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """What is known to be in the way of tasks' packets, as sentences."""
+        """Messages describing known problems that block task traffic."""
         return self._thread.problems
 
     async def run(self) -> None:
-        """Look after links and tables until cancelled; they outlive it."""
+        """Maintain links and tables until cancelled. They stay in the kernel afterwards."""
         if self._has_joined() or self._led.exists() or any(self.gateways()):
             self._thread.want()
         self._names.replace(row for row in map(self._served, self._records.rows.values()) if row is not None)
@@ -131,7 +133,9 @@ class NodeNetworks:
         self._to_mend.set()
 
     def tunnel_by(self, port: int) -> None:
-        """Have the tunnels to other nodes at a port; 0: the usual one. A cluster has one for good, before the first."""
+        """Set the VXLAN port (0 for the default). A cluster's port never changes and is known
+        before its first tunnel.
+        """
         port = port or VXLAN_PORT
         if port != self._place.vxlan_port:
             keep_told_port(self._place.state_dir, port)
@@ -139,10 +143,10 @@ class NodeNetworks:
             self._thread.open_anew()
 
     async def _mend(self) -> None:
-        """Look after the links of a former worker's tasks, one task at a time and after the tables.
+        """Repair the links of tasks adopted from a previous worker, one task at a time.
 
-        Drains of the whole cluster wait for the tables to follow the endpoints. Links outlive the worker, so that
-        nothing is missing but what somebody else has removed.
+        This is delayed so that the tables are synced first, because cluster-wide drains wait for that. It is not
+        urgent: links outlive the worker, so only those that something else deleted are missing.
         """
         while True:
             await self._to_mend.wait()
@@ -151,17 +155,17 @@ class NodeNetworks:
             try:
                 for task_id in [*self._records.rows]:
                     wiring = self._records.rows.get(task_id)
-                    # Who is being rewired gets all its links by that; its record names those that it leaves, too.
+                    # Skip tasks being rewired: that creates their links, and their record includes outgoing ones.
                     if wiring is not None and task_id not in self._rewiring:
                         await self._thread.submit(methodcaller("mend", wiring))
             except SwarmError:
-                continue  # it has been closed: whoever opens it has everything looked after anew
+                continue  # the thread was closed; reopening it triggers another repair
 
     async def attach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> Attachment:
-        """Make the task's namespace with all its links, and publish its ports on the node.
+        """Create the task's namespace and links, and publish its ports on the node.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, a network that this node cannot join; UNAVAILABLE, not now.
+            SwarmError: FAILED_PRECONDITION if this node cannot join a network; UNAVAILABLE for a temporary failure.
         """
         container = assignment.version.task.container
         machine = await asyncio.to_thread(self._machine_resolver)
@@ -179,7 +183,7 @@ class NodeNetworks:
         if joint is None:
             return Attachment(str(self._place.namespace(assignment.id)), "")
         address = joint.address.ip
-        # Those in mode host are for whoever asks; to the others the balancers of all nodes lead.
+        # Host-mode ports are public. Ingress-mode ones are only for the load balancers of cluster nodes.
         private = {(p.target, p.transport) for p in assignment.version.ports if p.mode is PublishMode.INGRESS}
         published = await self._thread.submit(
             lambda machine: machine.publish(address, host_ports, assignment.bindings, private=private)
@@ -193,16 +197,16 @@ class NodeNetworks:
         return attached(wiring, joint, task_resolver(container, machine))
 
     def share(self, task_id: str) -> None:
-        """Note that another container is to be in a task's namespace, if it has one."""
+        """Record that another container will share the task's network namespace, if it has one."""
         wiring = self._records.rows.get(task_id)
         if wiring is not None:
             self._records.keep(msgspec.structs.replace(wiring, shared=True))
 
     async def rewire(self, assignment: Assignment) -> Attachment | None:
-        """Give a task that runs the links that its assignment says, in place of those that it has; None: it has them.
+        """Update a running task's links to match its assignment. Return None if nothing changed.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it has no network namespace; UNAVAILABLE, not now.
+            SwarmError: FAILED_PRECONDITION if it has no network namespace; UNAVAILABLE for a temporary failure.
         """
         old = self._records.rows.get(assignment.id)
         if old is None or not old.way_out:
@@ -212,7 +216,7 @@ class NodeNetworks:
             return None
         await self._thread.open()
         self._check_held(old)
-        # Until it is done both are written down: whoever comes after us knows of all links that there may be.
+        # Record both old and new links until done, so that after a crash the next worker knows all that may exist.
         leaving = tuple(link for link in old.links if link not in wiring.links)
         enclosed = old.enclosed or wiring.enclosed
         both = msgspec.structs.replace(wiring, links=(*wiring.links, *leaving), enclosed=enclosed)
@@ -221,7 +225,7 @@ class NodeNetworks:
         self._rewiring.add(assignment.id)
         try:
             joint = await self._thread.submit(lambda machine: machine.rewire(old, wiring, reach))
-            self._check_held(both)  # else what was made has gone with the rest
+            self._check_held(both)  # if the task has ended, the new links went with it
             self._records.keep(wiring)
         finally:
             self._rewiring.discard(assignment.id)
@@ -235,7 +239,7 @@ class NodeNetworks:
         return attached(wiring, joint, task_resolver(assignment.version.task.container, machine_resolver))
 
     async def detach(self, task_id: str) -> None:
-        """Withdraw the task's ports and remove its namespace with its links; of an unknown task it is done already."""
+        """Unpublish the task's ports, and remove its namespace and links. Unknown tasks are ignored."""
         if task_id not in self._records.rows and not self._place.namespace(task_id).exists():
             return
         self._names.forget(task_id)
@@ -245,14 +249,14 @@ class NodeNetworks:
             wiring = self._records.rows.get(task_id)
             if wiring is not None and wiring.shared:
                 await self._thread.submit(lambda machine: machine.cut(wiring))
-            unused = self._unused_after(task_id)  # at the last moment: whoever joins one from now on comes after this
+            unused = self._unused_after(task_id)  # computed last, so any later attach is queued after this
             await self._thread.submit(lambda machine: machine.leave(task_id, unused))
         self._records.forget(task_id)
         self._leaving.discard(task_id)
         self._withdrawn.discard(task_id)
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Take back what tasks that are not held have left behind. Never raises."""
+        """Remove the leftovers of tasks for which `is_held` is false. Never raises."""
         if not self._thread.is_wanted and not self._has_joined():
             return
         try:
@@ -264,35 +268,35 @@ class NodeNetworks:
             _log.warning("left-over of a network", error=error.message)
 
     async def occupied(self) -> frozenset[IPv4Network]:
-        """Return the subnet of this node's tasks, the cluster's that are known, and what the machine is on itself.
+        """Return the subnets in use: this node's task subnet, known cluster networks, and the host's own networks.
 
-        As the gateway of such a network it would reach nobody there any more. Raises what `bridge` does.
+        A node-local network that overlapped one would cut the host off from it. Raises the same errors as `bridge`.
         """
         own = (await self.bridge()).network
         around = await self._thread.submit(lambda machine: machine.links.neighbourhood())
         return around.union((own, *self.kernel_sync.surroundings((), ()).networks))
 
     async def bridge(self) -> IPv4Interface:
-        """Return the gateway of this node's containers, with their subnet; they are chosen when asked for first.
+        """Return the gateway address and subnet of this node's containers, choosing them on first use.
 
         Raises:
-            SwarmError: UNAVAILABLE, the node's networks are not open.
+            SwarmError: UNAVAILABLE if the network thread cannot be opened.
         """
         await self._thread.open()
         return await self._thread.submit(lambda machine: machine.links.gateway().address)
 
     async def free_subnet(self) -> IPv4Network:
-        """Return a subnet of the node's address pools that nobody uses, as far as the node knows.
+        """Return a subnet from the node's address pools that is not known to be in use.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, there is none; UNAVAILABLE, the node's networks are not open.
+            SwarmError: RESOURCE_EXHAUSTED if there is none; UNAVAILABLE if the network thread cannot be opened.
         """
         pools = read_node_file(self._place.state_dir).address_pools
         used = (*self._surroundings(pools).avoid, *await self.occupied())
         return await self._thread.submit(lambda machine: machine.links.free_subnet(used, pools or POOLS))
 
     async def hold_gateways(self) -> None:
-        """Have the machine answer at the gateways of just those networks that this node keeps. Never raises."""
+        """Sync the host's gateway addresses with the current node-local networks. Never raises."""
         gateways = frozenset(self.gateways())
         try:
             await self._thread.open()
@@ -301,9 +305,9 @@ class NodeNetworks:
             _log.warning("the node is not the gateway of its networks", error=error.message)
 
     async def connections(self, task_ids: Iterable[str]) -> Mapping[str, int]:
-        """Return how many connections others have to withdrawn tasks; who cannot be looked at is left out.
+        """Count the inbound connections of draining tasks. Tasks that cannot be inspected are omitted.
 
-        Their ports are withdrawn with the first question: who has a connection keeps it, and nobody begins another one.
+        The first call for a task also unpublishes its ports, so existing connections continue but no new ones arrive.
         """
         rows = {task_id: self._records.rows.get(task_id) for task_id in task_ids}
         wirings = [wiring for wiring in rows.values() if wiring is not None]
@@ -325,35 +329,35 @@ class NodeNetworks:
         balances: Iterable[Balance],
         nodes: frozenset[IPv4Address] | None,
     ) -> frozenset[str]:
-        """Change the tables as the endpoints have; return the tasks whose table could not be changed."""
+        """Apply endpoint changes, and return the IDs of tasks whose VIP table could not be updated."""
         await self._thread.open()
         return await self._thread.submit(lambda machine: machine.follow(neighbours, balances, nodes))
 
     async def lead(self, ways: Mapping[task_liveness.Place, tuple[task_liveness.Place, ...]]) -> None:
-        """Have the kernel balance these published ports, and no others; `_opened` repeats what came too early."""
+        """Set all published ports that the kernel load-balances. If the thread is not open, `_opened` retries."""
         if not ways and not self._led.exists():
-            return  # the machine is left as it is until there is a port
+            return  # do not touch the host until there is a port
         self._thread.want()
         await self._thread.submit(lambda machine: machine.kernel_ports.lead(ways))
 
     async def connected(self, ways: Iterable[Way]) -> frozenset[Way]:
-        """Return those of the ways by which there are connections."""
+        """Return those of the port routes `ways` that still have connections."""
         asked = tuple(ways)
         return await self._thread.submit(lambda machine: machine.kernel_ports.connected(asked))
 
     async def tidy(self) -> bool:
-        """Do a part of what may come a little later; return whether there is more of it."""
+        """Do one step of deferred cleanup, and return whether more remains."""
         try:
             return await self._thread.submit(lambda machine: machine.tidy())
         except SwarmError:
-            return False  # it is not open: whoever opens it repeats everything
+            return False  # not open; reopening triggers a full resync
 
     def _open(self) -> Machine:
-        """Open the machine's side, on its thread, and take over what follows the endpoints."""
-        # Loaded on first need: a worker whose tasks are on no networks starts sooner, and is smaller.
+        """Create the `Machine` and adopt existing kernel state. Runs on the network thread."""
+        # Imported lazily, so that a worker without networked tasks starts faster and uses less memory.
         from swarmpy.worker.network.machine import Machine
 
-        with suppress(OSError):  # on a full disk; the first task that is joined makes it, or is not joined
+        with suppress(OSError):  # a full disk; the first attach creates it or fails
             self._place.wiring.mkdir(parents=True, exist_ok=True)
         pools = read_node_file(self._place.state_dir).address_pools
         machine = Machine(self._place, self._clock, self._rng, self._surroundings(pools))
@@ -362,14 +366,14 @@ class NodeNetworks:
         machine.protection.use(self.keys.ring)
         machine.take_over([*self._records.rows.values()])
         if self.publishing is None:
-            machine.kernel_ports.end()  # a former worker may have led some, and been killed
+            machine.kernel_ports.end()  # a killed worker may have left DNAT rules behind
         return machine
 
     def _surroundings(self, pools: tuple[IPv4Network, ...]) -> Surroundings:
         return self.kernel_sync.surroundings(pools, self._peers(), (one.network for one in self.gateways()))
 
     def _unused_after(self, task_id: str) -> list[str]:
-        """Return the networks on which a task is the last of this node, but for others that leave, too."""
+        """Return the networks that will be unused once this task and the other departing tasks have left."""
         wiring = self._records.rows.get(task_id)
         return [n for n in wiring.networks if self._is_unused(n)] if wiring else []
 
@@ -377,9 +381,10 @@ class NodeNetworks:
         return self._leaving.issuperset(self._records.on(network_id))
 
     def _check_held(self, wiring: Wiring) -> None:
-        """
+        """Check that a task is still attached with this wiring.
+
         Raises:
-            SwarmError: FAILED_PRECONDITION, a task that was wired so has ended, and its namespace is being removed.
+            SwarmError: FAILED_PRECONDITION if the task has ended and its namespace is being removed.
         """
         if wiring.task_id in self._leaving or self._records.rows.get(wiring.task_id) != wiring:
             raise precondition("the container has ended meanwhile")
@@ -388,7 +393,7 @@ class NodeNetworks:
         return task_namespace(wiring, self._place.namespace(wiring.task_id))
 
     def _has_joined(self) -> bool:
-        """Whether tasks were joined in this boot of the machine."""
+        """Return whether any task has been attached since the host booted."""
         return any(next(d.iterdir(), None) for d in (self._place.leases, self._place.pins) if d.is_dir())
 
     def _machine_resolver(self) -> Resolver:

@@ -1,9 +1,11 @@
-"""Has the kernel balance published ports, in place of the data plane (`swarmpyd --publish-driver`).
+"""The control loop for load-balancing published ports in the kernel (`swarmpyd --publish-driver`).
 
-The balancer listens on all of them all the same. So what the kernel cannot do falls to it by itself: ports by HTTP or
-with the PROXY protocol, those without a task that answers, for which connections wait there, and all ports while the
-kernel's table is not in force. A port that the balancer cannot have is another program's: the kernel leaves it alone,
-and so it does with any port until the balancer has tried to have it.
+The userspace load balancer still listens on every port, so it automatically handles whatever the kernel does not: HTTP
+and PROXY protocol ports, ports with no responding task (connections wait there), and all ports while the nftables table
+is missing.
+
+A port that the load balancer cannot bind belongs to another program. DNAT is therefore set up for a port only after the
+load balancer has bound it.
 """
 
 from __future__ import annotations
@@ -28,13 +30,13 @@ AGAIN_S: Final = 1.0
 LOOK_S: Final = 0.1
 LONGEST_LOOK_S: Final = 2.0
 WATCHED_S: Final = 600.0
-"""How long a withdrawn task's connections are looked after: some drain timeout, and never those of a lost machine."""
+"""How long to track a withdrawn task's connections: enough for a drain timeout, but finite for a lost machine."""
 _log = structlog.get_logger()
 
 
 @dataclass(frozen=True, order=True, slots=True)
 class Way:
-    """One backend of a published port: where clients connect, where the task is reached, and which task it is."""
+    """A DNAT route: a published port (`entry`), one backend address (`target`), and the task behind it."""
 
     entry: Place
     target: Place
@@ -42,27 +44,27 @@ class Way:
 
 
 class Kernel(Protocol):
-    """Who changes the kernel's table."""
+    """Applies changes to the nftables table of published ports."""
 
     async def lead(self, ways: Mapping[Place, tuple[Place, ...]]) -> None:
-        """Make these the published ports, with the backends of each."""
+        """Set the full list of published ports and their backends."""
 
     async def connected(self, ways: Iterable[Way]) -> frozenset[Way]:
-        """Return those of the ways by which there are connections."""
+        """Return those of the routes that still have connections."""
 
 
 class Record(Protocol):
-    """What outlives this process of the ways that are led (`records.WayRecord`)."""
+    """Persists the active DNAT routes across worker restarts (see `records.WayRecord`)."""
 
     def read(self) -> frozenset[Way]: ...
     def write(self, ways: frozenset[Way]) -> None: ...
 
 
 class Publishing:
-    """What the cluster's endpoints are to the kernel's published ports of this node.
+    """Keeps this node's DNAT rules for published ports in sync with the cluster's endpoints.
 
-    `applied` is the endpoints' revision up to which the table follows, and `busy` the withdrawn tasks to which
-    connections are led still.
+    `applied` is the last endpoints revision that the table reflects. `busy` holds the withdrawn tasks that still have
+    forwarded connections.
     """
 
     def __init__(
@@ -72,11 +74,12 @@ class Publishing:
         ask: Ask,
         record: Record,
     ) -> None:
-        """
+        """Create the control loop.
+
         Args:
-            published_on: the addresses of ports that name none.
-            ask: tells which tasks take connections.
-            record: by which ways a former worker had connections led, and the next one may find them.
+            published_on: the addresses for ports that do not specify one.
+            ask: probes which tasks accept connections.
+            record: persists the routes, so that a restarted worker can find their connections.
         """
         self._published_on = published_on
         self._clock = clock
@@ -91,14 +94,14 @@ class Publishing:
         self.reset(_nobody_waits)
 
     def reset(self, on_applied: Callable[[], None]) -> None:
-        """Begin anew, as in another cluster: what is in force stays until the first complete update.
+        """Discard all endpoints, as when joining another cluster. The table is untouched until a complete update.
 
         Args:
-            on_applied: called whenever `applied` or `busy` has changed, but for calls of `take`.
+            on_applied: called whenever `applied` or `busy` changes, except from within `take`.
         """
         self._on_applied = on_applied
         self._table = EndpointTable()
-        self._known: dict[str, frozenset[Way]] = {}  # by service: there may be thousands of which one changes
+        self._known: dict[str, frozenset[Way]] = {}  # per service, so one change does not recompute thousands
         self._is_known = False
         self._opened = 0
         self._since: dict[Place, int] = {}
@@ -106,7 +109,7 @@ class Publishing:
         self.busy: frozenset[str] = frozenset()
 
     def take(self, update: EndpointsUpdate) -> None:
-        """Take over an update; `applied` follows."""
+        """Accept an update. `applied` advances once it is in effect."""
         change = self._table.apply(update)
         for service_id in change.changed | change.removed if change is not None else ():
             self._known[service_id] = ways(self._table, service_id, self._published_on)
@@ -116,24 +119,24 @@ class Publishing:
         self._wake.set()
 
     def leave_out(self, ports: frozenset[Place]) -> None:
-        """Lead all ports but these, which other programs have."""
+        """Exclude these ports from DNAT, because other programs hold them."""
         if ports != self._left_out:
             self._left_out = ports
             self._wake.set()
 
     def opened(self, revision: int) -> None:
-        """Lead ports of the endpoints up to this revision: the balancer has opened them, or said why it cannot."""
+        """Allow DNAT for ports up to this revision. The load balancer has bound them or reported a conflict."""
         if revision != self._opened:
             self._opened = revision
             self._wake.set()
 
     def repeat(self) -> None:
-        """Set everything anew: the table has been opened again, and may be another worker's."""
+        """Schedule a full resync after the table was reopened, because another worker may have written it."""
         self._is_fresh = True
         self._wake.set()
 
     async def run(self, kernel: Kernel) -> None:
-        """Follow until cancelled."""
+        """Probe tasks and sync the table until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._liveness.run())
             group.create_task(self._follow(kernel))
@@ -147,7 +150,7 @@ class Publishing:
                 self._wake.set()
 
     async def _until_due(self) -> None:
-        """Return when there is something new, or when it is time to look at connections."""
+        """Wait until something changes or it is time to poll draining connections."""
         if not self._watched:
             await self._wake.wait()
             return
@@ -155,7 +158,7 @@ class Publishing:
         await wait_at_most(self._clock, min(LONGEST_LOOK_S, max(LOOK_S, age_s / 20)), self._wake.wait())
 
     async def _round(self, kernel: Kernel) -> bool:
-        """Bring the table to what is known now, and look who is connected to what it leads to no more."""
+        """Sync the table, then check which removed routes still have connections. Return whether that succeeded."""
         table, revision = self._table, self._table.revision
         known = frozenset[Way]().union(*self._known.values())
         wanted = self._choose(known, revision)
@@ -171,11 +174,11 @@ class Publishing:
                 self._watched.pop(way, None)
             connected = await kernel.connected(self._watched) if self._watched else frozenset[Way]()
         except SwarmError as error:
-            if error.message != self._problem and error.code is not Code.UNAVAILABLE:  # then who opens it says why
+            if error.message != self._problem and error.code is not Code.UNAVAILABLE:  # the network thread logs that
                 _log.warning("published ports are left to the balancer", why=error.message)
             self._problem = error.message
             self._is_fresh = True
-            if not self._in_force:  # nothing is led, so nothing is to be withdrawn
+            if not self._in_force:  # no routes, so nothing needs withdrawing
                 self._tell(revision, frozenset())
             return False
         self._problem = ""
@@ -187,7 +190,7 @@ class Publishing:
         return True
 
     def _choose(self, known: frozenset[Way], revision: int) -> frozenset[Way]:
-        """Return the ways that the kernel is to lead: ports that nobody else has, and tasks that answer."""
+        """Return the routes to install: those with a conflict-free port and a task that passes its probe."""
         entries = {way.entry for way in known}
         self._since = {entry: self._since.get(entry, revision) for entry in entries}
         free = {entry for entry in entries - self._left_out if self._since[entry] <= self._opened}
@@ -201,7 +204,7 @@ class Publishing:
 
 
 def ways(table: EndpointTable, service_id: str, published_on: Sequence[str]) -> frozenset[Way]:
-    """Return what the kernel can lead of a service: plain ports of mode ingress, to the tasks that serve them."""
+    """Return a service's possible DNAT routes, from its plain IPv4 ingress ports to the tasks that serve them."""
     service = table.services.get(service_id)
     found: set[Way] = set()
     for port in filter(_is_plain, service.ports if service is not None else ()):
@@ -240,4 +243,4 @@ def _is_ipv4(address: str) -> bool:
 
 
 def _nobody_waits() -> None:
-    """What is called until a membership listens."""
+    """Do nothing. This is the default `on_applied` callback until the node joins a cluster."""

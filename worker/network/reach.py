@@ -1,4 +1,4 @@
-"""What tasks find on their networks, and what changes of it, as values."""
+"""Value types for the neighbours and VIPs that tasks see on their networks, and for changes to them."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from swarmpy.worker.network.nft.vip import Vip
 
 @dataclass(frozen=True, slots=True)
 class Reach:
-    """What a task finds on its networks: where their addresses are, by network, and all VIPs.
+    """A snapshot of a task's networks: each network's neighbours, and all VIPs.
 
-    `nodes` are the data addresses of the cluster's nodes, from which its ports are reached.
+    `nodes` are the data addresses of the cluster's nodes, which may reach the task's private ports.
     """
 
     neighbours: Mapping[str, tuple[Neighbour, ...]]
@@ -24,7 +24,7 @@ class Reach:
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """What is to change in one task: these VIPs, and none at `remove`; with `whole` there are no others either."""
+    """A VIP update for one task: set `vips` and delete `remove`. With `whole`, delete all other VIPs too."""
 
     task_id: str
     vips: tuple[Vip, ...] = ()

@@ -1,9 +1,10 @@
-"""What this node's networks are known by after a restart of the worker, written before anything is made.
+"""Write-ahead records from which a restarted worker recovers this node's network state.
 
-How each task is wired is a file a task; by which ways published ports are led is one more.
+There is one file per task's wiring, and one for the DNAT routes of published ports. Each is written before the kernel
+is changed, so everything that a killed worker leaves behind can be identified, and a network counts as in use until its
+last task has left.
 
-So whatever a killed worker has left is known by name, and a network is known to be in use until its last task has left.
-The directory is below `run/`, which the supervisor clears after a reboot, when no link is there any more.
+The files are under `run/`, which the supervisor clears after a reboot, when no links exist any more.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _log = structlog.get_logger()
 
 
 class WayRecord:
-    """Remembers, in one file, by which ways connections to published ports may have been led. Never raises."""
+    """A file that lists the DNAT routes of published ports that may have connections. Never raises."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -37,7 +38,7 @@ class WayRecord:
         try:
             return frozenset(msgspec.msgpack.decode(self._path.read_bytes(), type=tuple[Way, ...]))
         except (OSError, msgspec.DecodeError):
-            return frozenset()  # nothing was led, or by an earlier release
+            return frozenset()  # no routes yet, or written by an earlier release
 
     def write(self, ways: frozenset[Way]) -> None:
         if not ways and not self._path.exists():
@@ -49,7 +50,7 @@ class WayRecord:
 
 
 class WiringRecords:
-    """The records of one node; read once, then kept."""
+    """The `Wiring` records of a node's tasks. Loaded once, then cached in memory and written through."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -58,7 +59,7 @@ class WiringRecords:
             try:
                 row = _DECODER.decode(path.read_bytes())
             except msgspec.DecodeError as error:
-                # Its pin is still swept by the task's name.
+                # The sweep still finds the task's namespace by its ID.
                 _log.error("record of a task's links is damaged", path=str(path), error=str(error))
                 path.unlink()
             else:
@@ -69,27 +70,28 @@ class WiringRecords:
         return MappingProxyType(self._rows)
 
     def keep(self, wiring: Wiring) -> None:
-        """
+        """Save a task's wiring if it has changed.
+
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the disk is full or cannot be written.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full or cannot be written.
         """
         if self._rows.get(wiring.task_id) != wiring:
             make_directory(self._directory, mode=0o700)
-            # No link outlives the machine, so its record need not either.
+            # No fsync: links do not survive a reboot, so the record need not either.
             write_atomic(self._path(wiring.task_id), _ENCODER.encode(wiring), durable=False)
             self._rows[wiring.task_id] = wiring
 
     def forget(self, task_id: str) -> None:
-        """Forget a task; of an unknown one it is done already."""
+        """Delete a task's record, if any."""
         self._rows.pop(task_id, None)
         self._path(task_id).unlink(missing_ok=True)
 
     def on(self, network_id: str) -> tuple[str, ...]:
-        """Return the tasks that are on a network."""
+        """Return the IDs of the tasks attached to a network."""
         return tuple(sorted(row.task_id for row in [*self._rows.values()] if network_id in row.networks))
 
     def networks(self) -> frozenset[str]:
-        """Return the networks that have a task here."""
+        """Return the IDs of the networks that have a task on this node."""
         return frozenset(one for row in [*self._rows.values()] for one in row.networks)
 
     def _path(self, task_id: str) -> Path:

@@ -1,4 +1,4 @@
-"""Which name servers a task is told of: its own wish, the node's, those of the machine. Pure."""
+"""Parsing of the host's resolv.conf, and construction of each task's. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _NDOTS: Final = "ndots:"
 
 @dataclass(frozen=True, slots=True)
 class Resolver:
-    """What a resolv.conf says."""
+    """The contents of a resolv.conf."""
 
     servers: tuple[str, ...] = ()
     search: tuple[str, ...] = ()
@@ -24,7 +24,7 @@ NO_RESOLVER: Final = Resolver()
 
 
 def read_resolver(text: str) -> Resolver:
-    """Return what the text of a resolv.conf says; what is not understood is passed over."""
+    """Parse a resolv.conf, ignoring unknown lines."""
     servers: list[str] = []
     search: tuple[str, ...] = ()
     options: tuple[str, ...] = ()
@@ -40,15 +40,16 @@ def read_resolver(text: str) -> Resolver:
 
 
 def task_resolver(container: ContainerSpec, machine: Resolver) -> Resolver:
-    """Return the resolv.conf of a task with a network namespace of its own.
+    """Return the resolv.conf of a task that has its own network namespace.
 
-    Its one name server is in that namespace: it knows the cluster's names, and asks those of the user about others.
+    Its only server is the one in that namespace, which resolves cluster names and forwards others to the user's
+    servers.
 
     Args:
-        machine: the machine's resolv.conf.
+        machine: the host's resolv.conf.
     """
     options = container.dns_options or machine.options
     if not any(option.startswith(_NDOTS) for option in container.dns_options):
-        # Names of the cluster are asked for as they are, before any search domain is appended.
+        # Try names as given before appending search domains, so that cluster names resolve first.
         options = (*(option for option in options if not option.startswith(_NDOTS)), f"{_NDOTS}0")
     return Resolver((TASK_NAME_SERVER,), container.dns_search or machine.search, options)

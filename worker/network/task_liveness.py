@@ -1,11 +1,11 @@
-"""Finds out which tasks accept connections, as the kernel leads only to those it is told of and cannot try another.
+"""TCP probes that find out which tasks accept connections, because DNAT cannot fail over to another backend.
 
-Each task is asked before the kernel is told of it, so that one that does not listen yet costs no client anything. Then
-one task of each machine is asked a second, in turn, and less often among many. If it is silent, so are all that are
-there, until they answer.
+Each task is probed before it is added to the DNAT rules, so clients never hit one that is not listening yet. After
+that, one task per machine is probed each second, in rotation, and less often in large clusters. If a probe times out,
+all tasks on that machine count as down until they respond again.
 
-By UDP nobody can be asked without a word to the task. It is ready once it listens (`health.checks`); here it is enough
-that its machine answers by TCP at the same number, if only that nobody is there.
+A UDP port cannot be probed without sending the task data. It is ready once it listens (see `health.checks`), so here it
+is enough that its machine responds to a TCP probe of the same port, even with a reset.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from swarmpy.model.endpoints import Transport
 
 
 class Place(NamedTuple):
-    """A port on an address."""
+    """An address, port and transport."""
 
     address: str
     port: int
@@ -42,7 +42,7 @@ _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER: on, 0 s
 
 
 class Answer(enum.Enum):
-    """What becomes of a connection. REFUSED: the machine is there, the task does not listen."""
+    """The result of a probe. REFUSED means that the machine is up but the task is not listening; NONE, no response."""
 
     ACCEPTED = enum.auto()
     REFUSED = enum.auto()
@@ -55,12 +55,13 @@ Ask = Callable[[Sequence[Place]], Awaitable[Mapping[Place, Answer]]]
 
 
 class TaskLiveness:
-    """Asks the tasks that are wanted; `ready` are those that the kernel may lead to."""
+    """Probes the wanted backends. `ready` holds those that DNAT may use."""
 
     def __init__(self, ask: Ask, clock: Clock, on_changed: Callable[[], None]) -> None:
-        """
+        """Create the prober.
+
         Args:
-            on_changed: called whenever `ready` has changed by an answer.
+            on_changed: called whenever a probe result changes `ready`.
         """
         self._ask = ask
         self._clock = clock
@@ -68,18 +69,18 @@ class TaskLiveness:
         self._wanted: frozenset[Place] = frozenset()
         self._wake = asyncio.Event()
         self._turn = 0
-        self._silent: set[str] = set()  # addresses
+        self._silent: set[str] = set()  # addresses of unresponsive machines
         self.ready: frozenset[Place] = frozenset()
 
     def want(self, places: frozenset[Place]) -> None:
-        """Ask at these places, and no others."""
+        """Set the full list of backends to probe."""
         if places - self._wanted:
             self._wake.set()
         self._wanted = places
         self.ready &= places
 
     async def run(self) -> None:
-        """Ask until cancelled."""
+        """Probe until cancelled."""
         pause_s, looks, next_s = FIRST_RETRY_S, 0, self._clock.monotonic() + LOOK_S
         while True:
             if not self._wanted:
@@ -92,7 +93,7 @@ class TaskLiveness:
             silent = {place for place in missing if place.address in self._silent}
             due = {*(missing - silent), *one_of_each(silent, self._turn)}
             if self._clock.monotonic() >= next_s:
-                looks += 1  # counted apart: if each second turn is one of them, it would always be the same tasks'
+                looks += 1  # separate from `_turn`, which could select the same tasks every time
                 watched = one_of_each(self.ready, looks)
                 next_s = self._clock.monotonic() + LOOK_S * max(1.0, len(watched) / MACHINES_A_SECOND)
                 due.update(watched)
@@ -118,16 +119,16 @@ class TaskLiveness:
 
 
 def one_of_each(places: Iterable[Place], turn: int) -> list[Place]:
-    """Return one place of each address, another one each turn."""
+    """Return one backend per address, rotating through them as `turn` increases."""
     rows = itertools.groupby(sorted(places), key=lambda place: place.address)
     return [there[turn % len(there)] for _, there in ((address, [*group]) for address, group in rows)]
 
 
 async def ask(places: Sequence[Place], *, source: str, clock: Clock) -> dict[Place, Answer]:
-    """Ask whether anybody listens at these places, without a word to who does: no connection is ever completed.
+    """Probe whether these ports are listening. The handshake is never completed, so the task does not notice.
 
     Args:
-        source: the address from which tasks on other machines may be reached.
+        source: the source address for probes to other machines.
     """
     answers = dict.fromkeys(places, Answer.NONE)
     waiting: dict[int, tuple[socket.socket, Place]] = {}
@@ -159,12 +160,12 @@ async def ask(places: Sequence[Place], *, source: str, clock: Clock) -> dict[Pla
 
 
 def _begin(sock: socket.socket, place: Place, source: str) -> bool:
-    """Begin a connection; what becomes of it is the socket's error once it is writable.
+    """Start a non-blocking connect. Its result is the socket's SO_ERROR once it becomes writable.
 
-    False if it cannot even begin: the address has left this machine, or there is no way. Such a socket is writable too,
-    and has no error.
+    Return False if it fails immediately, because the source address is gone or there is no route. Such a socket would
+    look connected: writable and without an error.
     """
-    # The kernel would complete it at once, and the task be told; it waits a moment if it need not be quick.
+    # Delay the handshake's final ACK, so that the probe is reset before the task sees a connection.
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
     with contextlib.suppress(OSError):

@@ -1,4 +1,4 @@
-"""The VIPs in the namespaces of this node's tasks, for the one thread of the machine's tables."""
+"""The nftables VIP tables in the namespaces of this node's tasks. Runs on the network thread."""
 
 from __future__ import annotations
 
@@ -33,12 +33,16 @@ class _Task:
 
 
 class TaskTables:
-    """One table a task, with a socket that keeps the task's namespace: `close_task` comes before its removal."""
+    """Manages one VIP table per task.
+
+    Each table's socket keeps the task's namespace alive, so call `close_task` before removing the namespace.
+    """
 
     def __init__(self, namespace: Callable[[str], Path], rng: random.Random) -> None:
-        """
+        """Create the manager.
+
         Args:
-            namespace: returns where a task's is pinned.
+            namespace: returns the path of a task's pinned namespace.
         """
         self._namespace = namespace
         self._rng = rng
@@ -46,17 +50,17 @@ class TaskTables:
         self._withdrawn: dict[str, Withdrawn] = {}
 
     def close(self) -> None:
-        """Close the sockets; the tables stay."""
+        """Close the sockets. The tables stay in the kernel."""
         for task_id in list(self._tasks):
             self.close_task(task_id)
 
     def open_task(self, wiring: Wiring) -> None:
-        """Make a task's table, or take over the one that is there with what is in it.
+        """Create a task's tables, or adopt the existing ones with their contents.
 
-        Without networks of the cluster it has none: its namespace tracks no connections unless it has to.
+        A task on no network gets no VIP table, so that its namespace avoids conntrack unless it needs it.
 
         Raises:
-            SwarmError: NOT_FOUND, the task has no namespace; or the kernel refuses.
+            SwarmError: NOT_FOUND if the task has no namespace; or the kernel rejects the change.
         """
         if wiring.task_id in self._tasks:
             return
@@ -81,9 +85,9 @@ class TaskTables:
             sock.close()
 
     def change_links(self, before: Wiring, wiring: Wiring) -> None:
-        """Bring the table of a task that has one to other links; who stands behind VIPs is to be told after it.
+        """Update a task's tables after its links changed. The caller must sync its VIPs afterwards.
 
-        Until then those of before stay in force: a connection that began without its VIP would never come about.
+        The old VIPs stay until then, because a connection started without its VIP rule would never be established.
         """
         if not wiring.links:
             self.change([Balance(wiring.task_id, whole=True)])
@@ -100,12 +104,12 @@ class TaskTables:
             task.sock.close()
 
     def keep(self, task_ids: Collection[str]) -> None:
-        """Let go of the tables of all other tasks."""
+        """Close the sockets of all tasks not in `task_ids`."""
         for task_id in [t for t in self._tasks if t not in task_ids]:
             self.close_task(task_id)
 
     def change(self, balances: Iterable[Balance]) -> frozenset[str]:
-        """Change tasks' tables; return the tasks whose table could not be changed. A task without one has left."""
+        """Apply VIP updates, and return the IDs of tasks whose update failed. Tasks without a table are skipped."""
         failed = set()
         for balance in balances:
             task = self._tasks.get(balance.task_id)
@@ -122,10 +126,10 @@ class TaskTables:
         return frozenset(failed)
 
     def tidy(self) -> bool:
-        """Have one task's flows of datagrams go to another backend than a withdrawn one; return whether there are more.
+        """Delete one task's UDP flows to withdrawn backends, and return whether more tasks remain.
 
-        Whoever sends datagrams without a pause would go on to send them to a task that is gone. It takes the kernel
-        some milliseconds a task, so it is apart from `change`.
+        Otherwise a client that never pauses would keep sending to a task that is gone. This takes the kernel a few
+        milliseconds per task, so it is separate from `change`.
         """
         for task_id in list(self._withdrawn)[:1]:
             task, withdrawn = self._tasks[task_id], self._withdrawn.pop(task_id)

@@ -1,7 +1,8 @@
-"""Leads UDP clients of a withdrawn task to another one, as the kernel would keep them there while they send.
+"""Migration of UDP clients of published ports, which conntrack would pin to a backend for as long as they send.
 
-From a task that a port leads to no more, and from the balancer once the kernel leads the port: his flow is forgotten,
-so that his next datagram begins another one. What was asked before is answered all the same (`nft.late_answers`).
+Clients are moved off a withdrawn task, and off the userspace load balancer once DNAT takes over the port. Their
+conntrack entries are deleted, so their next datagram starts a new flow. Responses to earlier requests are still
+delivered (see `nft.late_answers`).
 """
 
 from __future__ import annotations
@@ -20,17 +21,18 @@ from swarmpy.worker.network.publishing import Way
 from swarmpy.worker.network.task_liveness import Place
 
 ANSWER_S: Final = 0.1
-"""How long a task may take for its last answers to clients that it has answered before; to others `PATIENCE_S`."""
+"""How long to wait for a task's last responses if it has answered all its flows before; otherwise `PATIENCE_S`."""
 _ADDRESS: Final = slice(4)
 
 
 class UdpFlows:
-    """The clients by UDP of one node's published ports."""
+    """Migrates the UDP flows of one node's published ports."""
 
     def __init__(self, table: IngressTable, conntrack: Conntrack, clock_s: Callable[[], float]) -> None:
-        """
+        """Create the migrator.
+
         Args:
-            clock_s: monotonic seconds.
+            clock_s: returns monotonic seconds.
         """
         self._table = table
         self._conntrack = conntrack
@@ -38,15 +40,15 @@ class UdpFlows:
         self._until_s: dict[Way, float] = {}
 
     def from_tasks(self, ways: Iterable[Way], target: Callable[[Place], Target]) -> frozenset[Way]:
-        """Lead clients elsewhere that were led by these ways; return those by which answers may come still.
+        """Move clients off these removed routes, and return the routes on which responses may still arrive.
 
-        Call it again as long as there are.
+        Poll this until none are left.
 
         Args:
-            target: returns where a task is reached from here.
+            target: returns the DNAT target for a backend.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects a request.
         """
         asked, now_s = frozenset(ways), self._clock_s()
         self._until_s = {way: until_s for way, until_s in self._until_s.items() if way in asked and until_s > now_s}
@@ -63,10 +65,10 @@ class UdpFlows:
         return frozenset(self._until_s)
 
     def from_balancer(self, entries: Collection[Entry]) -> None:
-        """Lead clients to the tasks that have begun at the balancer, as the kernel did not lead these ports yet.
+        """Move clients from the userspace load balancer to the DNAT rules just added for these ports.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects a request.
         """
         for entry in entries:
             place = Place(str(entry.address), entry.port)
@@ -76,13 +78,13 @@ class UdpFlows:
                 for flow in self._conntrack.datagrams(entry.port, address)
                 if flow.task == flow.asked and _is_asked(flow, place)
             ]
-            # Others that are not translated are what programs here ask at that port of other machines.
+            # Keep only local destinations. The rest are local programs talking to this port on other machines.
             here = {raw for raw in {flow.asked[_ADDRESS] for flow in flows} if interfaces.has(str(IPv4Address(raw)))}
             self._conntrack.forget_all(flow.identity for flow in flows if flow.asked[_ADDRESS] in here)
 
 
 def _is_asked(flow: DatagramFlow, port: Place) -> bool:
-    """Tell whether a flow was sent to a port of this machine, which may be on any address."""
+    """Return whether a flow was sent to `port`, whose address may be the wildcard."""
     address = IPv4Address(port.address)
     there = endpoint(address, port.port)
     return flow.asked == there if address != ANY_ADDRESS else flow.asked[4:] == there[4:]

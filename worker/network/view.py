@@ -1,4 +1,4 @@
-"""The cluster's networks, as the endpoints tell: where addresses are, and which tasks stand behind a VIP. Pure."""
+"""A view of the cluster's networks, built from endpoint updates: the node of each address, and VIP backends. Pure."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from swarmpy.worker.network.nft.vip import Vip, VipPort
 
 @dataclass(slots=True)
 class Dirt:
-    """What has changed since it was asked for last: VIPs by network, who is on which networks, and any node.
+    """Pending changes: VIPs by network, networks whose members changed, and whether any node changed.
 
-    It is `urgent` unless all that VIPs did was to get more backends: whoever connects would miss something.
+    `urgent` is set if a VIP changed other than by gaining backends, because delaying that would affect clients.
     """
 
     vips: defaultdict[str, set[IPv4Address]] = field(default_factory=lambda: defaultdict(set))
@@ -28,7 +28,7 @@ class Dirt:
     urgent: bool = False
 
     def add(self, later: Dirt) -> None:
-        """Take in what has changed after this."""
+        """Merge later changes into this object."""
         for network_id, addresses in later.vips.items():
             self.vips[network_id] |= addresses
         self.neighbours |= later.neighbours
@@ -37,12 +37,13 @@ class Dirt:
 
 
 class NetworkView:
-    """Follows the endpoints' updates. Knows nothing until the first complete one."""
+    """Tracks networks, neighbours and VIPs from endpoint updates. `is_known` is false until the first complete one."""
 
     def __init__(self, data_address: str) -> None:
-        """
+        """Create an empty view.
+
         Args:
-            data_address: this node's, by which its own tasks are told from others.
+            data_address: this node's data address, used to recognize its own tasks.
         """
         self._data_address = data_address
         self._table = EndpointTable()
@@ -59,7 +60,7 @@ class NetworkView:
         return self._table.revision
 
     def take(self, update: EndpointsUpdate) -> None:
-        """Take over an update; an older one than what is known changes nothing."""
+        """Apply an update. Stale updates are ignored."""
         change = self._table.apply(update)
         if change is None:
             return
@@ -76,13 +77,13 @@ class NetworkView:
             self._dirt.nodes = True
 
     def take_dirt(self) -> Dirt:
-        """Return what has changed since the last call."""
+        """Return and clear the changes since the last call."""
         dirt, self._dirt = self._dirt, Dirt()
         return dirt
 
     @property
     def nodes(self) -> frozenset[IPv4Address]:
-        """The data addresses of the cluster's nodes; none while no manager tells them."""
+        """The data addresses of the cluster's nodes; empty until a manager sends them."""
         return ipv4_addresses(self._nodes.values())
 
     @property
@@ -91,19 +92,19 @@ class NetworkView:
         return frozenset(IPv4Network(row.subnet) for row in self._table.neighbours.networks.values() if row.subnet)
 
     def neighbours(self, network_id: str) -> tuple[Neighbour, ...]:
-        """Return where a network's addresses are, this node's own among them."""
+        """Return each address on a network with the node that hosts it, including this node's."""
         return tuple(_neighbour(*addresses) for addresses in self._beside.get(network_id, {}).values())
 
     def vip(self, network_id: str, address: IPv4Address) -> Vip | None:
-        """Return who stands behind a VIP; None if there is no such VIP (any more)."""
+        """Return the VIP at this address with its backends, or None if there is none."""
         return self._vips.get(network_id, {}).get(address)
 
     def vips(self, networks: Iterable[str]) -> tuple[Vip, ...]:
-        """Return all VIPs of some networks."""
+        """Return all VIPs on the given networks."""
         return tuple(vip for network_id in networks for vip in self._vips.get(network_id, {}).values())
 
     def _move(self, task_ids: Iterable[str]) -> None:
-        """Bring the places of some tasks to what the table says."""
+        """Refresh these tasks' network addresses from the endpoint table."""
         for task_id in task_ids:
             for network_id in self._joined.pop(task_id, ()):
                 self._dirt.neighbours.add(network_id)
@@ -119,14 +120,14 @@ class NetworkView:
 
     def _touched(self, change: Change) -> frozenset[str]:
         touched = change.changed | change.removed | change.moves.services
-        if networks := change.moves.networks:  # one may have become known to be local
+        if networks := change.moves.networks:  # a network may have turned out to be node-local
             touched |= {s for s, places in self._of_service.items() if not networks.isdisjoint(places)}
         return touched
 
     def _renew(self, service_ids: Iterable[str]) -> None:
-        """Bring the VIPs of some services to what the table says.
+        """Rebuild these services' VIPs from the endpoint table.
 
-        All of them leave theirs before any takes one: it may have been another's.
+        All old VIPs are removed before any is added, because an address may have moved between services.
         """
         before: dict[tuple[str, IPv4Address], Vip] = {}
         for service_id in service_ids:
@@ -169,7 +170,7 @@ class NetworkView:
         return Vip(address, tuple(default), tuple(ports))
 
     def _addresses(self, backends: Iterable[Backend], network_id: str) -> dict[IPv4Address, Backend]:
-        """Return backends by their addresses on a network; on a local one those of this node only."""
+        """Return backends by their address on a network. On a node-local network, include only this node's."""
         rows = self._table.neighbours.rows
         network = self._table.neighbours.networks.get(network_id)
         local = network is not None and network.local
@@ -192,12 +193,12 @@ def _only_grew(before: Vip, after: Vip) -> bool:
 
 @lru_cache(maxsize=8192)
 def _neighbour(address: str, node: str) -> Neighbour:
-    """Return an address of a task and its node's; all of a network are asked for with each change there."""
+    """Return a `Neighbour`. Cached, because every change to a network rebuilds its whole neighbour list."""
     return Neighbour(IPv4Address(address), IPv4Address(node))
 
 
 def ipv4_addresses(texts: Iterable[str]) -> frozenset[IPv4Address]:
-    """Return those of the texts that are IPv4 addresses."""
+    """Parse the valid IPv4 addresses in `texts`, skipping the rest."""
     found = set()
     for text in texts:
         with suppress(AddressValueError):

@@ -1,4 +1,4 @@
-"""Which links a task gets, and what they are called in it. Pure."""
+"""Planning of a task's network interfaces and their names. Pure."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 
 DNS_PORT: Final = 53
 ELSEWHERE: Final = 34953
-"""Where the name server of a task listens that has port 53 for itself."""
+"""The port of the per-task DNS server when the task itself uses port 53."""
 
 
 class Link(Model, frozen=True):
-    """A task's link to a network: its address there, and the interface's name in the task.
+    """A task's connection to a network: its address there, and the interface name in the task.
 
-    `mac` is the link-layer address that its user chose; without one it follows from the address.
+    `mac` is a user-specified MAC address. If it is empty, one is derived from the IP address.
     """
 
     row: NetworkRow
@@ -40,14 +40,18 @@ class Link(Model, frozen=True):
 
 
 class Wiring(Model, frozen=True):
-    """All links of one task with a network namespace of its own.
+    """The network configuration of a task that has its own network namespace.
 
-    `way_out` is the interface that leads to the node and, through it, out; empty for none. With `enclosed` the task may
-    be reached by it, but begins no connection there: all of its networks are internal. `servers` are the user's name
-    servers; `name_port` is the port of its own at 127.0.0.11, 0 if it has none. `places` and `nicknames` are what that
-    one knows of networks of this node alone (`TaskNamespace`). A `shared` namespace has another container in it, and
-    may outlive the task: then its links do not go with it by themselves. Those that are `bridged` reach each other by
-    their ways out, as single containers on the node's own bridge do. `ports` of all the node's addresses lead to it.
+    Attributes:
+        way_out: the name of the egress interface to the host; empty if there is none.
+        enclosed: all its networks are internal, so the egress interface allows only inbound connections.
+        servers: the user's upstream DNS servers.
+        name_port: the port of the task's DNS server at 127.0.0.11; 0 if it has none.
+        places: its DNS names on node-local networks (see `TaskNamespace`).
+        nicknames: its private DNS aliases for other containers.
+        shared: another container uses the namespace and may outlive the task, so links must be deleted explicitly.
+        bridged: it is on the node's default bridge, whose containers reach each other over their egress links.
+        ports: the ports on all node addresses that are forwarded to it.
     """
 
     task_id: str
@@ -68,30 +72,30 @@ class Wiring(Model, frozen=True):
 
     @property
     def homes(self) -> tuple[Link, ...]:
-        """The links to networks of this node alone, on which it is the gateway."""
+        """The links to node-local networks on which the host is the gateway."""
         own = {place.network_id for place in self.places}
         return tuple(link for link in self.links if link.row.id in own and link.row.gateway and not link.row.is_lan)
 
     @property
     def router(self) -> str:
-        """The address of a LAN's router by which the task gets out, and not by its node; empty for none."""
+        """The LAN router that is the task's default gateway instead of the node; empty if there is none."""
         lans = (link.row for link in self.links if link.row.is_lan and not link.row.internal)
         return next((row.gateway for row in lans if row.gateway), "")
 
 
 def no_configuration(_name: str) -> str:
-    """Return the parent that a configuration of this node names: there is none."""
+    """Return no macvlan parent. This is the default `parent_of` callback."""
     return ""
 
 
 def wire(assignment: Assignment, parent_of: Callable[[str], str] = no_configuration) -> Wiring:
-    """Return the links of a task that has a namespace: its networks in the order of its spec, then the way out.
+    """Plan the interfaces of a task that has its own namespace: its networks in spec order, then the egress link.
 
     Args:
-        parent_of: returns the parent that a configuration of this node names for LANs, empty for none.
+        parent_of: returns the macvlan parent interface set by a named node-local configuration, or "".
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, it was given no address on a network that its spec names.
+        SwarmError: FAILED_PRECONDITION if the task has no address on a network in its spec.
     """
     targets = [joined.target for joined in assignment.version.task.networks]
     macs = {joined.target: joined.mac_address for joined in assignment.version.task.networks}
@@ -131,7 +135,7 @@ def wire(assignment: Assignment, parent_of: Callable[[str], str] = no_configurat
 
 
 def _place(assignment: Assignment, joined: NetworkAttachment, on: OnNetwork) -> LocalPlace:
-    """Return what a container is called on a network of this node, its own name first."""
+    """Return a container's address and DNS names on a node-local network, with its own name first."""
     hostname = assignment.version.task.container.hostname
     ids = short_id(assignment.id), task_host(assignment.id)
     names = (assignment.name, *joined.aliases, *ids, *([hostname] if hostname else ()))
@@ -145,15 +149,15 @@ def _place(assignment: Assignment, joined: NetworkAttachment, on: OnNetwork) -> 
 
 
 def _nicknames(networks: Iterable[NetworkAttachment]) -> dict[str, str]:
-    """Return what a container alone calls others, by `CONTAINER:NAME`."""
+    """Return a container's private aliases for other containers, from its `CONTAINER:NAME` links."""
     pairs = (link.partition(":") for joined in networks for link in joined.links)
     return {name.lower(): container for container, _, name in pairs}
 
 
 def rewired(old: Wiring, wanted: Wiring) -> Wiring:
-    """Return the wanted links of a task that has others: its interfaces keep their names, new ones get free names.
+    """Adapt `wanted` to a running task: existing interfaces keep their names, and new ones get unused names.
 
-    Leaving the last internal network opens no way out to a task that had none.
+    A task without outbound access does not gain it by leaving its last internal network.
     """
     inner = {link.row.id: link.inner for link in old.links}
     taken = {old.way_out, *inner.values()}
@@ -175,13 +179,13 @@ def rewired(old: Wiring, wanted: Wiring) -> Wiring:
 
 
 def led_everywhere(published: Iterable[Publication]) -> tuple[NodePort, ...]:
-    """Return those of a task's published ports that are on all addresses of the node, for everybody."""
+    """Return those of a task's published ports that are public and on all of the node's addresses."""
     open_ones = sorted(one for one in published if one.address.is_unspecified and not one.private)
     return tuple(NodePort(transport=one.transport, port=one.port) for one in open_ones)
 
 
 def task_namespace(wiring: Wiring, namespace: Path) -> TaskNamespace | None:
-    """Return where the data plane serves a task, whose namespace is pinned there; None for one on no network at all."""
+    """Return the data plane's DNS registration for a task, or None if the task has no networking."""
     if not wiring.name_port:
         return None
     return TaskNamespace(

@@ -1,4 +1,5 @@
-"""What tasks on encrypted networks say to other nodes: encrypted by the kernel's IPsec, or not sent at all.
+"""IPsec (ESP) for encrypted overlay networks. Traffic to other nodes is either encrypted or dropped.
 
-Owns the security associations and policies of this node for the UDP port of encrypted networks, and `run/encrypted`.
+The package owns this node's security associations and policies for the UDP port of encrypted networks, and
+`run/encrypted`.
 """

@@ -1,4 +1,4 @@
-"""Whether the kernel can encrypt what tasks say to other nodes; found by trying. Loads nothing that changes links."""
+"""A probe for kernel IPsec support. It imports none of the modules that modify links."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _LACKING: Final = frozenset({errno.EPROTONOSUPPORT, errno.ENOSYS, errno.ENOENT, 
 
 
 def why_unencrypted() -> str:
-    """Return why this node cannot encrypt what tasks say to other nodes, in a sentence; empty if it can."""
+    """Return a message explaining why this node cannot encrypt overlay traffic, or "" if it can."""
     try:
         namespace.once_in_new(_try)
     except SwarmError as error:
@@ -36,10 +36,10 @@ def why_unencrypted() -> str:
 
 
 def _try() -> None:
-    """Have the kernel make an association as networks need them.
+    """Create a test security association of the kind that encrypted networks use.
 
     Raises:
-        OSError: it does not.
+        OSError: the kernel rejects it.
     """
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_XFRM) as sock:
         sock.settimeout(_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""What is asked of the kernel's IPsec, as bytes, and what it answers, as values; pure. See `linux/xfrm.h`."""
+"""Encoding and decoding of XFRM (IPsec) netlink messages. Pure. See `linux/xfrm.h`."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ NEW_ASSOCIATION: Final = 0x10
 DELETE_ASSOCIATION: Final = 0x11
 DELETE_POLICY: Final = 0x14
 GET_ALL: Final = (0x12, 0x15)
-"""Ask for all associations, and for all policies."""
+"""The message types that dump all security associations and all policies."""
 SET_POLICY: Final = 0x19
 
 CIPHER: Final = "cbc(aes)"
 HASH: Final = "hmac(sha256)"
 HASH_BITS: Final = 128
 OURS: Final = 0x73776D70
-"""Marks our associations, so that the policies take no others, and those of other programs are left alone."""
+"""The reqid that tags our associations, so that our policies use only them and other programs' are left alone."""
 _PRIORITY: Final = 0x7377
 _LAST_PRIORITY: Final = _PRIORITY + 1
-"""Of what is done with packets that no other policy of ours is about."""
+"""Priority of the catch-all policies, which apply when no per-peer policy matches."""
 
 _IPV4: Final = 2
 _UDP: Final = 17
@@ -49,23 +49,23 @@ _ATTRIBUTE_CIPHER: Final = 2
 _ATTRIBUTE_TEMPLATE: Final = 5
 _ATTRIBUTE_HASH: Final = 20
 _ATTRIBUTE_FLAGS: Final = 24
-# Packets are counted with 32 bits, which a fast link uses up before the key goes. Nobody compares the numbers.
+# A fast link exhausts the 32-bit sequence number before key rotation. Wrapping is safe: there is no replay check.
 _COUNTER_MAY_WRAP: Final = 2
 
 _ALGORITHM: Final = struct.Struct("=64sI")
 _HASH: Final = struct.Struct("=64sII")
-# To, from, their ports with masks, family, lengths of the prefixes, protocol, interface, user.
+# Destination, source, their ports with masks, family, prefix lengths, protocol, interface, user.
 _SELECTOR: Final = struct.Struct("=4s12x4s12x2s2s2s2sHBBB3xII")
-# Four limits in bytes and packets, four in seconds; what has been used of them.
+# Four limits in bytes and packets, four in seconds, then the current usage.
 _LIFETIME: Final = struct.Struct("=4Q32x32x")
 _ID: Final = struct.Struct("=4s12xIB3x")
-# Selector, id, sender, lifetime, statistics and number; mark, family, mode, replay window, flags.
+# Selector, ID, source, lifetime, statistics, sequence number, reqid, family, mode, replay window, flags.
 _ASSOCIATION: Final = struct.Struct("=56s24s4s12x96s12xIIHBBB7x")
 _ASSOCIATION_ID: Final = struct.Struct("=4s12xIHBx")
 # Selector, lifetime, priority, index, direction, action, flags, share.
 _POLICY: Final = struct.Struct("=56s96sIIBBBB4x")
 _POLICY_ID: Final = struct.Struct("=56sIB3x")
-# Id, family, sender, mark, mode, share, optional, algorithms.
+# ID, family, source, reqid, mode, share, optional, algorithms.
 _TEMPLATE: Final = struct.Struct("=24sH2x16xIBBBxIII")
 
 _ANY: Final = IPv4Address(0)
@@ -73,7 +73,7 @@ _FOREVER: Final = _LIFETIME.pack(*[_UNLIMITED] * 4)
 
 
 def request(change: Change, own: IPv4Address, port: int) -> Request:
-    """Return the request for one step; one that is done already is fine.
+    """Return the idempotent netlink request for one change.
 
     Args:
         own: this node's data address.
@@ -86,9 +86,9 @@ def request(change: Change, own: IPv4Address, port: int) -> Request:
 
 
 def new_association(one: Association) -> Request:
-    """Return the request for an association.
+    """Return the request that adds a security association.
 
-    Its packets' numbers are not compared: a sender that was restarted begins anew, with the same keys.
+    Replay protection is off, because a restarted sender reuses its keys but resets its sequence numbers.
     """
     anything = _SELECTOR.pack(_ANY.packed, _ANY.packed, *_ports(0), _IPV4, 0, 0, 0, 0, 0)
     name = _id(one.receiver, one.spi)
@@ -103,7 +103,7 @@ def new_association(one: Association) -> Request:
 
 
 def set_policy(policy: Policy, own: IPv4Address, port: int) -> Request:
-    """Return the request for a policy, in place of the one of its name."""
+    """Return the request that adds a policy, replacing any with the same direction and peer."""
     drops = policy.outbound and policy.peer is None
     body = _POLICY.pack(
         _selector(policy, own, port),
@@ -122,12 +122,12 @@ def set_policy(policy: Policy, own: IPv4Address, port: int) -> Request:
 
 
 def dump(kind: int) -> Request:
-    """Return the request for all rows of one kind of `GET_ALL`."""
+    """Return the dump request for one of the message types in `GET_ALL`."""
     return Request(netlink_request(kind, NLM_F_DUMP, ack=False), "list what is encrypted")
 
 
 def read_association(message: bytes, own: IPv4Address) -> Association | None:
-    """Return an association of this node; None of another's, or of another program's."""
+    """Parse a security association. Return None if it belongs to another node or program."""
     fields = _ASSOCIATION.unpack_from(message, HEADER_BYTES)
     _, name, sender, _, _, mark = fields[:6]
     receiver, spi, _ = _ID.unpack(name)
@@ -144,7 +144,7 @@ def read_association(message: bytes, own: IPv4Address) -> Association | None:
 
 
 def read_policy(message: bytes, own: IPv4Address, port: int) -> Policy | None:
-    """Return a policy of this node about the port of encrypted networks; None of any other."""
+    """Parse a policy. Return None unless it is this node's policy for the port of encrypted networks."""
     selector, _, priority, _, direction, _, _, _ = _POLICY.unpack_from(message, HEADER_BYTES)
     destination, source, to_port, *_ = _SELECTOR.unpack(selector)
     outbound = direction == _OUT
@@ -187,7 +187,7 @@ def _selector(policy: Policy, own: IPv4Address, port: int) -> bytes:
 
 
 def _ports(port: int) -> tuple[bytes, bytes, bytes, bytes]:
-    """Return the receiver's port with its mask, and the sender's, which may be any."""
+    """Return the selector's destination port and mask, followed by a wildcard source port and mask."""
     return port.to_bytes(2, "big"), b"\xff\xff" if port else b"\0\0", b"\0\0", b"\0\0"
 
 
@@ -196,5 +196,5 @@ def _id(receiver: IPv4Address, spi: int) -> bytes:
 
 
 def _swapped(spi: int) -> int:
-    """Return a number whose bytes are to be in the network's order as one of this machine, and the other way round."""
+    """Convert an SPI between host and network byte order."""
     return int(struct.unpack("=I", struct.pack("!I", spi))[0])

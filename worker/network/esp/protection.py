@@ -1,7 +1,7 @@
-"""Keeps the kernel's IPsec as the encrypted networks of this node need it. For one thread at a time.
+"""Reconciliation of the kernel's IPsec state with this node's encrypted networks. Not thread-safe.
 
-Only what is there is believed: the kernel is read at first and after each refusal. So a worker that was killed goes on
-where it was, and packets go on meanwhile.
+The kernel is the source of truth: its state is read at the start and after every error. A restarted worker therefore
+resumes where it stopped, and traffic keeps flowing in between.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ _Peers = dict[str, frozenset[IPv4Address] | None]
 
 
 class Protection:
-    """The guards of the port of encrypted networks, and the associations with the nodes that are on them.
+    """Manages the IPsec policies that guard the encrypted VXLAN port, and the security associations with peer nodes.
 
-    Nodes with a loopback address share a machine: what their tasks say leaves it by no wire, and nothing is done.
+    It does nothing if the data address is loopback. Such nodes share a machine, so their traffic never leaves it.
     """
 
     def __init__(self, place: Place) -> None:
@@ -35,17 +35,17 @@ class Protection:
         self._xfrm: Rtnl | None = None
         self._present: Standing | None = None
         self._ring: Ring = ()
-        # By network; of one that was not met yet, as after a restart, it is not known (None) who is on it.
+        # Peer nodes by network ID. None means not known yet, for example after a restart.
         self._peers: _Peers = {}
 
     def close(self) -> None:
-        """Close the socket; what is encrypted stays so."""
+        """Close the netlink socket. The IPsec state stays in the kernel."""
         if self._xfrm is not None:
             self._xfrm.close()
             self._xfrm = self._present = None
 
     def guard(self, network_id: str) -> None:
-        """See to it that no packet of encrypted networks leaves or comes in clear, before there is one on this node.
+        """Install the policies that block cleartext traffic. Call this before creating an encrypted network.
 
         Raises:
             SwarmError: the kernel cannot encrypt.
@@ -57,24 +57,24 @@ class Protection:
         self._peers.setdefault(network_id, None)
 
     def meet(self, network_id: str, nodes: Iterable[IPv4Address]) -> None:
-        """Speak, and listen, to the nodes that are on a network; one that is not encrypted is passed over."""
+        """Set the peer nodes of an encrypted network. Unencrypted networks are ignored."""
         if network_id in self._peers:
             self._change({**self._peers, network_id: frozenset(nodes) - {self._place.data_address}})
 
     def use(self, ring: Ring) -> None:
-        """Take over the cluster's keys. Without any what stands is left as it is: they are not known yet."""
+        """Set the cluster's key ring. An empty ring means not known yet, and leaves the existing associations alone."""
         self._ring = ring
         if self._peers:
             self._change(self._peers)
 
     def keep(self) -> None:
-        """Put back what others have changed."""
+        """Re-read the kernel's state and revert external changes."""
         if self._peers:
             self._present = None
             self._change(self._peers)
 
     def keep_only(self, network_ids: Collection[str]) -> None:
-        """Forget all other networks; with the last one all of it goes, also what a former worker has left."""
+        """Drop all other networks. If none remain, remove all IPsec state, including that of a previous worker."""
         peers = {network_id: nodes for network_id, nodes in self._peers.items() if network_id in network_ids}
         if peers:
             self._change(peers)
@@ -83,12 +83,12 @@ class Protection:
             self.clear()
 
     def forget(self, network_ids: Collection[str]) -> None:
-        """Forget networks that are on this node no more."""
+        """Drop networks that have left this node."""
         if not self._peers.keys().isdisjoint(network_ids):
             self.keep_only(self._peers.keys() - network_ids)
 
     def clear(self) -> None:
-        """Remove all that this node, or a former worker of it, has made."""
+        """Remove all IPsec state that this worker or a previous one created for the node."""
         try:
             text, *port = self._place.encrypted.read_text().split()
         except FileNotFoundError:
@@ -99,9 +99,9 @@ class Protection:
         self._place.encrypted.unlink(missing_ok=True)
 
     def _take_over(self) -> None:
-        """Note by which address packets are encrypted from now on, and remove what there is of another one.
+        """Record the address used for encryption, and remove any state created for a different one.
 
-        The port is noted, too, if it is the administrator's.
+        The port is recorded too if it is not the default.
         """
         own = str(self._place.data_address) + (f" {self._port}" if self._port != ENCRYPTED_PORT else "")
         try:
@@ -121,7 +121,7 @@ class Protection:
         own = self._place.data_address
         present = self._present if self._present is not None else self.read(own)
         if self._ring:
-            # As long as somebody is not known, who was spoken to so far is spoken to further on.
+            # While any network's peers are unknown, keep all existing peers.
             spoken_to = present.peers if None in peers.values() else frozenset[IPv4Address]()
             known = (nodes for nodes in peers.values() if nodes is not None)
             wanted = standing(own, spoken_to.union(*known), self._ring)
@@ -130,7 +130,7 @@ class Protection:
         if wanted == present:
             self._present = present
             return
-        self._present = None  # should a step be refused, the next call reads what there is
+        self._present = None  # if a step fails, the next call re-reads the kernel
         self._go(own, present, wanted)
         self._present = wanted
 
@@ -139,7 +139,7 @@ class Protection:
         self._open().run(*(messages.request(change, own, port) for change in way(present, wanted)))
 
     def read(self, own: IPv4Address, port: int = 0) -> Standing:
-        """Return what stands for a node of this address, and this port if it is not the node's, whoever has made it."""
+        """Read the kernel's IPsec state for a node address, whichever worker created it. Port 0 means the node's."""
         port = port or self._port
         associations, policies = map(self._open().dump, map(messages.dump, messages.GET_ALL))
         return Standing(

@@ -1,9 +1,8 @@
-"""Which security associations and policies are to stand for given nodes and keys, and the way there; pure.
+"""The desired IPsec state for given peers and keys, and the steps to reach it. Pure.
 
-Two policies guard the port of encrypted networks as long as there is one here: what comes in must have been encrypted
-for this node, and nothing goes out. Each node that is spoken to has a policy that goes before the second of these, by
-which packets leave encrypted. So whatever is missing, an association, a key, a node: no packet leaves, or is taken, in
-clear.
+While a node has any encrypted network, two catch-all policies guard the port: inbound packets must be encrypted, and
+outbound packets are blocked. Each peer has a higher-priority outbound policy that encrypts instead. The design fails
+closed: if an association, key or peer is missing, no cleartext packet is sent or accepted.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ _NUMBERS: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Association:
-    """One direction between two nodes, by one key. Keys that the kernel keeps to itself are read as zeros."""
+    """An IPsec security association: one direction between two nodes, with one key. Hidden keys read back as zeros."""
 
     sender: IPv4Address
     receiver: IPv4Address
@@ -33,11 +32,11 @@ class Association:
 
     @property
     def name(self) -> tuple[IPv4Address, int]:
-        """What a receiver knows it by: there is one of each name."""
+        """The association's unique key at the receiver: its address and the SPI."""
         return self.receiver, self.spi
 
     def agrees(self, other: Association | None) -> bool:
-        """Tell whether another is the same, as far as the kernel tells its keys."""
+        """Return whether `other` is the same association. Keys are compared only if the kernel reveals them."""
         if other is None or (self.sender, self.name) != (other.sender, other.name):
             return False
         hidden = not any(self.hash_key) or not any(other.hash_key)
@@ -46,13 +45,12 @@ class Association:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """What is done with packets to the port of encrypted networks.
+    """An IPsec policy for packets to the UDP port of encrypted networks.
 
     Args:
-        outbound: whether it is about those that leave, or those that come in.
-        peer: the node that they go to; None for all others.
-        spi: by which association they leave; 0 of those that come in, which must have come by any, and of those that
-            are dropped.
+        outbound: whether it applies to outgoing or incoming packets.
+        peer: the destination node; None for the catch-all policy.
+        spi: the association to encrypt with. 0 for the inbound policy (any association) and the blocking one.
     """
 
     outbound: bool
@@ -71,14 +69,14 @@ GUARDS: Final = frozenset({ENTRY, NO_WAY_OUT})
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """What stands, or is to stand, on a node."""
+    """A node's current or desired IPsec state."""
 
     associations: frozenset[Association] = frozenset()
     policies: frozenset[Policy] = frozenset()
 
     @property
     def peers(self) -> frozenset[IPv4Address]:
-        """The nodes that are spoken to."""
+        """The nodes that have an outbound policy."""
         return frozenset(policy.peer for policy in self.policies if policy.peer is not None)
 
 
@@ -87,26 +85,26 @@ Step = Association | Policy
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One step on the way to another standing: something is put, in place of what has its name, or dropped."""
+    """One IPsec change: add or replace an association or policy, or delete it if `drop` is set."""
 
     what: Step
     drop: bool = False
 
 
 def spi_of(key: NetworkKey, sender: IPv4Address) -> int:
-    """Return the number of an association at its receiver.
+    """Return the SPI (security parameter index) for a key and sender.
 
-    No two senders share one, and no two keys of rings that follow each other, unless nodes' addresses differ in nothing
-    but their first two bits.
+    It is unique across senders and across the keys of consecutive rings, unless two node addresses differ only in their
+    first two bits.
     """
     return int(sender) ^ (key.number % _NUMBERS) << 30
 
 
 @functools.lru_cache(maxsize=8192)
 def association(key: NetworkKey, sender: IPv4Address, receiver: IPv4Address) -> Association:
-    """Return the association of a pair and a direction: each has keys of its own."""
+    """Return the association from `sender` to `receiver`. Each pair and direction derives its own keys."""
     info = b"swarmpy encrypted network" + sender.packed + receiver.packed
-    # Loaded on nodes in encrypted networks only: it takes 7 MB.
+    # Imported lazily: it takes 7 MB, and only nodes with encrypted networks need it.
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
@@ -115,7 +113,7 @@ def association(key: NetworkKey, sender: IPv4Address, receiver: IPv4Address) -> 
 
 
 def standing(own: IPv4Address, peers: Collection[IPv4Address], ring: Ring) -> Standing:
-    """Return what is to stand on a node that speaks to `peers`; without keys nothing goes out."""
+    """Return the desired IPsec state of a node with these peers. Without keys, all outbound traffic is blocked."""
     if not ring:
         return Standing(policies=GUARDS)
     pairs = [pair for peer in peers for pair in ((own, peer), (peer, own))]
@@ -127,9 +125,10 @@ def standing(own: IPv4Address, peers: Collection[IPv4Address], ring: Ring) -> St
 
 
 def way(present: Standing, wanted: Standing) -> Iterator[Change]:
-    """Return the steps from one standing to another, by which no packet is lost or leaves in clear.
+    """Yield the changes from `present` to `wanted`, ordered so that no packet is lost or sent in cleartext.
 
-    The guards come first. Each association is there before a policy leads to it, and goes after that has left it.
+    The catch-all policies come first. An association is added before any policy uses it, and deleted only after none
+    does.
     """
     stand = {one.name: one for one in present.associations}
     policies = present.policies
@@ -137,7 +136,7 @@ def way(present: Standing, wanted: Standing) -> Iterator[Change]:
     for one in _sorted(wanted.associations):
         there = stand.get(one.name)
         if not one.agrees(there):
-            if there is not None:  # of another history of the cluster: nobody else has it any more
+            if there is not None:  # same SPI, but a stale key from an earlier cluster state
                 yield Change(there, drop=True)
             yield Change(one)
     yield from (Change(one) for one in _in_order(wanted.policies - policies - GUARDS))

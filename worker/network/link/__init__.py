@@ -1,15 +1,17 @@
-"""Links of this node: its tasks' network namespaces, their way out, and the networks that join them over hosts.
+"""This node's network devices: task namespaces, their egress links, and the bridges and VXLAN tunnels of networks.
 
-Owns `run/netns/` and `network/` below the state directory, every link whose name begins with the node's prefix, and
-the namespace `fabric`, where the node's networks are. Speaks rtnetlink; filters and translates nothing
-(`swarmpy.worker.network.nft`).
+The package owns `run/netns/` and `network/` in the state directory, every link whose name starts with the node's
+prefix, and the `fabric` network namespace. It uses rtnetlink only; filtering and NAT are in
+`swarmpy.worker.network.nft`.
 
-A task's way out is a veth pair that is routed, not bridged: the host end holds the gateway's address, and the host one
-route a task. So whatever leaves a task passes the host's rules once, with or without br_netfilter, and nothing but
-those rules joins two tasks. Networks are bridges in a namespace of the node's own, which has no addresses, routes or
-rules: no rule of the host (nor Docker's) sees their frames, and no way leads from one to another. Only the UDP sockets
-of their VXLAN devices are the host's.
+A task's egress link is a routed, not bridged, veth pair. The host end has the gateway address, and the host has one
+route per task. Every packet from a task therefore passes the host's firewall exactly once, with or without
+br_netfilter, and only those rules can connect two tasks this way.
 
-`names`, `pool`, `forwarding`, `mtu` and `messages` are pure; `namespace`, `rtnl` and `sysctl` are the edge; `veth`,
-`gateway` and `fabric` use them; `links` puts them together for one thread, `thread` is that thread for asyncio.
+Networks are bridges in the fabric namespace, which has no addresses, routes or rules. No host or Docker rule sees their
+frames, and there is no path between networks. Only the UDP sockets of their VXLAN devices are in the host namespace.
+
+`names`, `pool`, `forwarding`, `mtu` and `messages` are pure. `namespace`, `rtnl` and `sysctl` do the I/O, and `veth`,
+`gateway` and `fabric` build on them. `links` combines them for use from one thread, and `thread` wraps that thread for
+asyncio.
 """

@@ -1,4 +1,4 @@
-"""Whether this process can make links. Apart from `links`, which loads what a node without networks need not hold."""
+"""A check of whether this process can create network links. Separate from `links` to avoid its heavy imports."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ _CAP_SYS_ADMIN: Final = 21
 
 
 def why_unsupported(data_address: str = "") -> str:
-    """Return why this process cannot make links, in a sentence; empty if it can.
+    """Return a message explaining why this process cannot create links, or "" if it can.
 
     Args:
-        data_address: where other nodes are to reach them; empty where that does not matter.
+        data_address: the node's data address, which must be IPv4; empty to skip that check.
     """
     for line in Path("/proc/self/status").read_text().splitlines():
         if line.startswith("CapEff:"):

@@ -1,7 +1,7 @@
-"""The networks of a node: a bridge each, and a tunnel to the other nodes, in a namespace that has nothing else.
+"""The fabric: a dedicated network namespace with a bridge per network and a VXLAN tunnel per overlay network.
 
-Only what is there is believed: devices are found by names that follow from ids, entries are read back when this process
-sees a network first. So a worker that was killed goes on where it was.
+The kernel is the source of truth. Device names derive from IDs, and forwarding entries are read back when this process
+first sees a network, so a restarted worker resumes where it stopped.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from swarmpy.worker.network.link.veth import VethPair, configure
 
 _SETTINGS: Final = {
     "net/ipv4/ip_forward": "0",
-    "net/ipv4/conf/default/forwarding": "0",  # which the host's may have switched on
+    "net/ipv4/conf/default/forwarding": "0",  # may be inherited as enabled from the host
     "net/ipv6/conf/all/disable_ipv6": "1",
     "net/ipv6/conf/default/disable_ipv6": "1",
-    # There are no rules here; frames need not look for them.
+    # This namespace has no firewall rules, so bridged frames can skip netfilter.
     "net/bridge/bridge-nf-call-iptables": "0",
     "net/bridge/bridge-nf-call-ip6tables": "0",
     "net/bridge/bridge-nf-call-arptables": "0",
@@ -42,13 +42,13 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """A network as this node is to have it.
+    """The desired configuration of a network on this node.
 
     Args:
-        vni: its number in the tunnels, the same on all nodes; of no meaning without `vxlan`.
-        mtu: the largest packet that is wanted, 0 for the largest that fits.
-        vxlan: whether it reaches other nodes (`overlay`) or stays on this one (`bridge`).
-        encrypted: whether its tunnel has the port of encrypted networks, which is guarded by others.
+        vni: the cluster-wide VXLAN network identifier; ignored unless `vxlan` is set.
+        mtu: the requested MTU; 0 for the largest that fits.
+        vxlan: whether it spans nodes (`overlay`) or is local to this one (`bridge`).
+        encrypted: whether its tunnel uses the encrypted UDP port. The `esp` package sets up the IPsec.
     """
 
     network_id: str
@@ -61,7 +61,7 @@ class Segment:
 
 @dataclass(slots=True)
 class _Present:
-    """A network that this process has seen to: indices of its devices, and what they know (None: to be read)."""
+    """A network that this process has set up: its device indexes and cached forwarding entries (None if unread)."""
 
     segment: Segment
     mtu: int
@@ -71,12 +71,13 @@ class _Present:
 
 
 class Fabric:
-    """All networks of a node. Every call may be repeated after an interruption."""
+    """Manages the bridges and tunnels of a node's networks. All methods are idempotent."""
 
     def __init__(self, host: Rtnl, place: Place) -> None:
-        """
+        """Create the manager.
+
         Args:
-            host: of the namespace in which the node's data address is.
+            host: an rtnetlink socket in the namespace that has the node's data address.
         """
         self._host = host
         self._place = place
@@ -90,10 +91,10 @@ class Fabric:
         self._networks.clear()
 
     def ensure(self, segment: Segment) -> int:
-        """Have a network on this node, and return its MTU here.
+        """Create or update a network on this node, and return its MTU here.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, its number is none; FAILED_PRECONDITION, another has it on this machine.
+            SwarmError: INVALID_ARGUMENT if the VNI is out of range; FAILED_PRECONDITION if it is in use on this host.
         """
         known = self._networks.get(segment.network_id)
         if known is not None and known.segment == segment:
@@ -115,7 +116,7 @@ class Fabric:
         return fitting
 
     def remove(self, network_id: str) -> None:
-        """Remove a network from this node, with all tasks' links to it; of one that is not here, it is done."""
+        """Remove a network and all task links to it from this node, if it exists."""
         self._networks.pop(network_id, None)
         if not namespace.is_pinned(self._place.fabric):
             return
@@ -129,13 +130,13 @@ class Fabric:
                 own.run(messages.delete_link(index, name))
 
     def join(self, task_id: str, network_id: str, address: IPv4Interface, inner: str, mac: str = "") -> VethPair:
-        """Give a task's namespace a link to a network, and return what it has.
+        """Connect a task's namespace to a network, and return the veth pair.
 
         Args:
-            mac: its link-layer address; without one it is that by which other nodes know the address.
+            mac: the MAC address. By default it is derived from the IP address, as other nodes expect.
 
         Raises:
-            SwarmError: NOT_FOUND, the task has no namespace; FAILED_PRECONDITION, the network is not on this node.
+            SwarmError: NOT_FOUND if the task has no namespace; FAILED_PRECONDITION if the network is not on this node.
         """
         network = self._network(network_id)
         if address.ip not in network.segment.subnet:
@@ -154,7 +155,7 @@ class Fabric:
         return joint
 
     def leave(self, task_id: str, network_id: str) -> None:
-        """Remove a task's link to a network; of one that it does not have, it is done."""
+        """Remove a task's link to a network, if it has one."""
         if not namespace.is_pinned(self._place.fabric):
             return
         own = self._open()
@@ -163,10 +164,10 @@ class Fabric:
             own.run(messages.delete_link(index, name))
 
     def set_neighbours(self, network_id: str, neighbours: Iterable[Neighbour]) -> Difference:
-        """Make `neighbours`, all there are on other nodes, the ones that a network's tasks reach; return what changed.
+        """Sync a network's forwarding and ARP entries with the full list of `neighbours`, and return the changes.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the network is not on this node.
+            SwarmError: FAILED_PRECONDITION if the network is not on this node.
         """
         network = self._network(network_id)
         if not network.tunnel:
@@ -176,14 +177,14 @@ class Fabric:
         own = self._open()
         present = network.entries or _read_entries(own, network.tunnel)
         change = forwarding.difference(wanted, present)
-        # Should one be refused, the next call reads what there is.
+        # If a request fails, the next call re-reads the entries from the kernel.
         network.entries = None
         own.run(*_requests(network.tunnel, change))
         network.entries = wanted
         return change
 
     def sweep(self, tasks: Collection[str], networks: Collection[str]) -> list[str]:
-        """Remove all links that are not of `tasks` and `networks`; return their names."""
+        """Remove all links that do not belong to `tasks` and `networks`, and return their names."""
         if not namespace.is_pinned(self._place.fabric):
             return []
         held = names.ports(tasks, networks)
@@ -197,7 +198,7 @@ class Fabric:
         return [row.name for row in stray]
 
     def clear(self) -> None:
-        """Remove everything: with the namespace all links in it go."""
+        """Remove the fabric namespace, and with it all its links."""
         self.close()
         namespace.unpin(self._place.fabric)
 
@@ -217,14 +218,14 @@ class Fabric:
     def _underlay(self) -> int:
         """Return the MTU of the link that has the node's data address."""
         addresses = [messages.read_address(row) for row in self._host.dump(messages.dump(messages.GET_ADDRESS))]
-        # Each container has a link on the host, without an address; to read one takes its time.
+        # Parse only links with an address. Every container has a link on the host, and parsing is slow.
         having = {index for index, _ in addresses}
         rows = self._host.dump(messages.dump(messages.GET_LINK))
         links = [messages.read_link(row) for row in rows if messages.link_index(row) in having]
         return mtu.of_address(self._place.data_address, addresses, links)
 
     def _tunnel(self, own: Rtnl, segment: Segment, bridge: int, fitting: int) -> int:
-        """Have a network's tunnel device, as it should be, as a port of the bridge; return its index."""
+        """Create or repair a network's VXLAN device, attach it to the bridge, and return its index."""
         name = names.tunnel(segment.network_id)
         port = forwarding.tunnel_port(self._place.tunnel_port(encrypted=segment.encrypted), self._place.data_address)
         wanted = messages.Vxlan(segment.vni, port, self._place.data_address)
@@ -249,7 +250,7 @@ class Fabric:
         return index
 
     def _make_tunnel(self, name: str, tunnel: messages.Vxlan) -> None:
-        """Make a tunnel device in the fabric whose packets come and go in the host's namespace."""
+        """Create a VXLAN device in the fabric, with its UDP socket in the host's namespace."""
         descriptor = os.open(self._place.fabric, os.O_RDONLY | os.O_CLOEXEC)
         try:
             link = messages.NewLink(name, "vxlan", namespace=descriptor, vxlan=tunnel)
@@ -269,7 +270,7 @@ _KINDS: Final = frozenset({"bridge", "vxlan", "veth"})
 
 
 def _read_entries(rtnl: Rtnl, tunnel: int) -> Entries:
-    """Return what the devices of a network know by our word, whoever of us told them."""
+    """Read a tunnel's static forwarding and ARP entries, including those added by a previous worker."""
     remotes: dict[str, Remote] = {}
     behind: set[str] = set()
     for row in _of(tunnel, rtnl.dump(messages.dump(messages.GET_NEIGHBOUR, socket.AF_BRIDGE))):

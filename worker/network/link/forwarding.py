@@ -1,4 +1,4 @@
-"""Where the addresses of a network are, as entries of its tunnel, its bridge and its neighbour table; pure."""
+"""The VXLAN, bridge and ARP entries that locate an overlay network's remote addresses. Pure."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from typing import Final
 from swarmpy.model.network import mac_of
 
 _LOOPBACK_PORTS: Final = range(10000, 20000)
-"""Below those of tasks (20000 on) and those that the kernel takes for connections."""
+"""VXLAN ports for nodes on loopback addresses: below the task ports (20000 and up) and the ephemeral range."""
 
 
 @dataclass(frozen=True, slots=True)
 class Neighbour:
-    """An address of a network that is on another node, and that node's data address."""
+    """An overlay network address, and the data address of the node that hosts it."""
 
     address: IPv4Address
     node_address: IPv4Address
@@ -24,7 +24,7 @@ class Neighbour:
 
 @dataclass(frozen=True, slots=True)
 class Remote:
-    """Where a tunnel sends what is for one link-layer address; port 0 is the tunnel's own."""
+    """The VXLAN destination for a MAC address. Port 0 means the tunnel's default port."""
 
     node: IPv4Address
     port: int = 0
@@ -32,12 +32,12 @@ class Remote:
 
 @dataclass(frozen=True, slots=True)
 class Entries:
-    """What a network's devices know of other nodes.
+    """A network's static entries for addresses on other nodes.
 
     Args:
-        tunnel: where each link-layer address is.
-        bridge: the link-layer addresses that lie behind the tunnel.
-        neighbours: the link-layer address of each address, with which the tunnel answers whoever asks.
+        tunnel: the VXLAN forwarding table, from MAC address to node.
+        bridge: the MAC addresses that the bridge forwards to the tunnel.
+        neighbours: the ARP table, from which the tunnel answers ARP requests.
     """
 
     tunnel: Mapping[str, Remote] = field(default_factory=dict)
@@ -47,8 +47,7 @@ class Entries:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """What makes one set of entries another: first all of `drop` goes, then all of `add` comes or takes the place of
-    what is under the same name."""
+    """A diff between two `Entries`. Delete `drop` first, then apply `add`, which replaces entries with the same key."""
 
     add: Entries
     drop: Entries
@@ -58,10 +57,10 @@ class Difference:
 
 
 def tunnel_port(port: int, node: IPv4Address) -> int:
-    """Return the UDP port at which a node hears tunnelled packets: the cluster's, but for nodes on a loopback.
+    """Return the UDP port on which a node receives VXLAN packets: `port`, unless the node's address is loopback.
 
-    Those share a machine and a namespace, in which the kernel has each network's number once a port. So each has a port
-    of its own, which the others derive from its address; those that differ in the last byte alone never meet.
+    Loopback nodes share a network namespace, in which each VNI can exist only once per port. Each of them therefore
+    uses its own port, derived from its address. Addresses that differ only in the last byte never collide.
     """
     if not node.is_loopback:
         return port
@@ -70,10 +69,10 @@ def tunnel_port(port: int, node: IPv4Address) -> int:
 
 
 def entries(neighbours: Iterable[Neighbour], *, port: int) -> Entries:
-    """Return what is to be known of `neighbours`; of two with the same address the last counts.
+    """Return the entries for `neighbours`. If an address appears twice, the last one wins.
 
     Args:
-        port: the cluster's port for tunnels.
+        port: the cluster's VXLAN port.
     """
     nodes = {neighbour.address: neighbour.node_address for neighbour in neighbours}
     macs = {address: mac_of(address) for address in nodes}
@@ -82,7 +81,7 @@ def entries(neighbours: Iterable[Neighbour], *, port: int) -> Entries:
 
 
 def difference(wanted: Entries, present: Entries) -> Difference:
-    """Return the fewest changes that make `present` what is `wanted`."""
+    """Return the minimal changes that turn `present` into `wanted`."""
     return Difference(
         add=Entries(
             {mac: remote for mac, remote in wanted.tunnel.items() if present.tunnel.get(mac) != remote},

@@ -1,10 +1,10 @@
-"""A task's way out of its namespace: one routed veth pair each, and the node's addresses for them.
+"""Task egress: one routed veth pair from each task to the host, and address allocation for those links.
 
-By the same link task and host reach each other at their addresses on networks of this node alone (`Home`): the host is
-the gateway there, and never a port of their bridges.
+The same link connects task and host at their addresses on node-local networks (`Home`). The host is the gateway of
+those networks, but never a port of their bridges.
 
-The subnet is recorded in `network/gateway.json` and stays the node's while nothing else takes it; who has which
-address is in `run/addresses/` (`leases`).
+The node's subnet is recorded in `network/gateway.json` and reused unless something else has taken it. Address leases
+are in `run/addresses/` (see `leases`).
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Gateway:
-    """The host's side of its tasks' ways out.
+    """The host side of the tasks' egress links.
 
     Args:
-        device: the link that holds the address; it has no ports.
-        prefix: what the names of it and of all host ends begin with.
-        address: the gateway's address in the subnet.
+        device: the portless bridge (the anchor) that holds the gateway address.
+        prefix: the name prefix of that device and of all host-side veth ends.
+        address: the gateway's address and subnet.
     """
 
     device: str
@@ -54,7 +54,7 @@ class Gateway:
 
 
 class WaysOut:
-    """The ways out of all tasks of a node. Every call may be repeated after an interruption."""
+    """Manages the egress links of all tasks on a node. All methods are idempotent."""
 
     def __init__(
         self,
@@ -65,12 +65,13 @@ class WaysOut:
         pools: Sequence[IPv4Network] = POOLS,
         avoid: Iterable[IPv4Network] = (),
     ) -> None:
-        """
+        """Create the manager.
+
         Args:
-            rtnl: of the host's namespace.
-            clock: seconds since boot, the same for each worker on this machine.
-            pools: where the node's subnet may be.
-            avoid: what is in use elsewhere, though the machine may have no route for it (`Surroundings`).
+            rtnl: an rtnetlink socket in the host's namespace.
+            clock: returns seconds since boot, the same for every worker on this machine.
+            pools: the address pools to choose the node's subnet from.
+            avoid: subnets in use elsewhere, for which the host may have no route (see `Surroundings`).
         """
         self._rtnl = rtnl
         self._place = place
@@ -85,17 +86,17 @@ class WaysOut:
         self._mtu = mtu.ETHERNET
 
     def gateway(self) -> Gateway:
-        """Return the node's gateway, which is made when it is asked for first.
+        """Return the node's gateway, creating it on first use.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the machine uses all private ranges; or the kernel refuses.
+            SwarmError: RESOURCE_EXHAUSTED if no subnet is free; or the kernel rejects a request.
         """
         if self._made is not None:
             return self._made
         routing.forward()
         try:
             sysctl.raise_to(sysctl.NEIGHBOURS)
-        except SwarmError as error:  # a machine with few tasks does without
+        except SwarmError as error:  # the default limits suffice for a few tasks
             log.warning("the kernel remembers no more neighbours than before", error=error.message)
         subnet = self._settle()
         self._leases = self._kept.read(subnet)
@@ -106,7 +107,7 @@ class WaysOut:
         return self._made
 
     def hold(self, gateways: Collection[IPv4Interface]) -> None:
-        """Make these the host's addresses beside the gateway's own: those of networks of this node alone."""
+        """Set the gateway addresses of node-local networks that the host holds in addition to its egress gateway."""
         wanted = {self.gateway().address, *gateways}
         index = self._rtnl.index(self._device)
         rows = map(messages.read_address, self._rtnl.dump(messages.dump(messages.GET_ADDRESS)))
@@ -117,20 +118,20 @@ class WaysOut:
         )
 
     def join(self, task_id: str, inner: str, *, default_route: bool, homes: Sequence[Home] = ()) -> VethPair:
-        """Give a task's namespace a link to the host, and return what it has.
+        """Connect a task's namespace to the host, and return the veth pair.
 
         Args:
-            homes: by which addresses host and task reach each other beside those of the link.
+            homes: node-local network addresses to route over this link as well.
 
         Raises:
-            SwarmError: NOT_FOUND, the task has no namespace; RESOURCE_EXHAUSTED, no address is free.
+            SwarmError: NOT_FOUND if the task has no namespace; RESOURCE_EXHAUSTED if no address is free.
         """
         gateway = self.gateway()
         namespace = self._place.namespace(task_id)
         address = IPv4Interface(self._allocate(task_id))
         joint = VethPair(inner, address, gateway.address.ip, mac_of(address.ip), self._mtu, namespace)
         name = names.host_end(self._place.key, task_id)
-        # Who gets out by a LAN would look for its own node there, too, and a macvlan hears nothing of its parent's.
+        # If the default route is via a LAN, route the node's address here: a macvlan cannot reach its parent.
         ways = _DEFAULT if default_route else IPv4Network(self._place.data_address)
         index = configure(self._rtnl, joint, name, beyond=None if ways.is_loopback else ways, homes=homes)
         sysctl.write(_host_end_settings(name), missing_ok=True)
@@ -142,35 +143,35 @@ class WaysOut:
         if homes:
             anchor = self._rtnl.index(self._device)
             self._rtnl.run(*(messages.new_address(anchor, home.gateway, self._device) for home in homes))
-            # In place of the route to one that had the address before, and whose link is still there.
+            # This replaces any route to a previous owner of the address whose link still exists.
             routes = ((IPv4Network(home.address), home.gateway.ip) for home in homes)
             self._rtnl.run(*(messages.new_route(to, index, name, source=source) for to, source in routes))
         return joint
 
     def part(self, task_id: str, addresses: Iterable[IPv4Address]) -> None:
-        """Have the host look for these addresses behind a task's link no longer."""
+        """Remove the host's routes to these addresses via a task's link."""
         name = names.host_end(self._place.key, task_id)
         if index := self._rtnl.find(name):
             self._rtnl.run(*(messages.delete_route(IPv4Network(address), index, name) for address in addresses))
 
     def cut(self, task_id: str) -> None:
-        """Remove a task's link to the host; of one that has none, it is done."""
+        """Remove a task's link to the host, if it has one."""
         name = names.host_end(self._place.key, task_id)
         if index := self._rtnl.find(name):
             self._rtnl.run(messages.delete_link(index, name))
 
     def leave(self, task_id: str) -> None:
-        """Take a task's address back; of one that has none, it is done.
+        """Release a task's address, if it has one.
 
-        Its link is not removed: that takes the kernel 30 ms and more each time, while links go with their namespaces
-        many at a time. What keeps a namespace alive keeps them until the next sweep.
+        The link is not deleted. That takes the kernel 30 ms or more per link, whereas links are destroyed in batches
+        with their namespaces. If something keeps the namespace alive, the next sweep removes the link.
         """
         leases = self._known()
         if leases is not None:
             self._release(leases, task_id)
 
     def sweep(self, tasks: frozenset[str]) -> list[str]:
-        """Remove the links and take back the addresses of all other tasks; return the names of the links."""
+        """Remove the links and release the addresses of all tasks not in `tasks`. Return the removed link names."""
         held = {names.host_end(self._place.key, task) for task in tasks} | {self._device}
         rows = [messages.read_link(row) for row in self._rtnl.dump(messages.dump(messages.GET_LINK))]
         stray = sorted(
@@ -184,17 +185,17 @@ class WaysOut:
         return [row.name for row in stray]
 
     def clear(self) -> None:
-        """Remove everything from the machine; the recorded subnet stays the node's."""
+        """Remove all egress links and the gateway device. The subnet stays recorded."""
         self.sweep(frozenset())
         if index := self._rtnl.find(self._device):
             self._rtnl.run(messages.delete_link(index, self._device))
         self._made = None
 
     def _settle(self) -> IPv4Network:
-        """Make the anchor with a subnet that is nobody else's, and return that.
+        """Choose an unused subnet, create the gateway device with it, and return it.
 
-        While tasks have addresses of the recorded one, it stays, whatever else there is. Others of this kind on one
-        machine look for a subnet at the same time: who sees another's after its own is up tries the next one.
+        The recorded subnet is always kept while tasks have addresses in it. Several nodes on one machine may be
+        choosing at once, so a node that sees a conflict after creating its device tries the next subnet.
         """
         recorded = self._recorded_subnet()
         if recorded is not None and self._kept.read(recorded).held:
@@ -206,7 +207,7 @@ class WaysOut:
             subnet = self._recorded_subnet()
             if subnet is None or _overlaps(subnet, taken) or not any(map(subnet.subnet_of, self._pools)):
                 subnet = pick_subnet(taken, self._pools, start=start + attempt)
-                # In this order: the anchor never holds another address than the recorded one.
+                # Delete first, so that the device never has an address other than the recorded one.
                 self._drop_anchor()
                 self._record(subnet)
             self._make_anchor(subnet)
@@ -228,22 +229,22 @@ class WaysOut:
         )
 
     def _drop_anchor(self) -> None:
-        """Remove an anchor that holds another address than it should."""
+        """Delete the gateway device, if it exists, because its address is outdated."""
         if index := self._rtnl.find(self._device):
             self._rtnl.run(messages.delete_link(index, self._device))
 
     def free_subnet(self, used: Iterable[IPv4Network], pools: Sequence[IPv4Network]) -> IPv4Network:
-        """Return a subnet of these pools that is neither used nor reached by the machine; see `pick_subnet`."""
+        """Return a subnet of `pools` that overlaps neither `used` nor the host's routes. See `pick_subnet`."""
         return pick_subnet(in_the_way(self.reached(), used, pools), pools, start=zlib.crc32(self._place.key.encode()))
 
     def _in_the_way(self) -> list[IPv4Network]:
         return in_the_way(self.reached(), self._avoid, self._pools)
 
     def reached(self, prefix: str = "") -> Reached:
-        """Return the networks that the machine reaches by links which are not ours.
+        """Return the networks that the host routes through links other than ours.
 
         Args:
-            prefix: what the names of ours begin with; empty for this node's.
+            prefix: the name prefix of the links to ignore; empty for this node's.
         """
         rows = [messages.read_link(row) for row in self._rtnl.dump(messages.dump(messages.GET_LINK))]
         ours = {row.index for row in rows if row.name.startswith(prefix or self._prefix)}
@@ -275,7 +276,7 @@ class WaysOut:
         write_atomic(self._place.gateway_record, json.dumps({"version": 1, "subnet": str(subnet)}).encode())
 
     def _known(self) -> Leases | None:
-        """Return the leases, also those of before the gateway is made."""
+        """Return the leases, loading them from disk if the gateway has not been created yet."""
         if self._leases is None and (subnet := self._recorded_subnet()) is not None:
             self._leases = self._kept.read(subnet)
         return self._leases

@@ -1,10 +1,10 @@
-"""Tasks on the LAN: each has a macvlan on a link of the machine, the parent, and is a machine of its own there.
+"""macvlan networks: each task gets a macvlan on a parent interface of the host, and appears on the LAN as its own host.
 
-It is made in the task's namespace and goes with it, so none is ever among the host's links. What may be is the link by
-which a parent is in a VLAN (`eth0.50`): where there is none it is made, with the node's number as its group, and goes
-with the last task on it.
+The macvlan is created inside the task's namespace and is destroyed with it, so it never appears on the host. A missing
+VLAN parent (such as `eth0.50`) is created on the host, tagged with the node's link group, and deleted when its last
+task leaves.
 
-A parent that is removed takes the links on it along. Once there is one of its name again, they are made anew (`keep`).
+Deleting a parent also deletes its macvlans. `keep` recreates them once an interface of that name exists again.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Berth:
-    """A task's link to a LAN.
+    """The configuration of a task's macvlan interface.
 
     Args:
-        inner: the interface's name in the task.
-        parent: the host's link that is on the LAN.
-        gateway: the router there by which the task gets out; None if that is not its way.
-        mac: its link-layer address; without one it follows from the address.
-        mtu: the largest packet that is wanted, 0 for the parent's.
+        inner: the interface name in the task.
+        parent: the host interface on the LAN.
+        gateway: the LAN router for the task's default route; None if its default route is elsewhere.
+        mac: the MAC address; derived from the IP address if empty.
+        mtu: the requested MTU; 0 for the parent's.
     """
 
     inner: str
@@ -57,7 +57,7 @@ class Berth:
 
 @dataclass(slots=True)
 class _Held:
-    """A task's link, the number that its parent had when it was made, 0 before, and whether its loss has been told."""
+    """A tracked macvlan: its parent's index at creation (0 until then), and whether its loss has been logged."""
 
     berth: Berth
     parent: int = 0
@@ -65,29 +65,30 @@ class _Held:
 
 
 class Lan:
-    """The links of a node's tasks to LANs. Every call may be repeated after an interruption."""
+    """Manages the macvlan interfaces of a node's tasks. All methods are idempotent."""
 
     def __init__(self, host: Rtnl, place: Place) -> None:
-        """
+        """Create the manager.
+
         Args:
-            host: of the namespace in which the parents are.
+            host: an rtnetlink socket in the namespace of the parent interfaces.
         """
         self._host = host
         self._place = place
         self.group = int(place.key[:7], 16) + 1
-        """By which links of VLANs are known that were made for tasks."""
+        """The link group that marks the VLAN interfaces created by this node."""
         self._held: dict[str, dict[str, _Held]] = {}  # by task and interface
 
     def take_over(self, task_id: str, berths: Collection[Berth]) -> None:
-        """Know of a task's links that a former worker has made; `keep` makes those that are missing."""
+        """Adopt a task's macvlans from a previous worker. `keep` recreates any that are missing."""
         self._held[task_id] = {berth.inner: _Held(berth) for berth in berths}
 
     def join(self, task_id: str, berth: Berth) -> None:
-        """Give a task's namespace a link to a LAN.
+        """Create a macvlan in a task's namespace.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the node has no such parent; NOT_FOUND, the task has no namespace; or the
-                kernel refuses.
+            SwarmError: FAILED_PRECONDITION if the parent does not exist; NOT_FOUND if the task has no namespace; or the
+                kernel rejects a request.
         """
         held = self._held.setdefault(task_id, {})[berth.inner] = _Held(berth)
         parent = self._parent(berth.parent)
@@ -99,7 +100,7 @@ class Lan:
                 there = None
             if there is None:
                 self._make(task_id, berth, parent)
-                # Switches learn where the address is now as soon as the link is up.
+                # Send a gratuitous ARP on link-up, so that switches learn the address's new location.
                 namespace.open_in(path, lambda: sysctl.write({f"net/ipv4/conf/{berth.inner}/arp_notify": "1"}))
             index = task.index(berth.inner)
             requests = [
@@ -112,10 +113,10 @@ class Lan:
         held.parent = parent.index
 
     def leave(self, task_id: str, inner: str = "") -> None:
-        """Take a task's link to a LAN away, or all that it has; of one that has none, it is done.
+        """Delete a task's macvlan `inner`, or all of them if `inner` is empty. Missing ones are ignored.
 
-        They would go with its namespace, but later: a successor with the same link-layer address could not be on the
-        same parent until then.
+        They would also be destroyed with the namespace, but only later. Until then, a replacement task with the same
+        MAC address could not use the same parent.
         """
         held = self._held.get(task_id, {})
         left = [one for one in held if inner in ("", one)]
@@ -131,7 +132,7 @@ class Lan:
             self._drop_unused()
 
     def keep(self) -> None:
-        """Make those links anew whose parent was removed, and is there again."""
+        """Recreate the macvlans whose parent was deleted and has reappeared."""
         parents = {name: self._host.find(name) for name in self._used()}
         for task_id, there in self._held.items():
             for held in [*there.values()]:
@@ -139,7 +140,7 @@ class Lan:
                     self._join_again(task_id, held)
 
     def sweep(self, tasks: Collection[str]) -> None:
-        """Forget all other tasks, whose namespaces go, and remove VLANs' links that were made for them."""
+        """Forget all tasks not in `tasks`, and delete the VLAN interfaces that only they used."""
         self._held = {task_id: there for task_id, there in self._held.items() if task_id in tasks}
         self._drop_unused()
 
@@ -155,7 +156,7 @@ class Lan:
         return {held.berth.parent for there in self._held.values() for held in there.values()}
 
     def _parent(self, name: str) -> messages.Link:
-        """Return the host's link of this name; that of a VLAN is made if it is missing."""
+        """Return the host interface with this name, creating it if it is a missing VLAN interface."""
         found = self._host.get(name)
         if found is None and (vlan := _VLAN.fullmatch(name)) and int(vlan["number"]) <= _LAST_VLAN:
             below = self._existing(self._host.get(vlan["parent"]), vlan["parent"])
@@ -179,7 +180,7 @@ class Lan:
             os.close(descriptor)
 
     def _drop_unused(self) -> None:
-        """Remove VLANs' links of ours that no task is on any more."""
+        """Delete the VLAN interfaces that this node created and no task uses any more."""
         rows = [row for row in self._host.dump(messages.dump(messages.GET_LINK)) if self._is_ours(row)]
         unused = [link for link in map(messages.read_link, rows) if link.name not in self._used()]
         self._host.run(*(messages.delete_link(link.index, link.name) for link in unused))
@@ -189,6 +190,6 @@ class Lan:
 
 
 def _is_on(row: bytes, parent: messages.Link) -> bool:
-    """Whether a link is a macvlan on this parent; one on another macvlan is beside that, on the same link."""
+    """Return whether a link is a macvlan on `parent`. The kernel puts a macvlan's child on that macvlan's parent."""
     link = messages.read_link(row)
     return link.kind == _KIND and link.peer == (parent.peer if parent.kind == _KIND else parent.index)

@@ -1,4 +1,4 @@
-"""What is asked of rtnetlink for links that are on top of another one, as bytes; pure. See `linux/if_link.h`."""
+"""Encoding of rtnetlink requests for macvlan and VLAN interfaces. Pure. See `linux/if_link.h`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _UP: Final = 0x1
 
 @dataclass(frozen=True, slots=True)
 class Macvlan:
-    """A link with a link-layer address of its own on the parent's wire, made in the namespace of an open descriptor."""
+    """The parameters of a new macvlan. `parent` is a link index, and `namespace` an open namespace descriptor."""
 
     name: str
     parent: int
@@ -48,7 +48,7 @@ class Macvlan:
 
 
 def new_macvlan(link: Macvlan) -> Request:
-    """Return the request for a macvlan; it stays down."""
+    """Return the request that creates a macvlan, initially down."""
     parts = (
         attribute(_ADDRESS, bytes.fromhex(link.mac.replace(":", ""))),
         _number(_MTU, link.mtu),
@@ -58,16 +58,16 @@ def new_macvlan(link: Macvlan) -> Request:
 
 
 def new_vlan(name: str, parent: int, vlan: int, group: int) -> Request:
-    """Return the request for the link by which a parent is in a VLAN; one of that name being there already is fine.
+    """Return the request that creates a VLAN interface on `parent`. An existing one of that name is not an error.
 
     Args:
-        group: by this number links are known that were made together.
+        group: the link group, used to find these interfaces again.
     """
     return _new(name, "vlan", parent, attribute(_VLAN_ID, vlan.to_bytes(2, sys.byteorder)), _number(_GROUP, group))
 
 
 def link_group(message: bytes) -> int:
-    """Return the group from a link message; 0 where nobody has given it one."""
+    """Return the link group from a link message, or 0 if none is set."""
     return int.from_bytes(parse(message[HEADER_BYTES + LINK.size :]).get(_GROUP, b""), sys.byteorder)
 
 

@@ -1,7 +1,7 @@
-"""Who has which address, kept in a directory: one symbolic link an address, whose target is its owner.
+"""Persistence of IP address leases: a directory with one symlink per address, whose target names the owner.
 
-A link is made, and put in place of another, in one step that never waits for the disk; and nothing is rewritten that
-did not change. What is kept need not outlive the machine: no network namespace does.
+A symlink is created and replaced atomically without waiting for the disk, and unchanged leases are never rewritten.
+Leases need not survive a reboot, because network namespaces do not.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ _SCRATCH: Final = "new"
 
 
 class LeaseDirectory:
-    """The kept leases of one node."""
+    """The on-disk address leases of one node."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     def read(self, subnet: IPv4Network) -> Leases:
-        """Return the leases of a subnet; what is there of another one, or is not ours, is left out."""
+        """Load the leases in `subnet`. Entries of other subnets and unrelated files are ignored."""
         leases = Leases(subnet)
         try:
             entries = list(self._directory.iterdir())
@@ -46,27 +46,27 @@ class LeaseDirectory:
                 leases.held[target.removeprefix(_HELD)] = address
             elif target.startswith(_FREED):
                 leases.freed_s[address] = float(target.removeprefix(_FREED))
-        # The turn goes on behind the highest one that is known.
+        # Resume round-robin allocation after the highest known address.
         used = [*leases.held.values(), *leases.freed_s]
         leases.cursor = (int(max(used)) - int(leases.gateway)) % leases.size if used else 0
         return leases
 
     def hold(self, address: IPv4Address, owner: str) -> None:
-        """Note that `owner` has an address.
+        """Record that `owner` holds an address.
 
         Raises:
-            SwarmError: the disk is full or refuses; the note is the old one.
+            SwarmError: the write failed, for example on a full disk. The old record is unchanged.
         """
         self._note(address, _HELD + owner)
 
     def free(self, address: IPv4Address, at_s: float) -> None:
-        """Note that nobody has an address any more, and since when."""
+        """Record that an address was released at time `at_s`."""
         self._note(address, f"{_FREED}{at_s!r}")
 
     def forget(self, addresses: Iterable[IPv4Address]) -> None:
-        """Remove the links of free addresses whose quarantine is over."""
+        """Delete the records of released addresses whose quarantine has ended."""
         for address in addresses:
-            with contextlib.suppress(OSError):  # a link that stays only says that its address is free
+            with contextlib.suppress(OSError):  # a leftover record only marks the address as free
                 (self._directory / str(address)).unlink()
 
     def _note(self, address: IPv4Address, target: str) -> None:

@@ -1,4 +1,4 @@
-"""All links of a node: its tasks' namespaces, their ways out, their networks. For one thread at a time."""
+"""A facade over a node's network devices: task namespaces, egress links and networks. Not thread-safe."""
 
 from __future__ import annotations
 
@@ -29,14 +29,16 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Swept:
-    """What a sweep removed: tasks' namespaces, and links in the host's namespace and in the fabric."""
+    """The namespaces and links (on the host and in the fabric) that a sweep removed."""
 
     namespaces: tuple[str, ...]
     links: tuple[str, ...]
 
 
 class Links:
-    """Every call leaves things as it says, whatever they were; so each may be repeated after an interruption."""
+    """Manages a node's namespaces and links. All methods are idempotent, so they can be retried
+    after an interruption.
+    """
 
     def __init__(
         self,
@@ -46,15 +48,15 @@ class Links:
         pools: Sequence[IPv4Network] = POOLS,
         avoid: Iterable[IPv4Network] = (),
     ) -> None:
-        """Open the host's side: the namespace in which the calling thread is.
+        """Open an rtnetlink socket in the calling thread's namespace, which is taken to be the host's.
 
         Args:
-            clock: seconds since boot.
-            pools: where the subnet of the node's tasks may be.
-            avoid: what is in use elsewhere, though the machine may have no route for it (`Surroundings`).
+            clock: returns seconds since boot.
+            pools: the address pools to choose the tasks' subnet from.
+            avoid: subnets in use elsewhere, for which the host may have no route (see `Surroundings`).
 
         Raises:
-            SwarmError: the kernel has no rtnetlink.
+            SwarmError: rtnetlink is unavailable.
         """
         self._place = place
         self._host = Rtnl()
@@ -71,20 +73,20 @@ class Links:
         self.close()
 
     def close(self) -> None:
-        """Close the sockets; every link stays."""
+        """Close the netlink sockets. The links stay in the kernel."""
         self._fabric.close()
         self._host.close()
 
     # -- namespaces ---------------------------------------------------------------------------------------------
 
     def make_namespace(self, task_id: str, settings: Mapping[str, str] | None = None) -> Path:
-        """Give a task a network namespace with nothing but a loopback, and return where it is pinned.
+        """Create a task's network namespace, with only a loopback interface, and return its pin path.
 
         Args:
-            settings: sysctls below `net.` that the task is to have.
+            settings: `net.*` sysctls to set in the namespace.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, a sysctl is none of a namespace, or cannot have that value.
+            SwarmError: INVALID_ARGUMENT if a sysctl is not namespaced or its value is invalid.
         """
         wanted = dict(settings or {})
         sysctl.check(wanted)
@@ -94,46 +96,46 @@ class Links:
         return path
 
     def remove_namespace(self, task_id: str) -> None:
-        """Let go of a task's namespace and addresses; its links go with it. Of a task that has none, it is done."""
+        """Release a task's namespace and address, if any. Its links are destroyed with the namespace."""
         namespace.unpin(self._place.namespace(task_id))
         self._ways_out.leave(task_id)
 
-    # -- ways out -----------------------------------------------------------------------------------------------
+    # -- egress links -------------------------------------------------------------------------------------------
 
     def gateway(self) -> Gateway:
-        """Return the host's side of its tasks' ways out, which is made when it is asked for first."""
+        """Return the host's gateway for task egress, creating it on first use."""
         return self._ways_out.gateway()
 
     def free_subnet(self, used: Iterable[IPv4Network], pools: Sequence[IPv4Network]) -> IPv4Network:
-        """Return a subnet of these pools that is neither used nor reached by the machine; see `pool.pick_subnet`."""
+        """Return a subnet of `pools` that overlaps neither `used` nor the host's routes. See `pool.pick_subnet`."""
         return self._ways_out.free_subnet(used, pools)
 
     def neighbourhood(self) -> frozenset[IPv4Network]:
-        """Return the networks that the machine is on, but for those of tasks, also of other nodes on it."""
+        """Return the host's directly connected networks, excluding the task subnets of all nodes on it."""
         return frozenset(self._ways_out.reached(names.COMMON_PREFIX).near)
 
     def join_gateway(
         self, task_id: str, inner: str = "eth0", *, default_route: bool = True, homes: Sequence[Home] = ()
     ) -> VethPair:
-        """Give a task a way out: the interface `inner`, and the default route through it."""
+        """Create a task's egress interface `inner`, by default with the default route through it."""
         return self._ways_out.join(task_id, inner, default_route=default_route, homes=homes)
 
     def hold_gateways(self, gateways: Collection[IPv4Interface]) -> None:
-        """Make these, all of them, the host's addresses as gateway of networks of this node alone."""
+        """Set the full list of gateway addresses that the host holds for node-local networks."""
         self._ways_out.hold(gateways)
 
     def leave_homes(self, task_id: str, addresses: Iterable[IPv4Address]) -> None:
-        """Have the host reach a task at these addresses no longer."""
+        """Remove the host's routes to these addresses of a task."""
         self._ways_out.part(task_id, addresses)
 
     def leave_gateway(self, task_id: str) -> None:
-        """Take a task's way out away; its address stays its own until its namespace is removed."""
+        """Delete a task's egress link. Its address stays leased until its namespace is removed."""
         self._ways_out.cut(task_id)
 
     # -- networks -----------------------------------------------------------------------------------------------
 
     def ensure_network(self, segment: Segment) -> int:
-        """Have a network on this node, and return its MTU here. Tasks may join it from now on."""
+        """Create or update a network on this node, so that tasks can join it, and return its MTU here."""
         return self._fabric.ensure(segment)
 
     def remove_network(self, network_id: str) -> None:
@@ -143,21 +145,21 @@ class Links:
     def join_network(
         self, task_id: str, network_id: str, address: IPv4Interface, inner: str, mac: str = ""
     ) -> VethPair:
-        """Give a task, running or not, the interface `inner` on a network."""
+        """Connect a task, running or not, to a network as interface `inner`."""
         return self._fabric.join(task_id, network_id, address, inner, mac)
 
     def leave_network(self, task_id: str, network_id: str) -> None:
-        """Take a task's interface on a network away."""
+        """Disconnect a task from a network."""
         self._fabric.leave(task_id, network_id)
 
     def set_neighbours(self, network_id: str, neighbours: Iterable[Neighbour]) -> Difference:
-        """Make `neighbours` all that a network's tasks reach on other nodes; those on this one may be among them."""
+        """Set the full list of a network's addresses and their nodes. Entries for this node are ignored."""
         return self._fabric.set_neighbours(network_id, neighbours)
 
-    # -- what is left over --------------------------------------------------------------------------------------
+    # -- cleanup ------------------------------------------------------------------------------------------------
 
     def sweep(self, tasks: Collection[str], networks: Collection[str]) -> Swept:
-        """Remove what belongs to this node and to none of `tasks` and `networks`, as a killed worker leaves it."""
+        """Remove this node's namespaces and links that are not for `tasks` or `networks`, as left by a crash."""
         pins = namespace.pinned(self._place.pins) - {names.FABRIC} - set(tasks)
         for name in sorted(pins):
             namespace.unpin(self._place.pins / name)
@@ -168,7 +170,7 @@ class Links:
         return Swept(tuple(sorted(pins)), tuple(links))
 
     def clear(self) -> None:
-        """Remove everything of this node from the machine, as it leaves its cluster for good."""
+        """Remove all of this node's namespaces and links, when it leaves its cluster for good."""
         self.sweep((), ())
         self._fabric.clear()
         self._ways_out.clear()

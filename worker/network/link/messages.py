@@ -1,4 +1,4 @@
-"""What is asked of rtnetlink, as bytes, and what it answers, as values; pure. See `linux/rtnetlink.h`."""
+"""Encoding and decoding of rtnetlink messages. Pure. See `linux/rtnetlink.h`."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ NEW_NEIGHBOUR: Final = 28
 DEL_NEIGHBOUR: Final = 29
 GET_NEIGHBOUR: Final = 30
 
-LINK: Final = struct.Struct("=B3xiII")  # family, index, flags, which flags change
-_ADDRESS: Final = struct.Struct("=BB2xI")  # family, length of the prefix, the link's index
-_ROUTE: Final = struct.Struct("=BB2xBBBB4x")  # family, length of the prefix, table, who made it, scope, type
+LINK: Final = struct.Struct("=B3xiII")  # family, index, flags, change mask
+_ADDRESS: Final = struct.Struct("=BB2xI")  # family, prefix length, link index
+_ROUTE: Final = struct.Struct("=BB2xBBBB4x")  # family, prefix length, table, protocol, scope, type
 _NEIGHBOUR: Final = struct.Struct("=B3xiHBB")  # family, index, state, flags, type
 _BODIES: Final = {GET_LINK: LINK, GET_ADDRESS: _ADDRESS, GET_ROUTE: _ROUTE, GET_NEIGHBOUR: _NEIGHBOUR}
 
@@ -83,9 +83,9 @@ _PROTOCOL_KERNEL: Final = 2
 _PROTOCOL_STATIC: Final = 4
 _SCOPE_UNIVERSE: Final = 0
 _SCOPE_LINK: Final = 253
-_SCOPE_NOWHERE: Final = 255  # any, in a deletion
+_SCOPE_NOWHERE: Final = 255  # matches any scope in a deletion
 _UNICAST: Final = 1
-# Static, and not the bridge's own: what iproute2 calls `static`.
+# NUD_NOARP | NUD_REACHABLE: what iproute2 calls `static`, as opposed to the bridge's own addresses.
 _STATIC: Final = 0x40 | 0x02
 _PERMANENT: Final = 0x80
 _SELF: Final = 0x02
@@ -94,7 +94,7 @@ _MASTER: Final = 0x04
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A link as the kernel tells of it; `master` and `peer` (a pair's other end) are links' indices, 0 without one."""
+    """A network interface as the kernel reports it. `master` and `peer` (the other veth end) are indexes, or 0."""
 
     index: int
     name: str
@@ -107,9 +107,9 @@ class Link:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """Where a network is reached: by the link of this index, 0 where there is none (unreachable and the like).
+    """A route to `destination` through the link `index`, which is 0 for routes such as `unreachable`.
 
-    `near`: the machine has an address there.
+    `near` is whether the network is directly connected, meaning that the host has an address on it.
     """
 
     destination: IPv4Network
@@ -119,7 +119,7 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Vxlan:
-    """A tunnel device: its number, the UDP port it hears on, and the address it sends from."""
+    """The settings of a VXLAN device: VNI, UDP port and source address."""
 
     vni: int
     port: int
@@ -128,7 +128,7 @@ class Vxlan:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """The other end of a veth pair: made in the namespace of an open descriptor."""
+    """The other end of a new veth pair. `namespace` is an open descriptor of the namespace to create it in."""
 
     name: str
     mac: str
@@ -137,7 +137,7 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class NewLink:
-    """A link to make. It stays down where `up` is not said; a bridge looks for no loops and for nobody's multicast."""
+    """The parameters of a new link. It stays down unless `up` is set. Bridges have STP and multicast snooping off."""
 
     name: str
     kind: str
@@ -151,7 +151,7 @@ class NewLink:
 
 
 def new_link(link: NewLink, *, fine: frozenset[int] = frozenset({errno.EEXIST})) -> Request:
-    """Return the request for a link; by default one of that name being there already is fine."""
+    """Return the request that creates a link. By default, an existing link of that name is not an error."""
     attributes = [text(_LINK_NAME, link.name)]
     if link.mtu:
         attributes.append(_number(_LINK_MTU, link.mtu))
@@ -179,7 +179,7 @@ def _details(link: NewLink) -> bytes:
     if link.vxlan is not None:
         local, port = link.vxlan.local.packed, link.vxlan.port.to_bytes(2, "big")
         where = _number(_VXLAN_ID, link.vxlan.vni) + attribute(_VXLAN_LOCAL, local) + attribute(_VXLAN_PORT, port)
-        # Whoever asks for an address is answered here, from the neighbours, and never over the network.
+        # Proxy ARP: requests are answered from the local neighbour table and never cross the network.
         return where + attribute(_VXLAN_LEARNING, b"\0") + attribute(_VXLAN_PROXY, b"\1")
     if link.kind == "bridge":
         delay, tree = _number(_BRIDGE_FORWARD_DELAY, 0), _number(_BRIDGE_SPANNING_TREE, 0)
@@ -188,7 +188,7 @@ def _details(link: NewLink) -> bytes:
 
 
 def set_link(index: int, purpose: str, *, up: bool | None = None, mtu: int = 0, master: int | None = None) -> Request:
-    """Return the request that changes a link: up or down, its MTU, the bridge it is a port of (0: none)."""
+    """Return the request that sets a link's up/down state, MTU or bridge (`master` 0 detaches it)."""
     attributes = []
     if mtu:
         attributes.append(_number(_LINK_MTU, mtu))
@@ -199,14 +199,14 @@ def set_link(index: int, purpose: str, *, up: bool | None = None, mtu: int = 0, 
 
 
 def set_port(index: int, name: str) -> Request:
-    """Return the request that makes a bridge learn nothing from a port, and send it no strangers' frames."""
+    """Return the request that disables MAC learning and unknown-unicast flooding on a bridge port."""
     settings = nested(_LINK_PORT, attribute(_PORT_LEARNING, b"\0"), attribute(_PORT_UNICAST_FLOOD, b"\0"))
     data = netlink_request(SET_LINK, 0, LINK.pack(socket.AF_BRIDGE, index, 0, 0), settings)
     return Request(data, f"set up the port {name}")
 
 
 def delete_link(index: int, name: str) -> Request:
-    """Return the request that removes a link; one that is gone is fine."""
+    """Return the request that deletes a link. A missing link is not an error."""
     data = netlink_request(DEL_LINK, 0, LINK.pack(0, index, 0, 0))
     return Request(data, f"remove the link {name}", frozenset({errno.ENODEV}))
 
@@ -217,13 +217,13 @@ def get_link(name: str) -> Request:
 
 
 def new_address(index: int, address: IPv4Interface, name: str) -> Request:
-    """Return the request that gives a link an address; the same one already is fine."""
+    """Return the request that adds an address to a link. An existing address is not an error."""
     data = _address(NEW_ADDRESS, NLM_F_CREATE | NLM_F_EXCL, index, address)
     return Request(data, f"add the address {address} to {name}", frozenset({errno.EEXIST}))
 
 
 def delete_address(index: int, address: IPv4Interface, name: str) -> Request:
-    """Return the request that takes an address from a link; one that it has not got is fine."""
+    """Return the request that removes an address from a link. A missing address is not an error."""
     data = _address(DEL_ADDRESS, 0, index, address)
     return Request(data, f"take the address {address} from {name}", frozenset({errno.EADDRNOTAVAIL}))
 
@@ -242,7 +242,7 @@ def new_route(
     gateway: IPv4Address | None = None,
     source: IPv4Address | None = None,
 ) -> Request:
-    """Return the request that sends a network by a link, in place of any other route to it (same metric)."""
+    """Return the request that adds a route through a link, replacing any with the same destination and metric."""
     attributes = [_number(_ROUTE_TABLE, _TABLE_MAIN), _number(_ROUTE_LINK, index)]
     if destination.prefixlen:
         attributes.append(attribute(_ROUTE_DESTINATION, destination.network_address.packed))
@@ -257,7 +257,7 @@ def new_route(
 
 
 def delete_route(destination: IPv4Network, index: int, name: str) -> Request:
-    """Return the request that sends a network by a link no longer; another link's route to it stays."""
+    """Return the request that deletes a route through this link. Routes through other links are kept."""
     where = _number(_ROUTE_TABLE, _TABLE_MAIN) + _number(_ROUTE_LINK, index)
     body = _ROUTE.pack(socket.AF_INET, destination.prefixlen, _TABLE_MAIN, 0, _SCOPE_NOWHERE, 0)
     data = netlink_request(DEL_ROUTE, 0, body, where, attribute(_ROUTE_DESTINATION, destination.network_address.packed))
@@ -265,10 +265,10 @@ def delete_route(destination: IPv4Network, index: int, name: str) -> Request:
 
 
 def tunnel_entry(index: int, mac: str, node: IPv4Address, port: int = 0, *, delete: bool = False) -> Request:
-    """Return the request that tells, or forgets, to which node a tunnel sends what is for a link-layer address.
+    """Return the request that adds or deletes a VXLAN forwarding entry from a MAC address to a node.
 
     Args:
-        port: the node's UDP port, 0 for the tunnel's own.
+        port: the node's UDP port; 0 for the tunnel's default.
     """
     attributes = [attribute(_NEIGHBOUR_ADDRESS, node.packed)]
     if port:
@@ -277,7 +277,7 @@ def tunnel_entry(index: int, mac: str, node: IPv4Address, port: int = 0, *, dele
 
 
 def bridge_entry(index: int, mac: str, *, delete: bool = False) -> Request:
-    """Return the request that tells, or forgets, behind which port of a bridge a link-layer address is."""
+    """Return the request that adds or deletes a bridge forwarding entry from a MAC address to a port."""
     return _forwarding(index, mac, [], _MASTER, delete=delete)
 
 
@@ -292,7 +292,7 @@ def _forwarding(index: int, mac: str, attributes: list[bytes], flags: int, *, de
 
 
 def neighbour(index: int, address: IPv4Address, mac: str, *, delete: bool = False) -> Request:
-    """Return the request that tells, or forgets, which link-layer address an address has."""
+    """Return the request that adds or deletes a permanent ARP entry."""
     body = _NEIGHBOUR.pack(socket.AF_INET, index, _PERMANENT, 0, 0)
     who = attribute(_NEIGHBOUR_ADDRESS, address.packed)
     if delete:
@@ -305,7 +305,7 @@ def neighbour(index: int, address: IPv4Address, mac: str, *, delete: bool = Fals
 
 
 def dump(kind: int, family: int = socket.AF_INET) -> Request:
-    """Return the request for all rows of GET_LINK, GET_ADDRESS, GET_ROUTE or GET_NEIGHBOUR."""
+    """Return the dump request for GET_LINK, GET_ADDRESS, GET_ROUTE or GET_NEIGHBOUR."""
     body = bytes((family,)).ljust(_BODIES[kind].size, b"\0")
     return Request(netlink_request(kind, NLM_F_DUMP, body, ack=False), "list links, addresses or routes")
 
@@ -330,14 +330,14 @@ def read_link(message: bytes) -> Link:
 
 
 def read_address(message: bytes) -> tuple[int, IPv4Interface]:
-    """Return a link's index and one of its addresses."""
+    """Parse an address message into the link index and the address."""
     _, length, index = _ADDRESS.unpack_from(message, HEADER_BYTES)
     row = _attributes(message, _ADDRESS)
     return index, IPv4Interface((row.get(_ADDRESS_LOCAL) or row[_ADDRESS_PEER], length))
 
 
 def read_route(message: bytes) -> Route | None:
-    """Return a route of the main table (the default route is to 0.0.0.0/0), None for one of another."""
+    """Parse a route message. Return None unless it is in the main table. The default route is 0.0.0.0/0."""
     _, length, table, maker, *_ = _ROUTE.unpack_from(message, HEADER_BYTES)
     row = _attributes(message, _ROUTE)
     if (_value(row, _ROUTE_TABLE) or table) != _TABLE_MAIN:
@@ -352,22 +352,24 @@ def neighbour_index(message: bytes) -> int:
 
 
 def read_forwarding(message: bytes) -> tuple[str, IPv4Address | None, int, bool]:
-    """Return a forwarding entry: link-layer address, node and its port (of a tunnel's: None and 0 without), and whether
-    it is static."""
+    """Parse a forwarding entry into (MAC address, node, port, is static).
+
+    The node is None and the port is 0 unless a VXLAN entry specifies them.
+    """
     state, row = _neighbour(message)
     node, port = row.get(_NEIGHBOUR_ADDRESS), int.from_bytes(row.get(_NEIGHBOUR_PORT, b""), "big")
     return row.get(_NEIGHBOUR_LINK_ADDRESS, b"").hex(":"), IPv4Address(node) if node else None, port, state & 0x40 != 0
 
 
 def read_neighbour(message: bytes) -> tuple[IPv4Address, str, bool]:
-    """Return a neighbour: address, link-layer address, and whether it was told and not learned."""
+    """Parse an ARP entry into (IP address, MAC address, is permanent)."""
     state, row = _neighbour(message)
     link_address = row.get(_NEIGHBOUR_LINK_ADDRESS, b"").hex(":")
     return IPv4Address(row[_NEIGHBOUR_ADDRESS]), link_address, bool(state & _PERMANENT)
 
 
 def read_vxlan(message: bytes) -> Vxlan | None:
-    """Return what a tunnel device is set to, None of any other link."""
+    """Parse a link's VXLAN settings. Return None if it is not a VXLAN device."""
     details = parse(_attributes(message, LINK).get(_LINK_INFO, b""))
     if string(details.get(_INFO_KIND, b"")) != "vxlan":
         return None
@@ -386,7 +388,7 @@ def _neighbour(message: bytes) -> tuple[int, dict[int, bytes]]:
 
 
 def _number(kind: int, value: int) -> bytes:
-    """Return an attribute with a number in this machine's order, as rtnetlink has them."""
+    """Return a 32-bit attribute in host byte order, as rtnetlink expects."""
     return attribute(kind, value.to_bytes(4, sys.byteorder))
 
 

@@ -1,4 +1,4 @@
-"""How large a packet may be on each link; pure."""
+"""MTU calculation for task links and networks. Pure."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from swarmpy.worker.network.link.messages import Link, Route
 ETHERNET: Final = 1500
 SMALLEST: Final = 576
 OVERHEAD: Final = 50
-"""What VXLAN puts before a packet: IPv4 (20), UDP (8) and VXLAN (8) headers, and the inner Ethernet header (14)."""
+"""VXLAN overhead: the IPv4 (20), UDP (8) and VXLAN (8) headers, and the inner Ethernet header (14)."""
 
 _ESP: Final = 40
-"""What ESP puts before and behind what it encrypts: its header (8), the first vector (16) and a hash (16)."""
+"""ESP overhead: header (8), initialization vector (16) and integrity hash (16)."""
 _BLOCK: Final = 16
 _TRAILER: Final = 2
 _IPV4: Final = 20
 
-# The outer packet's length has 16 bits.
+# The outer packet's length field has 16 bits.
 _LARGEST: Final = 65535 - OVERHEAD
 
 
 def of_address(address: IPv4Address, addresses: Iterable[tuple[int, IPv4Interface]], links: Iterable[Link]) -> int:
-    """Return the MTU of the link that has `address` (all of 127.0.0.0/8 is the loopback's), Ethernet's if none has."""
+    """Return the MTU of the link that has `address`, or 1500 if none has. Loopback has all of 127.0.0.0/8."""
     mtus = {link.index: link.mtu for link in links}
     found = [
         mtus[index]
@@ -35,17 +35,17 @@ def of_address(address: IPv4Address, addresses: Iterable[tuple[int, IPv4Interfac
 
 
 def of_way_out(routes: Iterable[Route], links: Iterable[Link]) -> int:
-    """Return the MTU of a task's link to its host: that of the host's default route, and no more than Ethernet's."""
+    """Return the MTU of a task's egress link: that of the host's default route, at most 1500."""
     mtus = {link.index: link.mtu for link in links}
     found = [mtus[route.index] for route in routes if route.destination.prefixlen == 0 and route.index in mtus]
     return max(SMALLEST, min([*found, ETHERNET]))
 
 
 def of_network(wanted: int, underlay: int, *, tunnelled: bool, encrypted: bool = False) -> int:
-    """Return the MTU of a network's links on this node: what was asked for (0: the most), as far as it fits below.
+    """Return a network's MTU on this node: `wanted` (0 for the maximum), capped to what the underlay can carry.
 
     Args:
-        underlay: MTU of the link that carries the tunnel; nothing to one that stays on this node.
+        underlay: the MTU of the link that carries the tunnel; ignored for a node-local network.
     """
     outer = min(underlay, _LARGEST + OVERHEAD)
     most = (_encrypted(outer) if encrypted else outer) - OVERHEAD if tunnelled else ETHERNET
@@ -55,5 +55,5 @@ def of_network(wanted: int, underlay: int, *, tunnelled: bool, encrypted: bool =
 
 
 def _encrypted(outer: int) -> int:
-    """Return how long a packet may be that is to fit into `outer` bytes once it is encrypted, in whole blocks."""
+    """Return the largest packet size that fits into `outer` bytes after ESP encryption and block padding."""
     return _IPV4 + (outer - _IPV4 - _ESP) // _BLOCK * _BLOCK - _TRAILER

@@ -1,7 +1,7 @@
-"""Network cards that are to sum up what is in a tunnel, and get it wrong: the other node drops it then.
+"""A workaround for NICs with broken checksum offload for tunnelled packets, which the receiving node then drops.
 
-VMware's do, and say that they can: pings pass between tasks on two nodes, connections hang. So on such a machine the
-kernel sums up before a packet enters the tunnel.
+VMware's vmxnet3 advertises this offload but gets it wrong: pings between tasks on different nodes work, but connections
+hang. On such hosts the kernel computes checksums before packets enter the tunnel.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ _REQUEST: Final = struct.Struct("16sP16x")
 
 
 def gets_sums_wrong(cards: Path = _CARDS) -> bool:
-    """Tell whether this machine has such a card, whatever bond or bridge it may be behind."""
+    """Return whether the host has an affected NIC, even behind a bond or bridge."""
     return any(driver.resolve().name in _WRONG for driver in cards.glob("*/device/driver"))
 
 
 def sum_up_before(link: str) -> None:
-    """Let no packet leave by a link of this thread's namespace without its sum.
+    """Disable transmit checksum offload on a link in the calling thread's namespace.
 
     Raises:
-        SwarmError: there is no such link.
+        SwarmError: the link does not exist.
     """
     value = (ctypes.c_uint32 * 2)(_SET_SUMS, 0)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:

@@ -1,4 +1,4 @@
-"""The files and directories in which a node keeps what belongs to its links."""
+"""A node's network identity, and the paths of its network state files."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ _log = structlog.get_logger()
 _TASK_ID: Final = re.compile(r"[\w-][\w.-]*", re.ASCII)
 VXLAN_PORT: Final = 4789
 _TO_ENCRYPTED: Final = 1
-"""How far behind the port of plain networks that of encrypted ones is."""
+"""Offset from the VXLAN port of plain networks to that of encrypted ones."""
 ENCRYPTED_PORT: Final = VXLAN_PORT + _TO_ENCRYPTED
 _TOLD_PORT: Final = Path("network", "data-path-port")
 
 
 def told_port(state_dir: Path) -> int:
-    """Return the port that the node's cluster has told it; the usual one where it has told none."""
+    """Return the saved VXLAN port of the node's cluster, or the default if none is saved."""
     try:
         return int((state_dir / _TOLD_PORT).read_text())
     except (FileNotFoundError, ValueError):
@@ -32,22 +32,22 @@ def told_port(state_dir: Path) -> int:
 
 
 def keep_told_port(state_dir: Path, port: int) -> None:
-    """Write down the port that the cluster has told: tunnels are taken over before it can do so again. Never raises."""
+    """Save the cluster's VXLAN port, which a restarted worker needs before it reconnects. Never raises."""
     try:
         make_directory((state_dir / _TOLD_PORT).parent)
         write_atomic(state_dir / _TOLD_PORT, str(port).encode())
-    except SwarmError as error:  # on a full disk; the cluster says it again after a restart
+    except SwarmError as error:  # a full disk; the cluster resends the port after a restart
         _log.warning("the port of tunnels is not kept", error=error.message)
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """What tells a node from others, also from those on the same machine.
+    """The network identity of a node, which also distinguishes it from other nodes on the same machine.
 
     Args:
-        key: 12 hexadecimal digits that follow from the state directory.
-        data_address: where other nodes send this one's tunnelled packets.
-        vxlan_port: UDP port of the tunnels of plain networks, the same on all nodes of a cluster.
+        key: 12 hexadecimal digits derived from the state directory.
+        data_address: the address to which other nodes send VXLAN packets.
+        vxlan_port: the cluster-wide UDP port of unencrypted networks.
     """
 
     state_dir: Path
@@ -56,7 +56,7 @@ class Place:
     vxlan_port: int = VXLAN_PORT
 
     def tunnel_port(self, *, encrypted: bool) -> int:
-        """Return the UDP port of the tunnels of encrypted networks, or of the others."""
+        """Return the VXLAN UDP port for encrypted or unencrypted networks."""
         return self.vxlan_port + (_TO_ENCRYPTED if encrypted else 0)
 
     @property
@@ -69,7 +69,7 @@ class Place:
 
     @property
     def wiring(self) -> Path:
-        """Where it is kept how tasks are joined: there is none as long as the node has neither links nor tables."""
+        """The directory of the tasks' `Wiring` records. It does not exist until the node has links or tables."""
         return self.state_dir / "run" / "wiring"
 
     @property
@@ -78,7 +78,7 @@ class Place:
 
     @property
     def encrypted(self) -> Path:
-        """Where it is kept, while the node encrypts networks, by which address it does."""
+        """The file that records the address used for IPsec, while the node has encrypted networks."""
         return self.state_dir / "run" / "encrypted"
 
     @property
@@ -86,10 +86,10 @@ class Place:
         return self.state_dir / "run" / "addresses"
 
     def namespace(self, task_id: str) -> Path:
-        """Return where a task's namespace is pinned.
+        """Return the path at which a task's network namespace is pinned.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, the id cannot be a file's name, or is the fabric's.
+            SwarmError: INVALID_ARGUMENT if the ID is not a valid file name or is reserved for the fabric.
         """
         if not _TASK_ID.fullmatch(task_id) or task_id == names.FABRIC:
             raise invalid(f"{task_id!r} is not the id of a task")

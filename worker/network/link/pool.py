@@ -1,4 +1,4 @@
-"""A subnet for a node's tasks that nothing else on the machine uses, and who has which address of it; pure."""
+"""IP address management for a node's tasks: choosing a free subnet, and leasing addresses from it. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarmpy.model.subnets import CLOUD_BITS
 SUBNET_BITS: Final = 20
 _SMALLEST_BITS: Final = 29
 QUARANTINE_S: Final = 30.0
-"""How long an address that was given back is given to nobody: connections and caches of others outlive their task."""
+"""How long a released address stays unused, because peers' connections and caches can outlive the task."""
 
 # In order of preference: first the ranges that Compose files are least likely to name as a fixed subnet. None names
 # 172.17.0.0/16, which is Docker's default bridge; a Docker that starts later assigns addresses from its lower half.
@@ -26,16 +26,16 @@ POOLS: Final = (
     IPv4Network("172.24.0.0/13"),
     IPv4Network("192.168.0.0/16"),
 )
-"""Where a node looks for its subnet by itself."""
+"""The default address pools from which a node picks its subnet."""
 
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What is known beside the machine's routes, for much is reached by the default one.
+    """Constraints on the node's subnet that the routing table cannot show, because the default route hides them.
 
     Args:
-        pools: where the administrator wants the node's subnet; empty for POOLS.
-        peers: the addresses of managers and nodes, this one's among them.
+        pools: the configured address pools; empty for POOLS.
+        peers: the addresses of managers and nodes, including this one.
         networks: the subnets of the cluster's networks.
     """
 
@@ -45,9 +45,10 @@ class Surroundings:
 
     @property
     def avoid(self) -> frozenset[IPv4Network]:
-        """What the node's subnet has to keep clear of.
+        """The ranges that the node's subnet must not overlap.
 
-        Where more nodes will be nobody knows: around those that there are, unless the administrator knows better.
+        Future nodes are assumed to be near existing ones, so a range around each peer is avoided, unless pools are
+        configured.
         """
         bits = 32 if self.pools else CLOUD_BITS
         return self.networks | {IPv4Network((peer, bits), strict=False) for peer in self.peers}
@@ -55,21 +56,21 @@ class Surroundings:
 
 @dataclass(frozen=True, slots=True)
 class Reached:
-    """What the machine has routes to, but for the default one: networks that it is on, and those beyond others."""
+    """The host's non-default routes: directly connected networks (`near`) and all others (`far`)."""
 
     near: tuple[IPv4Network, ...] = ()
     far: tuple[IPv4Network, ...] = ()
 
 
 def in_the_way(reached: Reached, others: Iterable[IPv4Network], pools: Sequence[IPv4Network]) -> list[IPv4Network]:
-    """Return what a subnet of these pools is to keep clear of.
+    """Return the networks that a subnet from `pools` must not overlap.
 
-    A far network that is larger than a whole pool tells no part of that from another, as the default route does not: a
-    VPN may have two for all there is, a company's router one for all private addresses. Such are passed over as long as
-    they leave no room, the widest first.
+    A non-connected route that is wider than a whole pool says as little about that pool as the default route does. For
+    example, a VPN may add two routes that cover everything, or a company router one for all private addresses. Such
+    routes are ignored, widest first, until a subnet is free.
 
     Args:
-        others: what is in use, though the machine may have no route for it.
+        others: networks in use for which the host may have no route.
     """
     wide = {network for network in reached.far if any(network != pool and pool.subnet_of(network) for pool in pools)}
     taken = [*others, *reached.near, *(network for network in reached.far if network not in wide)]
@@ -80,15 +81,15 @@ def in_the_way(reached: Reached, others: Iterable[IPv4Network], pools: Sequence[
 
 
 def pick_subnet(taken: Iterable[IPv4Network], pools: Sequence[IPv4Network] = POOLS, *, start: int = 0) -> IPv4Network:
-    """Return the first /20 of `pools` that overlaps none of `taken`; a pool that is smaller counts as a whole.
+    """Return the first /20 of `pools` that overlaps none of `taken`. A smaller pool is used whole.
 
     Args:
-        taken: what to keep clear of (`in_the_way`); the default route does not count.
-        start: which candidate of each pool is tried first, so that nodes that start together on one machine do not
-            collide. A pool is used only when those before it are full.
+        taken: the networks to avoid (see `in_the_way`); the default route is ignored.
+        start: the first candidate to try in each pool, so that nodes starting together on one machine do not collide. A
+            pool is used only when the earlier ones are full.
 
     Raises:
-        SwarmError: RESOURCE_EXHAUSTED, all are taken; INVALID_ARGUMENT, a pool has no room for a task.
+        SwarmError: RESOURCE_EXHAUSTED if all are taken; INVALID_ARGUMENT if a pool is too small for a task.
     """
     if small := [str(pool) for pool in pools if pool.prefixlen > _SMALLEST_BITS]:
         raise invalid(f"the address pool {small[0]} is too small for a gateway and tasks: give it a /{_SMALLEST_BITS}")
@@ -114,9 +115,9 @@ def _free(taken: Iterable[IPv4Network], pools: Sequence[IPv4Network], start: int
 
 @dataclass
 class Leases:
-    """Who has which address of a subnet. The first one is the gateway's; net and broadcast address are nobody's.
+    """The address leases of a subnet. The first host address is reserved for the gateway.
 
-    Addresses are given out in turn, so that one comes back as late as can be, and never within QUARANTINE_S.
+    Allocation is round-robin, so an address is reused as late as possible, and never within QUARANTINE_S.
     """
 
     subnet: IPv4Network
@@ -130,14 +131,14 @@ class Leases:
 
     @property
     def size(self) -> int:
-        """How many addresses there are to give."""
+        """The number of addresses available for leasing."""
         return self.subnet.num_addresses - 3
 
     def allocate(self, owner: str, now_s: float) -> IPv4Address:
-        """Return the address of `owner`, the one it has or a new one.
+        """Return the address leased to `owner`, allocating one if necessary.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, all are held or were given back just now.
+            SwarmError: RESOURCE_EXHAUSTED if all addresses are leased or in quarantine.
         """
         if owner in self.held:
             return self.held[owner]
@@ -158,7 +159,7 @@ class Leases:
         )
 
     def release(self, owner: str, now_s: float) -> IPv4Address | None:
-        """Take back the address of `owner`; None if it has none."""
+        """Release and return the address of `owner`, or return None if it has none."""
         address = self.held.pop(owner, None)
         if address is not None:
             self.freed_s[address] = now_s

@@ -1,4 +1,4 @@
-"""One message to the kernel, and how its answer is to be taken."""
+"""The netlink request type."""
 
 from __future__ import annotations
 
@@ -7,7 +7,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One message, what it is for (`add the address 10.0.0.2/24 to eth0`), and which errors mean it is so already."""
+    """An encoded netlink request.
+
+    Attributes:
+        purpose: a description for error messages, such as `add the address 10.0.0.2/24 to eth0`.
+        fine: the errno values which mean that the desired state already exists.
+    """
 
     data: bytes
     purpose: str

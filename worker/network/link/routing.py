@@ -1,8 +1,8 @@
-"""Whether the machine forwards packets, as tasks' ways out need it, and by whose wish.
+"""Enabling of IP forwarding on the host, which task egress requires.
 
-Where nobody wanted that before, it is switched on for each interface, and `ip_forward`, which speaks for the machine,
-stays 0. So the next worker knows that it is for tasks alone, and whoever makes a router of the machine does so as on
-one that forwards nothing: Docker, for one, guards it then.
+If forwarding was off, it is enabled per interface while the global `ip_forward` stays 0. The next worker can then tell
+that it is on only for tasks. Other software still sees a non-forwarding host, so Docker, for example, adds its usual
+firewall protection when it enables forwarding.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ _ON, _OFF = "1", "0"
 
 
 def forward() -> bool:
-    """Have the machine forward packets; return whether it is a router, which does so for others than tasks, too.
+    """Enable IP forwarding. Return whether the host is also a router, which forwards other traffic than tasks'.
 
     Raises:
-        SwarmError: PERMISSION_DENIED, this process may not.
+        SwarmError: PERMISSION_DENIED if this process may not change the sysctls.
     """
     if sysctl.read(_MACHINE) == _ON:
         return True
@@ -30,18 +30,18 @@ def forward() -> bool:
         if any(sysctl.read(_name(interface)) == _ON for interface in _interfaces()):
             sysctl.write({_MACHINE: _ON})
             return True
-        sysctl.write({_name(_NEW_ONES): _ON})  # first, since it is what tells whose wish it was
+        sysctl.write({_name(_NEW_ONES): _ON})  # set first, because it marks forwarding as enabled by us
     _set_all(_ON)
     return False
 
 
 def is_for_tasks() -> bool:
-    """Whether the machine forwards packets because `forward` has switched it on."""
+    """Return whether forwarding is on only because `forward` enabled it."""
     return sysctl.read(_MACHINE) == _OFF and sysctl.read(_name(_NEW_ONES)) == _ON
 
 
 def stop() -> None:
-    """End what `forward` has begun; on a router nothing changes."""
+    """Undo `forward`. Does nothing if the host is a router."""
     if is_for_tasks():
         _set_all(_OFF)
         sysctl.write({_name(_NEW_ONES): _OFF})
@@ -50,7 +50,7 @@ def stop() -> None:
 def _set_all(value: str) -> None:
     for interface in _interfaces():
         if sysctl.read(_name(interface)) != value:
-            sysctl.write({_name(interface): value}, missing_ok=True)  # it may have gone
+            sysctl.write({_name(interface): value}, missing_ok=True)  # the interface may have been removed
 
 
 def _interfaces() -> list[str]:

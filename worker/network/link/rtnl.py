@@ -1,4 +1,4 @@
-"""A socket of rtnetlink: requests in, answers out. The kernel answers before `send` returns, so nothing waits."""
+"""A synchronous rtnetlink client. The kernel responds before `send` returns, so calls do not wait."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from swarmpy.worker.machine.shortages import may_pass
 from swarmpy.worker.network.link.messages import get_link, link_index
 from swarmpy.worker.network.link.request import Request
 
-# All answers of one datagram lie in the socket's buffer together, and it has room for some 200.
+# All responses to one datagram must fit in the receive buffer, which holds about 200.
 _BATCH: Final = 64
 _BUFFER_BYTES: Final = 1 << 16
 _TIMEOUT_S: Final = 10.0
@@ -57,16 +57,17 @@ _CODES: Final = {
 
 
 class Rtnl:
-    """Links, addresses, routes and neighbours of one namespace, whichever thread asks (one at a time)."""
+    """An rtnetlink socket for one network namespace. Usable from any thread, but only one at a time."""
 
     def __init__(self, namespace: Path | None = None, *, family: int = socket.NETLINK_ROUTE) -> None:
-        """
+        """Open the socket.
+
         Args:
-            namespace: where a namespace is pinned; None is the caller's own.
-            family: the kernel's IPsec (NETLINK_XFRM) is spoken to in the same way.
+            namespace: the path of a pinned namespace; None for the caller's own.
+            family: the netlink family. NETLINK_XFRM (IPsec) works the same way.
 
         Raises:
-            SwarmError: NOT_FOUND or PERMISSION_DENIED, it cannot be entered.
+            SwarmError: NOT_FOUND or PERMISSION_DENIED if the namespace cannot be entered.
         """
         self._where = "" if namespace is None else f" in the namespace {namespace.name}"
         self._socket = open_in(namespace, lambda: _open(family))
@@ -84,10 +85,10 @@ class Rtnl:
         self._socket.close()
 
     def run(self, *requests: Request) -> None:
-        """Have all of them done, in this order, whatever becomes of one; then raise what the first one met.
+        """Send all requests in order, even if some fail, then raise the first error.
 
         Raises:
-            SwarmError: the kernel refused one, by another reason than those that are fine.
+            SwarmError: a request failed with an errno that is not in its `fine` set.
         """
         first: SwarmError | None = None
         for start in range(0, len(requests), _BATCH):
@@ -98,7 +99,7 @@ class Rtnl:
             raise first
 
     def dump(self, request: Request) -> list[bytes]:
-        """Return all rows of a dump, each with its header; of one moment, unless the table changes all the time."""
+        """Return all rows of a dump, with headers. Retry a few times if concurrent changes make it inconsistent."""
         for _ in range(_DUMP_TRIES - 1):
             rows, whole = self._dump(request)
             if whole:
@@ -106,13 +107,13 @@ class Rtnl:
         return self._dump(request)[0]
 
     def get(self, name: str) -> bytes | None:
-        """Return what the kernel tells of a link, None if there is none of that name."""
+        """Return the raw link message for an interface name, or None if there is no such link."""
         request = get_link(name)
         sequence = self._send(request.data)
         while True:
             for kind, number, message in self._receive():
                 if number != sequence:
-                    continue  # of an earlier request that was given up
+                    continue  # response to an earlier, abandoned request
                 if kind != _ERROR:
                     return message
                 error = _error(message)
@@ -196,7 +197,7 @@ class Rtnl:
 
 
 def _unheard(error: OSError) -> SwarmError:
-    """Return the error for a question that came to no answer: everything may be asked again."""
+    """Return the retryable error for a netlink request that got no response."""
     return SwarmError(Code.UNAVAILABLE, f"the kernel does not answer by netlink: {error.strerror or error}")
 
 
@@ -218,7 +219,7 @@ def _open(family: int) -> socket.socket:
 
 
 def _error(message: bytes) -> OSError | None:
-    """Return the error in an acknowledgement, with the kernel's own words where it has some; None: it is done."""
+    """Return the error in a netlink ACK, with the kernel's extended message if any. Return None on success."""
     number = -_NUMBER.unpack_from(message, _HEADER.size)[0]
     if not number:
         return None

@@ -1,4 +1,4 @@
-"""The kernel's settings below /proc/sys/net, of the namespace in which the calling thread is."""
+"""Access to the network sysctls (`/proc/sys/net`) of the calling thread's namespace."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.worker.machine.shortages import may_pass
 
 _ROOT: Final = Path("/proc/sys")
-# A part may hold dots (an interface `eth0.5`), which are written as slashes then, as sysctl(8) has it.
+# As in sysctl(8), use slashes as separators if a component contains dots (such as the interface `eth0.5`).
 _NAME: Final = re.compile(r"net[./][\w-]+(?:[./][\w./:-]+)?")
 
 TASK_DEFAULTS: Final[Mapping[str, str]] = {
-    # Interfaces made from now on have no IPv6; the loopback keeps ::1.
+    # Disable IPv6 on new interfaces. The loopback keeps ::1.
     "net/ipv6/conf/default/disable_ipv6": "1",
     "net/ipv4/conf/all/rp_filter": "0",
     "net/ipv4/conf/default/rp_filter": "0",
@@ -30,15 +30,16 @@ NEIGHBOURS: Final[Mapping[str, int]] = {
     "net/ipv4/neigh/default/gc_thresh2": 32768,
     "net/ipv4/neigh/default/gc_thresh3": 65536,
 }
-"""How many neighbours the kernel remembers, those of all namespaces together: 100 tasks that speak to ten others each
-use up its own 1024, and whoever is next reaches nobody."""
+"""Minimum ARP table limits. The table is shared by all namespaces, so 100 tasks with ten peers each fill the default
+1024 entries, and further tasks lose connectivity.
+"""
 
 
 def check(settings: Mapping[str, str]) -> None:
-    """Refuse settings that are not a namespace's own.
+    """Validate that all sysctl names are network-namespaced.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a name is not below `net.`, or leaves it.
+        SwarmError: INVALID_ARGUMENT if a name is not under `net.`, or escapes it with `..`.
     """
     for name in settings:
         if not _NAME.fullmatch(name) or ".." in name:
@@ -46,18 +47,18 @@ def check(settings: Mapping[str, str]) -> None:
 
 
 def write(settings: Mapping[str, str], *, missing_ok: bool = False) -> None:
-    """Set each of `settings`, named with dots or slashes, in this thread's namespace.
+    """Set sysctls, named with dots or slashes, in this thread's namespace.
 
     Args:
-        missing_ok: pass over those that this kernel does not have.
+        missing_ok: skip those that this kernel does not have.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, there is no such setting, or not that value; PERMISSION_DENIED.
+        SwarmError: INVALID_ARGUMENT for an unknown name or invalid value; PERMISSION_DENIED.
     """
     for name, value in settings.items():
         path = _ROOT / (name if "/" in name else name.replace(".", "/"))
         try:
-            # Not write_text, which would make a file where there is none.
+            # Not write_text, which would try to create a missing file.
             with path.open("r+") as file:
                 file.write(value)
         except FileNotFoundError as error:
@@ -73,7 +74,7 @@ def write(settings: Mapping[str, str], *, missing_ok: bool = False) -> None:
 
 
 def raise_to(limits: Mapping[str, int]) -> None:
-    """Raise those of the limits that are lower; one that this kernel or namespace does not have is passed over.
+    """Raise each sysctl to at least the given value. Those missing from this kernel or namespace are skipped.
 
     Raises:
         SwarmError: PERMISSION_DENIED.
@@ -85,7 +86,7 @@ def raise_to(limits: Mapping[str, int]) -> None:
 
 
 def read(name: str) -> str | None:
-    """Return a setting of this thread's namespace, None if this kernel has none of that name."""
+    """Return a sysctl's value in this thread's namespace, or None if it cannot be read."""
     try:
         return (_ROOT / (name if "/" in name else name.replace(".", "/"))).read_text().strip()
     except OSError:

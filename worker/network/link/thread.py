@@ -1,4 +1,4 @@
-"""The links of a node for asyncio: all calls in order, on one thread that does nothing else."""
+"""An asyncio wrapper that runs all `Links` calls in order on a dedicated thread."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ T = TypeVar("T")
 
 
 class LinkThread:
-    """A context: the thread opens the links when it is entered, and closes them when it is left.
+    """An async context manager that opens `Links` on a dedicated thread, and closes it on exit.
 
-    A call that is cancelled before its turn is not made; one that is at work is finished, and nobody hears of it.
+    A call that is cancelled while queued never runs. One that is already running completes, and its result is
+    discarded.
     """
 
     def __init__(self, make: Callable[[], Links]) -> None:
@@ -45,7 +46,7 @@ class LinkThread:
             self._thread.shutdown(wait=False)
 
     async def call(self, method: Callable[Concatenate[Links, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Return what a method returns: `await links.call(Links.join_gateway, task_id)`."""
+        """Run a `Links` method on the thread and return its result: `await links.call(Links.join_gateway, task_id)`."""
         assert self._links is not None, "the context is not entered"
         return await self._run(functools.partial(method, self._links, *args, **kwargs))
 

@@ -1,4 +1,4 @@
-"""One veth pair into a task's namespace."""
+"""Creation of veth pairs into task namespaces."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from swarmpy.worker.network.link.rtnl import Rtnl
 
 @dataclass(frozen=True, slots=True)
 class VethPair:
-    """A link of a task, as the task sees it.
+    """The task-side configuration of a veth pair.
 
     Args:
-        inner: the interface's name.
-        gateway: where the default route leads, None on a network that has no way out.
+        inner: the interface name in the task.
+        gateway: the next hop, or None on a network without egress.
     """
 
     inner: str
@@ -32,7 +32,7 @@ class VethPair:
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """A task's address on a network of this node alone, and the host's there: the network's gateway."""
+    """A task's address on a node-local network, and that network's gateway address, which the host holds."""
 
     address: IPv4Address
     gateway: IPv4Interface
@@ -47,17 +47,16 @@ def configure(
     master: int = 0,
     homes: Iterable[Home] = (),
 ) -> int:
-    """Make a veth pair with one end in the task's namespace, set up that end, and return the index of the other.
+    """Create a veth pair, configure its end in the task's namespace, and return the index of the outer end.
 
-    A pair that is there already is set up again, which changes nothing if it was. The outer end stays down unless it
-    becomes a port of a bridge (`master`).
+    Idempotent. The outer end stays down unless it is attached to a bridge (`master`).
 
     Args:
-        beyond: what is reached by the joint's gateway, 0.0.0.0/0 for all that has no other way.
-        homes: whose gateways are reached by this link, from the task's address there.
+        beyond: the network to route via `joint.gateway`; 0.0.0.0/0 for the default route.
+        homes: node-local networks whose gateway is routed over this link, from the task's address on them.
 
     Raises:
-        SwarmError: NOT_FOUND, the task has no namespace; or the kernel refuses.
+        SwarmError: NOT_FOUND if the task has no namespace; or the kernel rejects a request.
     """
     with Rtnl(joint.namespace) as task:
         index = _pair(rtnl, task, joint, outer, master)
@@ -79,13 +78,13 @@ def configure(
 
 
 def _pair(rtnl: Rtnl, task: Rtnl, joint: VethPair, outer: str, master: int) -> int:
-    """Make the pair, unless it is there with both of its ends, and return the index of the outer one."""
+    """Create the veth pair unless both its ends exist, and return the index of the outer end."""
     index = rtnl.find(outer)
     inner = task.get(joint.inner) if index else None
     if inner is not None and messages.read_link(inner).peer == index:
         return index
     if index:
-        # Its other end has another name, or is in a namespace that is not this task's any more.
+        # A stale pair: its inner end has another name, or is in a namespace that is no longer this task's.
         rtnl.run(messages.delete_link(index, outer))
     try:
         descriptor = os.open(joint.namespace, os.O_RDONLY | os.O_CLOEXEC)

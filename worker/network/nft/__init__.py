@@ -1,6 +1,8 @@
-"""nf_tables and connection tracking over netlink: ports published on the host, VIPs in a task's namespace.
+"""nftables and conntrack over netlink: published ports on the host, and VIPs in task namespaces.
 
-All are made by `swarmpy.worker.machine.netfilter`. The tables are `host` (one a node: `swarmpy_<key>`), `forwarding`
-(accept rules among another firewall's), and `vips` (one a task's namespace: `swarmpy`); `conntrack` is beside them.
-What is in force is kept by the kernel and read back by whoever comes after a restart; nothing is stored on disk.
+It builds on `swarmpy.worker.machine.netfilter`. `host_table` manages one table per node (`swarmpy_<key>`), `forwarding`
+adds accept rules to other firewalls, `vips` manages one table per task namespace (`swarmpy`), and `conntrack` deletes
+stale flows.
+
+The kernel holds all state, and a restarted worker reads it back. Nothing is stored on disk.
 """

@@ -1,7 +1,7 @@
-"""Connection tracking: flows that are to be translated anew are forgotten.
+"""A conntrack client that lists flows, and deletes those whose NAT mapping is stale.
 
-A flow is translated as it was when it began. For TCP that is right; a sender of datagrams may never stop, and would go
-on to send to a task that is gone.
+A flow keeps the NAT mapping it started with. That is right for TCP, but a UDP client may never pause, and would keep
+sending to a task that is gone.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _ANSWERED: Final = 1 << 1
 
 @dataclass(frozen=True)
 class Flow:
-    """A tracked flow: where it was sent, and who answers it. The rest is what the kernel knows it by."""
+    """A conntrack entry: its original destination and actual backend. `identity` is its key for deletion."""
 
     address: IPv4Address
     port: int
@@ -61,19 +61,19 @@ class Flow:
 
     @property
     def is_open(self) -> bool:
-        """Whether a TCP connection is there, or begins or ends just now."""
+        """Whether the TCP connection is opening, established or closing."""
         return _SYN_SENT <= self.state <= _LAST_ACK
 
     @property
     def is_unanswered(self) -> bool:
-        """Whether a TCP connection waits for its first answer."""
+        """Whether the TCP connection is still waiting for its SYN-ACK."""
         return self.state == _SYN_SENT
 
 
 class DatagramFlow(NamedTuple):
-    """A flow by UDP: places are addresses with ports, as sets hold them (`phrases.endpoint`).
+    """A UDP conntrack entry. Endpoints are packed as in nftables sets (see `phrases.endpoint`).
 
-    `task` answers, and takes `seen` for the client.
+    `client` sent to `asked`, which was translated to `task`. `seen` is the client's address as the task sees it.
     """
 
     protocol: int
@@ -86,26 +86,26 @@ class DatagramFlow(NamedTuple):
 
 
 class Conntrack:
-    """The tracked flows of the namespace that the socket was opened in."""
+    """The conntrack table of the network namespace in which the socket was opened."""
 
     def __init__(self, sock: Netfilter) -> None:
         self._sock = sock
 
     def forget_backends(self, withdrawn: Withdrawn, transport: Transport = "udp") -> int:
-        """Forget flows to VIPs by way of withdrawn backends; return how many there were.
+        """Delete the flows from VIPs to withdrawn backends, and return how many there were.
 
-        Of TCP this cuts connections: the next packet is answered by another backend's reset, not by a silence.
+        For TCP this breaks the connection: its next packet gets a reset from another backend instead of timing out.
         """
         if not withdrawn:
             return 0
         return self.forget_flows(transport, lambda flow: (flow.address, flow.backend) in withdrawn)
 
     def forget_ports(self, changed: Iterable[Publication], in_force: Collection[Publication]) -> int:
-        """Forget datagrams' flows to changed ports that lead elsewhere than they are to now; return how many.
+        """Delete the UDP flows to changed ports whose NAT target is outdated, and return how many there were.
 
         Args:
-            changed: ports that were published or withdrawn; those of TCP are left alone.
-            in_force: all published ports (`HostTable.publications`).
+            changed: ports that were published or unpublished. TCP ports are ignored.
+            in_force: all currently published ports (`HostTable.publications`).
         """
         ports = {(port.address, port.port): port for port in changed if port.transport == "udp"}
         if not ports:
@@ -119,20 +119,20 @@ class Conntrack:
             now = led.get((flow.address, flow.port)) or led.get((ANY_ADDRESS, flow.port))
             if now is not None:
                 return (flow.backend, flow.backend_port) != (now.target, now.target_port)
-            # Nobody has the port now: what goes to this machine itself is none of ours.
+            # The port is unpublished. Delete only flows to its old target, not those to the host itself.
             return any((flow.backend, flow.backend_port) == (ports[key].target, ports[key].target_port) for key in keys)
 
         return self.forget_flows("udp", is_stale)
 
     def forget_target(self, target: IPv4Address, transport: Transport = "udp") -> int:
-        """Forget flows that are answered by an address, by translation or not: of a task that is gone."""
+        """Delete the flows whose backend is `target` (a removed task), with or without NAT. Return the count."""
         return self.forget_flows(transport, lambda flow: flow.backend == target)
 
     def flows(self, transport: Transport, backend: tuple[IPv4Address, int] | None = None) -> list[Flow]:
-        """Return the tracked IPv4 flows of a transport.
+        """Return the IPv4 flows of a transport.
 
         Args:
-            backend: only those that are answered from this address and port: quick, however many there are.
+            backend: return only flows to this backend address and port. This is fast even with a large table.
         """
         protocol = PROTOCOLS[transport]
         rows = self._rows(protocol, *(backend or ()))
@@ -140,16 +140,16 @@ class Conntrack:
         return [flow for flow in found if flow and backend in (None, (flow.backend, flow.backend_port))]
 
     def datagrams(self, port: int, address: IPv4Address | None = None) -> list[DatagramFlow]:
-        """Return the flows by UDP that are answered from a port, of one address or of any: there may be very many."""
+        """Return the UDP flows whose backend has this port and, if given, address. The list may be very long."""
         rows = self._rows(UDP, address, port)
-        # The kernel writes them all alike.
+        # All rows have the same layout, so checking the fast decoder on one is enough.
         read = decode_usual if rows and decode_usual(rows[0]) == decode_datagrams(rows[0]) else decode_datagrams
         end = port.to_bytes(2, "big") + bytes(2)
         task = end if address is None else address.packed + end
         return [flow for flow in map(read, rows) if flow.protocol == UDP and flow.task.endswith(task)]
 
     def _rows(self, protocol: int, address: IPv4Address | None = None, port: int | None = None) -> list[bytes]:
-        """Return the list, as far as the kernel can choose: older ones answer with all flows."""
+        """Dump the table with a kernel-side filter. Older kernels ignore the filter and return all flows."""
         chosen, answered = nested(ORIGINAL, nested(2, u8(1, protocol))), 0
         if port is not None:
             chosen_address = b"" if address is None else nested(1, attribute(1, address.packed))
@@ -159,33 +159,33 @@ class Conntrack:
         return self._sock.ask(GET, IPV4, payload, "list tracked connections", flags=NLM_F_DUMP)
 
     def is_empty(self) -> bool:
-        """Whether no flow is tracked: far quicker than the list, for which the kernel looks at all namespaces."""
+        """Return whether the table is empty. Much faster than a dump, which scans the flows of all namespaces."""
         rows = self._sock.ask(GET_STATS, IPV4, b"", "count tracked connections")
         return sum(number(parse(row).get(STATS_ENTRIES, b"")) for row in rows) == 0
 
     def forget_flows(self, transport: Transport, is_stale: Callable[[Flow], bool]) -> int:
-        """Forget the flows that a function picks; return how many there were."""
+        """Delete the flows for which `is_stale` is true, and return how many there were."""
         if self.is_empty():
             return 0
         return self.forget_all(flow.identity for flow in self.flows(transport) if is_stale(flow))
 
     def forget_all(self, identities: Iterable[bytes]) -> int:
-        """Forget these flows; return how many were there still."""
+        """Delete these flows, and return how many still existed."""
         return self._sock.tell(DELETE, IPV4, [*identities], "forget connections")
 
     def forget(self, flow: Flow) -> bool:
-        """Forget a flow; return whether it was there still."""
+        """Delete a flow, and return whether it still existed."""
         try:
             self._sock.ask(DELETE, IPV4, flow.identity, f"forget a connection to {flow.address}:{flow.port}")
         except SwarmError as error:
             if error.code != Code.NOT_FOUND:
                 raise
-            return False  # it has ended by itself
+            return False  # it has already expired
         return True
 
 
 def decode(row: Attributes, protocol: int) -> Flow | None:
-    """Return the flow in a row of the list, None if it is of another protocol."""
+    """Decode a dump row. Return None if it has a different protocol."""
     original, reply = parse(row.get(ORIGINAL, b"")), parse(row.get(REPLY, b""))
     sent, answered = parse(original.get(2, b"")), parse(reply.get(2, b""))
     if number(sent.get(1, b"")) != protocol:
@@ -202,7 +202,7 @@ def decode(row: Attributes, protocol: int) -> Flow | None:
 
 
 def decode_datagrams(raw: bytes) -> DatagramFlow:
-    """Return the flow in a row of the list; of one of another protocol only that counts."""
+    """Decode a dump row as a UDP flow. For other protocols, only the `protocol` field is meaningful."""
     row = parse(raw)
     (client, asked), (task, seen) = _places(row[ORIGINAL]), _places(row[REPLY])
     protocol = number(parse(parse(row[ORIGINAL]).get(2, b"")).get(1, b""))
@@ -212,14 +212,14 @@ def decode_datagrams(raw: bytes) -> DatagramFlow:
 
 
 def _places(way: bytes) -> tuple[bytes, bytes]:
-    """Return from where to where a flow goes one way."""
+    """Return the packed source and destination of one direction of a flow."""
     addresses, ports = (parse(part) for part in map(parse(way).get, (1, 2), (b"", b"")))
     source, destination = (pad(addresses.get(end, b"") + ports.get(end + 1, b"")) for end in (1, 2))
     return source, destination
 
 
 def decode_usual(row: bytes) -> DatagramFlow:
-    """Return the same by where everything stands in the rows of all kernels so far: 40 times as fast."""
+    """Decode like `decode_datagrams`, but 40 times as fast, using the fixed offsets of all kernels so far."""
     return DatagramFlow(
         row[32],
         row[12:16] + row[40:44],

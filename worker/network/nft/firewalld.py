@@ -1,7 +1,8 @@
-"""Accept rules for tasks in firewalld's table: it rejects what is forwarded from links that no zone of its leads out.
+"""Accept rules for task traffic in firewalld's table, which otherwise rejects forwarding from unzoned interfaces.
 
-Its policies are asked before, so that what an administrator forbids to all stays forbidden. Whoever has given our links
-a zone has decided himself. Each time firewalld loads its rules ours are gone, and put back at the next look.
+firewalld's policies are evaluated first, so the administrator's global restrictions still apply. If our interfaces have
+been assigned to a zone, no rules are added. A firewalld reload deletes the rules, and the next periodic check restores
+them.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ _ZONES: Final = "ZONES"
 
 
 class Firewalld:
-    """The accept rules of one node, known by their comment.
+    """One node's accept rules in firewalld's table, identified by their comment.
 
     Args:
-        sock: opened in the host's network namespace.
-        prefix: what the host ends of tasks' links begin with.
+        sock: a netfilter socket in the host's network namespace.
+        prefix: the name prefix of the tasks' host-side veth ends.
     """
 
     def __init__(self, sock: Netfilter, mark: str, prefix: str) -> None:
@@ -36,16 +37,16 @@ class Firewalld:
         self._prefix = prefix
 
     def ensure(self) -> tuple[str, ...]:
-        """Put the rules where they are missing; return sentences on why they cannot be.
+        """Add the rules if they are missing. Return messages explaining why that is not possible, if so.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         chains = {row.name for row in dump.chains(self._sock, INET) if row.table == TABLE}
         if CHAIN not in chains:
             return ()
         batch = Batch(family=INET)
-        # In reverse, as each is put first.
+        # In reverse order, because each rule is inserted at the top.
         if not any(self._is_zoned(name) for name in chains if _ZONES in name):
             for phrase in (leaves_by(self._prefix), comes_from(self._prefix)):
                 batch.add_rule(TABLE, CHAIN, *phrase, Counter(), ACCEPT, comment=self._mark, after=0)
@@ -67,11 +68,11 @@ class Firewalld:
                 )
             if error.code not in ASTRAY:
                 raise
-            # It is just loading its rules: the next look finds them.
+            # firewalld is reloading. The next check retries.
         return ()
 
     def remove(self) -> None:
-        """Remove the rules; without any there is nothing to do."""
+        """Remove the rules, if any."""
         batch = Batch(family=INET)
         for rule in self._ours():
             batch.delete_rule(TABLE, CHAIN, rule.handle)
@@ -81,7 +82,7 @@ class Firewalld:
         return [rule for rule in dump.rules(self._sock, TABLE, CHAIN, INET) if rule.comment == self._mark]
 
     def _is_zoned(self, chain: str) -> bool:
-        """Tell whether a chain leads our links to a zone."""
+        """Return whether a chain assigns our interfaces to a zone."""
         own = self._prefix.encode()
         return any(
             own.startswith(name) for rule in dump.rules(self._sock, TABLE, chain, INET) for name in rule.compared

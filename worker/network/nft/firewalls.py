@@ -1,7 +1,7 @@
-"""What other packet filters of this machine do to connections that the kernel leads on, as far as it can be told.
+"""Best-effort detection of host firewalls that conflict with DNAT of published ports.
 
-Who connects to a port is judged by the chain INPUT as long as a program listens there. Once the port is translated,
-that chain sees the task's port, or does not see the connection at all, as it passes FORWARD.
+Connections to a listening program are filtered by the INPUT chain. After DNAT, that chain sees the task's port instead,
+or the connection bypasses it and goes through FORWARD.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.network.nft.forwarding import CHAIN, TABLE
 
 OURS: Final = "swarmpy"
-"""What the names of our tables begin with, and the comments of our rules in others."""
+"""The prefix of our table names, and of the comments on our rules in other tables."""
 _FAMILIES: Final = {"ip": IPV4, "inet": INET}
 _DROPS: Final = 0
 _LEGACY: Final = "the host's packet filter (iptables, legacy) may drop what is led on, which cannot be told"
 
 
 class Objections(NamedTuple):
-    """Why ports are better not led by the kernel; each is empty if nothing is known to be against it.
+    """Reasons not to use DNAT for published ports. Each is empty if there is no known conflict.
 
-    `everywhere` is against all ports, `elsewhere` only against those with tasks on other machines.
+    `everywhere` applies to all ports, and `elsewhere` only to ports with tasks on other machines.
     """
 
     everywhere: str = ""
@@ -32,12 +32,12 @@ class Objections(NamedTuple):
 
 
 def objections(sock: Netfilter, *, legacy: bool, careful: bool) -> Objections:
-    """Return what is against leading ports, by the filters that are in force now.
+    """Inspect the host's current firewall rules, and return the reasons not to use DNAT.
 
     Args:
-        legacy: whether the tables that iptables had before nf_tables are in use.
-        careful: whether a port is to be as open or closed as for a program that listens there: then a filter of INPUT
-            is against it, and any rule in FORWARD may be one that drops.
+        legacy: whether iptables-legacy tables are in use.
+        careful: require the same filtering as for a listening program. Any INPUT filter is then a conflict, and any
+            FORWARD rule is assumed to drop.
     """
     if legacy:
         return Objections(_LEGACY if careful else "", _LEGACY)
@@ -50,14 +50,14 @@ def objections(sock: Netfilter, *, legacy: bool, careful: bool) -> Objections:
             everywhere = everywhere or f"{name} says who may connect to this machine, and would not be asked"
         if row.hook == Hook.FORWARD and may_drop:
             elsewhere = elsewhere or f"{name} {'drops' if drops else 'may drop'} what is led on to other machines"
-            # In that of iptables we have rules for containers of this node (`forwarding`).
+            # iptables' FORWARD chain has our accept rules for local containers (see `forwarding`).
             if careful and (family, row.table, row.name) != ("ip", TABLE, CHAIN):
                 everywhere = everywhere or f"{name} {'drops' if drops else 'may drop'} what is led on to containers"
     return Objections(everywhere, everywhere or elsewhere)
 
 
 def _filters(sock: Netfilter) -> Iterator[tuple[str, dump.ChainRow]]:
-    """Yield the chains of others that hang on a hook, each with its family."""
+    """Yield other programs' base filter chains, each with its address family."""
     for family, number in _FAMILIES.items():
         for row in dump.chains(sock, number):
             if row.kind == "filter" and not row.table.startswith(OURS):

@@ -1,9 +1,11 @@
-"""Accept rules for tasks among another firewall's: Docker, for one, has the host drop what it does not forward itself.
+"""Accept rules for task traffic in other firewalls. Docker, for example, drops forwarded traffic it does not know.
 
-What one base chain drops no other can let through, so the rules go where the dropping is done: into iptables' chain
-FORWARD, in nf_tables by netlink, in the older tables (`legacy`) by their program; `firewalld` has a table of its own.
-They come right after Docker's jump to DOCKER-USER, so that what an administrator forbids there stays forbidden. When
-Docker starts again it puts its own rules above ours; none of those speaks of our links.
+A packet dropped by one base chain cannot be accepted by another, so the rules must go into the chain that drops:
+iptables' FORWARD. They are added over netlink for nftables, and with the iptables program for legacy tables. firewalld
+has its own table (see `firewalld`).
+
+The rules go right after Docker's jump to DOCKER-USER, so the administrator's restrictions there still apply. A
+restarted Docker inserts its rules above ours, but none of them match our interfaces.
 """
 
 from __future__ import annotations
@@ -26,13 +28,13 @@ DROPS: Final = 0
 
 
 class Forwarding:
-    """The accept rules of one node, known by their comment `swarmpy_<key>`.
+    """One node's FORWARD accept rules, identified by the comment `swarmpy_<key>`.
 
     Args:
-        sock: opened in the host's network namespace.
-        key: the node's.
-        prefix: what the host ends of tasks' links begin with.
-        legacy: the older tables of that namespace.
+        sock: a netfilter socket in the host's network namespace.
+        key: the node's key.
+        prefix: the name prefix of the tasks' host-side veth ends.
+        legacy: the host's iptables-legacy tables.
     """
 
     def __init__(self, sock: Netfilter, key: str, prefix: str, *, legacy: LegacyTables) -> None:
@@ -43,13 +45,13 @@ class Forwarding:
         self._firewalld = Firewalld(sock, self._mark, prefix)
 
     def ensure(self) -> tuple[str, ...]:
-        """Put the rules where they are missing; call it again now and then, for Docker may be started later.
+        """Add the rules where they are missing. Call this periodically, because Docker may start later.
 
         Returns:
-            Sentences about what drops tasks' packets and is left alone.
+            Messages about firewalls that still drop task traffic.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         rules = dump.rules(self._sock, TABLE, CHAIN)
         forward = self._forward()
@@ -63,7 +65,7 @@ class Forwarding:
         return (*self._legacy.ensure(self._mark, self._prefix), *self._firewalld.ensure(), *self._others())
 
     def remove(self) -> None:
-        """Remove the rules; without any there is nothing to do."""
+        """Remove the rules, if any."""
         batch = Batch()
         self._delete(batch, dump.rules(self._sock, TABLE, CHAIN))
         self._sock.commit(batch)
@@ -89,6 +91,6 @@ class Forwarding:
         ]
 
     def _is_known_to(self, row: dump.ChainRow, family: int) -> bool:
-        """Whether a chain has the rules that are asked for."""
+        """Return whether a chain already has the rules for our interfaces that `_others` recommends."""
         there = dump.rules(self._sock, row.table, row.name, family)
-        return sum(self._prefix.encode() in rule.compared for rule in there) >= 2  # for either direction
+        return sum(self._prefix.encode() in rule.compared for rule in there) >= 2  # one per direction

@@ -1,15 +1,15 @@
-"""The host's table: its chains, rules and sets, and how published ports are elements of them; pure.
+"""The layout of the host's nftables table, and the encoding of published ports as set elements. Pure.
 
-Tasks hang on links of their own, whose host ends begin with the node's prefix, and have addresses of its pool.
+Each task has its own veth pair, whose host end starts with the node's prefix, and an address from the node's subnet.
 
-    raw          drops what a task sends to, or as, the host's loopback, and into the tunnels between nodes
-    entrance     drops connections that enclosed tasks begin, but to the host as their gateway, and those of strangers
-                 to ports for the cluster's nodes
-    prerouting   translates published ports, of packets that come in ...
-    output       ... and of those that are made here
-    forward      lets through what was published, keeps the rest away from tasks, and tasks from each other, but for
-                 single containers on the node's own bridge
-    postrouting  gives what leaves the host's address, and what would otherwise be answered past us ours
+    raw          drops task packets to or from the host's loopback range, and to the VXLAN ports
+    entrance     drops new connections from internal-only tasks, except to the host as their gateway, and
+                 connections from outside the cluster to private ports
+    prerouting   DNAT of published ports for incoming packets
+    output       DNAT of published ports for locally generated packets
+    forward      accepts published ports and blocks all other traffic to and between tasks, except between
+                 standalone containers on the default bridge
+    postrouting  masquerades egress traffic, and connections whose replies would otherwise bypass the host
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.link.paths import VXLAN_PORT
 
 LAYOUT: Final = 6
-"""Goes up with each change of the chains and rules below, so that the table of an older version is replaced."""
+"""Increment on every change to the chains and rules below, so that tables of older versions are replaced."""
 
 ANY_ADDRESS: Final = IPv4Address(0)
 PUBLISHED: Final = "published"
@@ -89,18 +89,18 @@ SETS: Final = (
 
 Transport = Literal["tcp", "udp"]
 Place = tuple[Transport, IPv4Address, int]
-"""A port of this machine: transport, address, number."""
+"""A host port: transport, address and port number."""
 
 
 @dataclass(frozen=True)
 class Links:
-    """Which links are tasks' ways out, and what the machine is beside.
+    """The description of the tasks' egress links and of the host that the table is built from.
 
     Args:
-        prefix: the first bytes of the links' names.
-        pool: the addresses of the tasks.
-        tunnel_ports: the UDP ports at which the node hears what other nodes' tasks send.
-        is_router: whether the machine forwards packets that have nothing to do with tasks.
+        prefix: the name prefix of the links.
+        pool: the tasks' subnet.
+        tunnel_ports: the UDP ports on which the node receives VXLAN traffic.
+        is_router: whether the host also forwards traffic unrelated to tasks.
     """
 
     prefix: str
@@ -109,7 +109,7 @@ class Links:
     is_router: bool = True
 
     def comment(self) -> str:
-        """Return what a table says of itself: one that says anything else is not as this one is to be."""
+        """Return the table comment that identifies this configuration. A table with another comment is outdated."""
         also = "" if self.is_router else ", no others"
         tunnels = ", ".join(map(str, self.tunnel_ports))
         return f"swarmpy layout {LAYOUT}, links {self.prefix}*{also}, addresses {self.pool}, tunnels {tunnels}"
@@ -117,9 +117,9 @@ class Links:
 
 @dataclass(frozen=True, order=True)
 class Publication:
-    """A port of this machine that leads to a port of a task; `address` 0.0.0.0 is any address of the machine.
+    """A host port forwarded (DNAT) to a task's port. `address` 0.0.0.0 means any host address.
 
-    One that is `private` is for the cluster's nodes alone, and on an address of its own.
+    A `private` port is reachable only from cluster nodes, and needs a specific address.
     """
 
     transport: Transport
@@ -134,10 +134,10 @@ class Publication:
 
 
 def add_layout(batch: Batch, table: str, links: Links, *, knows_nodes: bool = False) -> None:
-    """Add the table as it is without published ports.
+    """Add the table with its chains and sets, but no published ports, to `batch`.
 
     Args:
-        knows_nodes: whether the cluster's nodes are known; private ports are everybody's otherwise.
+        knows_nodes: whether the cluster's nodes are known. If not, private ports are open to everyone.
     """
     batch.add_table(table, links.comment())
     for made in SETS:
@@ -152,21 +152,21 @@ def add_layout(batch: Batch, table: str, links: Links, *, knows_nodes: bool = Fa
 
 
 def count_rules(links: Links, *, knows_nodes: bool) -> int:
-    """Return how many rules such a table has, whatever is published."""
+    """Return the table's expected number of rules, which does not depend on the published ports."""
     batch = Batch()
     add_layout(batch, "", links, knows_nodes=knows_nodes)
     return sum(request.kind is Kind.NEW_RULE for request in batch.requests)
 
 
 def _add_raw(batch: Batch, table: str, links: Links) -> None:
-    # The links route loopback addresses, so that a port published on one works. Before translation is undone no packet
-    # of a task has such an address, unless it was made to reach what listens on the host's loopback only.
+    # The links have route_localnet on, so that ports published on loopback work. Before NAT is reversed, a task's
+    # packet has a loopback address only if it was crafted to reach the host's loopback-only services.
     from_task = comes_from(links.prefix)
     batch.add_chain(table, "raw", Base("filter", Hook.PREROUTING, -300))
     batch.add_rule(table, "raw", *from_task, *to_loopback(), DROP)
     batch.add_rule(table, "raw", *from_task, *from_loopback(), DROP)
-    # Whatever reaches such a port of any node is taken for a frame of the network that it names. To that of encrypted
-    # networks it would even be encrypted, as it leaves with this node's address.
+    # Otherwise a task could inject frames into any overlay network. On the encrypted port they would even be encrypted,
+    # because they leave with this node's address.
     for port in links.tunnel_ports:
         to_tunnel = (destination_port(FIRST_REGISTER), Compare(port.to_bytes(2, "big")))
         batch.add_rule(table, "raw", *from_task, *protocol(UDP), *to_tunnel, DROP)
@@ -174,14 +174,14 @@ def _add_raw(batch: Batch, table: str, links: Links) -> None:
 
 def _add_entrance(batch: Batch, table: str, *, knows_nodes: bool) -> None:
     chain = "entrance"
-    batch.add_chain(table, chain, Base("filter", Hook.PREROUTING, -150))  # behind tracking, before translation
+    batch.add_chain(table, chain, Base("filter", Hook.PREROUTING, -150))  # after conntrack, before NAT
     batch.add_rule(table, chain, *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)
-    # The task's own namespace refuses them in words, but not those of a program that writes packets by itself.
+    # The task's own table rejects these with an error, but a program with a raw socket can bypass it.
     enclosed = (Meta(MetaKey.IN_INTERFACE), Lookup(ENCLOSED))
     batch.add_rule(table, chain, *enclosed, destination(), Lookup(GATEWAYS), ACCEPT)
     batch.add_rule(table, chain, *enclosed, DROP)
     if knows_nodes:
-        # Not refused: a node that others have not heard of yet sends its request again within a second.
+        # Drop rather than reject, so that a new node that is not listed yet retransmits within a second.
         stranger = (source(), Lookup(NODES, inverted=True))
         batch.add_rule(table, chain, *PLACE, Lookup(PRIVATE, FIRST_WORD), *stranger, DROP)
 
@@ -198,7 +198,7 @@ def _add_forward(batch: Batch, table: str, links: Links) -> None:
     chain = "forward"
     batch.add_chain(table, chain, Base("filter", Hook.FORWARD, 0))
     batch.add_rule(table, chain, *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)
-    # What they said to the gateway was for a port that leads to another task.
+    # An internal-only task's packet to the gateway was DNATed to another task.
     batch.add_rule(table, chain, Meta(MetaKey.IN_INTERFACE), Lookup(ENCLOSED), DROP)
     batch.add_rule(table, chain, *leaves_by(links.prefix), *destination_translated(), ACCEPT)
     batch.add_rule(table, chain, source(), Lookup(BRIDGED), destination(), Lookup(BRIDGED), ACCEPT)
@@ -212,13 +212,13 @@ def _add_postrouting(batch: Batch, table: str, links: Links) -> None:
     chain = "postrouting"
     batch.add_chain(table, chain, Base("nat", Hook.POSTROUTING, 100))
     batch.add_rule(table, chain, *source_within(links.pool), *leaves_by_other_than(links.prefix), Masquerade())
-    # Their addresses on networks of this node mean nothing elsewhere, and who is there, too, would answer past us.
+    # Node-local network addresses are not routable elsewhere, and a peer on that network would reply directly.
     batch.add_rule(table, chain, source(), Lookup(RESIDENTS), Masquerade())
-    # A task that asks its own published port would get a packet from itself, which it drops.
+    # Hairpin NAT: a task that connects to its own published port would drop a packet from its own address.
     oneself = (source(FIRST_WORD), destination(FIRST_WORD + 1), Lookup(SELVES))
     batch.add_rule(table, chain, *oneself, Masquerade())
     batch.add_rule(table, chain, *from_loopback(), *leaves_by(links.prefix), Masquerade())
-    # Who gets out by a LAN's router would answer there whom it does not know to be here.
+    # A task whose default route is a LAN router would otherwise send its replies there.
     batch.add_rule(table, chain, destination(), Lookup(TURNED), Masquerade())
 
 
@@ -227,7 +227,7 @@ def place(publication: Publication) -> Place:
 
 
 def publication_elements(publications: Iterable[Publication]) -> dict[str, list[Element]]:
-    """Return the elements of each map of published ports, and of the set of private ones."""
+    """Return the elements for the published port maps and the private port set, by set name."""
     found: dict[str, list[Element]] = {PUBLISHED: [], PUBLISHED_ANY: [], PRIVATE: []}
     for publication in publications:
         name, element = publication_element(publication)
@@ -238,12 +238,12 @@ def publication_elements(publications: Iterable[Publication]) -> dict[str, list[
 
 
 def self_element(target: IPv4Address) -> Element:
-    """Return the element by which a task that asks its own published port is known."""
+    """Return the set element that matches a task connecting to its own published port (hairpin NAT)."""
     return Element(target.packed * 2)
 
 
 def publication_element(publication: Publication) -> tuple[str, Element]:
-    """Return the map of a published port, and its element there."""
+    """Return the name of the map for a published port, and the port's element in it."""
     key = place_key(publication.address, PROTOCOLS[publication.transport], publication.port)
     value = endpoint(publication.target, publication.target_port)
     if publication.address == ANY_ADDRESS:
@@ -252,7 +252,7 @@ def publication_element(publication: Publication) -> tuple[str, Element]:
 
 
 def read_publication(element: Element) -> Publication:
-    """Return the published port of an element of either map."""
+    """Decode a published port from an element of either map."""
     value = element.value
     assert isinstance(value, bytes), "both maps hold addresses and ports"
     key = element.key if len(element.key) == 12 else ANY_ADDRESS.packed + element.key

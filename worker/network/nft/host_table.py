@@ -1,4 +1,4 @@
-"""The host's table in the kernel: made or adopted, then changed by elements only."""
+"""Management of the host's nftables table. It is created or adopted once, then updated through set elements."""
 
 from __future__ import annotations
 
@@ -39,26 +39,26 @@ from swarmpy.worker.network.nft.host_rules import (
 
 PREFIX: Final = "swarmpy_"
 Members = Mapping[str, frozenset[bytes]]
-"""The keys in the sets of nodes, enclosed links, gateways, who lives behind them, who is bridged, who is turned."""
+"""The keys in the table's membership sets (nodes, enclosed links, gateways and so on), by set name."""
 
 _NOBODY: Final[Members] = dict.fromkeys((NODES, ENCLOSED, GATEWAYS, RESIDENTS, BRIDGED, TURNED), frozenset())
 ASTRAY: Final = frozenset({Code.NOT_FOUND, Code.ALREADY_EXISTS, Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED})
-"""Refusals of a batch that is right in itself: somebody else has been there, or its answer was lost."""
+"""Error codes which mean that a valid batch met an externally modified table, or that its response was lost."""
 log = structlog.get_logger()
 
 
 class HostTable:
-    """The table `swarmpy_<key>` of one node.
+    """One node's nftables table on the host, `swarmpy_<key>`.
 
-    What is in force outlives this process: `ensure` reads it back. Each change is one batch, applied whole or not at
-    all; connections that are already translated go on as they are.
+    The table outlives this process, and `ensure` reads it back. Each change is one atomic batch, and does not affect
+    established connections.
 
     Args:
-        sock: opened in the host's network namespace.
-        key: the node's.
+        sock: a netfilter socket in the host's network namespace.
+        key: the node's key.
 
     Attributes:
-        links: of the node's tasks; `ensure` makes good what has changed of them.
+        links: describes the tasks' egress links. `ensure` applies any change to it.
     """
 
     def __init__(self, sock: Netfilter, key: str, links: Links) -> None:
@@ -66,9 +66,9 @@ class HostTable:
         self._table = PREFIX + key
         self.links = links
         self._members = _NOBODY
-        self._is_known = False  # before the kernel was asked
+        self._is_known = False  # false until the table has been read or created
         self._ports: dict[Place, Publication] = {}
-        self._targets: Counter[IPv4Address] = Counter()  # how many ports lead to each task
+        self._targets: Counter[IPv4Address] = Counter()  # number of published ports per task address
 
     @property
     def name(self) -> str:
@@ -76,17 +76,17 @@ class HostTable:
 
     @property
     def publications(self) -> frozenset[Publication]:
-        """The published ports that are in force."""
+        """The currently published ports."""
         return frozenset(self._ports.values())
 
     def ensure(self) -> None:
-        """Make the table, or take over the one that is there; call it before anything else, and now and then.
+        """Create or adopt the table. Call this before any other method, and then periodically.
 
-        One of another layout, or for other links, is replaced in one step; the ports in it stay published. Called
-        again, it makes the table anew if somebody else has changed it (`nft flush ruleset`, for example).
+        A table with a different layout or `links` is replaced atomically, keeping its published ports. Later calls
+        rebuild the table if it was modified externally, for example by `nft flush ruleset`.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         comment = next((row.comment for row in dump.tables(self._sock) if row.name == self._table), None)
         there = self._publications_there()
@@ -102,9 +102,9 @@ class HostTable:
         self._make(wanted, members)
 
     def _make(self, publications: Collection[Publication], members: Members) -> None:
-        """Put a new table with these ports and members in place of what may be there."""
+        """Atomically replace the table with one that has these ports and set members."""
         batch = Batch()
-        batch.add_table(self._table)  # so that the deletion always finds one
+        batch.add_table(self._table)  # so that the delete cannot fail
         batch.delete_table(self._table)
         add_layout(batch, self._table, self.links, knows_nodes=bool(members[NODES]))
         self._add(batch, publications, {publication.target for publication in publications})
@@ -122,7 +122,7 @@ class HostTable:
         )
 
     def _elements(self, name: str) -> Collection[Element]:
-        """Return what is in a set of the table; nothing if there is no table, or none of a layout that has it."""
+        """Return the elements of a set, or nothing if the table or set does not exist."""
         try:
             return dump.elements(self._sock, self._table, name)
         except SwarmError as error:
@@ -137,50 +137,50 @@ class HostTable:
         self._targets = Counter(publication.target for publication in self._ports.values())
 
     def admit(self, nodes: Iterable[IPv4Address]) -> None:
-        """Make these the cluster's nodes, which alone reach private ports; without any everybody does.
+        """Set the cluster nodes that may reach private ports. If there are none, anyone may.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         self._fill(NODES, frozenset(node.packed for node in nodes))
 
     def hold(self, gateways: Iterable[IPv4Address]) -> None:
-        """Make these the host's addresses that enclosed tasks may speak to.
+        """Set the host's gateway addresses, which internal-only tasks may connect to.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         self._fill(GATEWAYS, frozenset(gateway.packed for gateway in gateways))
 
     def house(self, residents: Iterable[IPv4Address]) -> None:
-        """Make these the addresses of tasks on networks of this node, which no one else is to see.
+        """Set the tasks' addresses on node-local networks, which are masqueraded as source addresses.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         self._fill(RESIDENTS, frozenset(resident.packed for resident in residents))
 
     def bridge(self, addresses: Iterable[IPv4Address]) -> None:
-        """Have tasks with these addresses reach each other.
+        """Set the addresses of the tasks on the default bridge, which may reach each other.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         self._fill(BRIDGED, frozenset(address.packed for address in addresses))
 
     def turn(self, addresses: Iterable[IPv4Address]) -> None:
-        """Have the host speak to tasks with these addresses for others: their own way out is another than the host.
+        """Set the addresses of tasks whose default route is not via the host. Traffic to them is masqueraded.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         self._fill(TURNED, frozenset(address.packed for address in addresses))
 
     def enclose(self, link: str, *, enclosed: bool) -> None:
-        """Drop the connections that begin with a task behind this link of the host, or no longer.
+        """Block or unblock outbound connections from the task behind a host-side veth.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         there, one = self._members[ENCLOSED], {interface(link)}
         self._fill(ENCLOSED, there | one if enclosed else there - one)
@@ -190,7 +190,7 @@ class HostTable:
         if keys == there:
             return
         if name == NODES and not (keys and there):
-            self._make(self.publications, members)  # with other rules
+            self._make(self.publications, members)  # the rules differ with and without known nodes
             return
         batch = Batch()
         batch.delete_elements(self._table, name, map(Element, sorted(there - keys)))
@@ -199,13 +199,13 @@ class HostTable:
         self._members = members
 
     def change(self, *, add: Iterable[Publication] = (), remove: Iterable[Publication] = ()) -> None:
-        """Withdraw and publish ports in one step.
+        """Unpublish and publish ports atomically. Idempotent.
 
-        What is in force already, or is not, is no error: a call may be repeated. A port that is withdrawn and
-        published in one call leads to its new target without a gap.
+        A port that is removed and added in the same call switches to its new target without a gap.
 
         Raises:
-            SwarmError: ALREADY_EXISTS, a port leads to another task (nothing is changed then); or the kernel refuses.
+            SwarmError: ALREADY_EXISTS if a port is published for another task (nothing is changed then); or the kernel
+                rejects the change.
         """
         added = frozenset(add)
         gone = {at: old for old in remove if old not in added and self._ports.get(at := place(old)) == old}
@@ -220,10 +220,10 @@ class HostTable:
         self._apply(gone, new)
 
     def sync(self, publications: Iterable[Publication]) -> None:
-        """Make these the published ports, all of them, in one step.
+        """Atomically set the full list of published ports.
 
         Raises:
-            SwarmError: ALREADY_EXISTS, two of them are the same port; or the kernel refuses.
+            SwarmError: ALREADY_EXISTS if two of them use the same host port; or the kernel rejects the change.
         """
         wanted = frozenset(publications)
         self.change(add=wanted, remove=self.publications - wanted)
@@ -245,7 +245,7 @@ class HostTable:
                 del self._targets[target]
 
     def _commit(self, batch: Batch) -> None:
-        """Change the table from what it was left as; one that is not as it was left is made anew first."""
+        """Commit an incremental change. If the table was modified externally, rebuild it and retry."""
         try:
             self._sock.commit(batch)
         except SwarmError as error:
@@ -266,16 +266,16 @@ class HostTable:
         batch.add_elements(self._table, SELVES, [self_element(target) for target in targets])
 
     def remove(self) -> None:
-        """Remove the table with everything in it; one that is not there is no error."""
+        """Delete the table, if it exists."""
         delete_table(self._sock, self._table)
         self._note((), _NOBODY)
         self._is_known = False
 
 
 def delete_table(sock: Netfilter, table: str) -> None:
-    """Delete a table, if it is there."""
+    """Delete a table, if it exists."""
     batch = Batch()
-    batch.add_table(table)  # so that the deletion always finds one
+    batch.add_table(table)  # so that the delete cannot fail
     batch.delete_table(table)
     sock.commit(batch)
 

@@ -1,17 +1,17 @@
-"""Published ports that the kernel balances: where connections to a port of this machine go, in turn.
+"""The nftables table that load-balances published ports round-robin in the kernel (DNAT).
 
-    prerouting, output    look up the port's chain, by its address, then for any address of this machine
-    port-...              takes the next backend: of n rules the first takes each n-th connection, the next one each
-                          (n-1)th of the rest, and so on
-    postrouting           gives what goes on to another machine the node's data address: the answers come back by us,
-                          and that address is let in there
-    refused, unreachable  keep from a client by TCP that its first packet was refused, or came to nobody: it repeats
-                          that within a second, and it is the next backend's turn
-    input                 with rules in prerouting and postrouting: `late_answers`
+    prerouting, output    look up the port's chain, first by address, then for any host address
+    port-...              picks the next backend: of n rules, the first takes every n-th connection, the second
+                          every (n-1)th of the rest, and so on
+    postrouting           SNATs traffic for other machines to the node's data address, so that replies return
+                          through this node and the target node accepts the source
+    refused, unreachable  drop resets and ICMP errors for a TCP client's SYN, so that the client retransmits
+                          within a second and gets the next backend
+    input                 implements `late_answers`, together with rules in prerouting and postrouting
 
-A port without a chain, and every port if the table is gone, is served by whoever listens there: the balancer. Other
-programs' translations of the same port come first, as they do with a program that listens. By UDP the balancer's own
-answers are not tracked once the kernel leads the port, so that its clients come over.
+A port without a chain, or any port if the table is gone, falls back to the listening userspace load balancer. Other
+programs' DNAT rules for the same port take precedence, as they would over a listener. Once the kernel handles a UDP
+port, the load balancer's own responses are not tracked, so that its clients migrate.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ NUMBERS: Final = "numbers"
 BRIEF: Final = "brief"
 TIME_WAIT: Final = 7
 TIME_WAIT_S: Final = 10
-"""How long a connection that has ended is tracked: after the kernel's 120 s, 2,000 new ones a second fill its table."""
+"""The conntrack TIME_WAIT timeout. With the default 120 s, 2,000 new connections a second would fill the table."""
 _RESET_AND_ACK: Final = 0x14
 _UNREACHABLE: Final = 3
 _TOO_LARGE: Final = 4
@@ -93,7 +93,7 @@ _SETS: Final = (
 
 
 _REFUSALS: Final[tuple[tuple[Expression, ...], ...]] = (
-    # The flags first, which hardly any packet has. An answer to the first packet has no number of its own.
+    # Match the flags first, because few packets have them. A reset in response to a SYN has sequence number 0.
     (
         Payload(Part.TRANSPORT, 13, 1),
         Compare(bytes((_RESET_AND_ACK,))),
@@ -116,7 +116,7 @@ _LED: Final = (
     Ct(CtKey.DESTINATION_PORT, FIRST_WORD + 1, original=True),
     Lookup(NUMBERS, FIRST_WORD),
 )
-"""What belongs to a connection by TCP that began at one of the ports."""
+"""Matches packets of TCP connections that were DNATed from one of the published ports."""
 _BALANCERS: Final = (
     *protocol(UDP),
     Meta(MetaKey.PROTOCOL, FIRST_WORD),
@@ -124,12 +124,12 @@ _BALANCERS: Final = (
     Lookup(NUMBERS, FIRST_WORD),
     TimeoutReference(late_answers.AT_ONCE),
 )
-"""What the balancer answers to a client whose flow was forgotten as the port is led now."""
+"""Matches the load balancer's UDP responses on ports that now use DNAT, and expires their conntrack entry at once."""
 
 
 @dataclass(frozen=True, order=True)
 class Entry:
-    """Where clients connect; `address` 0.0.0.0 is any address of this machine."""
+    """A published port that clients connect to. `address` 0.0.0.0 means any host address."""
 
     address: IPv4Address
     port: int
@@ -138,7 +138,7 @@ class Entry:
 
 @dataclass(frozen=True, order=True)
 class Target:
-    """Where a task is reached. `remote`: on another machine."""
+    """A backend's address and port. `remote` is whether it is on another machine."""
 
     address: IPv4Address
     port: int
@@ -149,15 +149,15 @@ Ports = Mapping[Entry, tuple[Target, ...]]
 
 
 class IngressTable:
-    """The table `swarmpy_ports_<key>` of one node. Each change is one batch, applied whole or not at all.
+    """One node's table of kernel-balanced ports, `swarmpy_ports_<key>`. Each change is one atomic batch.
 
-    Connections stay with the task that they have, also when their port or the table is gone; so do flows of datagrams,
-    until they are forgotten.
+    Established connections keep their task even if the port or table is removed. So do UDP flows, until their conntrack
+    entries are deleted.
 
     Args:
-        sock: opened in the host's network namespace.
-        key: the node's.
-        data_address: the node's, which other nodes know it by.
+        sock: a netfilter socket in the host's network namespace.
+        key: the node's key.
+        data_address: the address by which other nodes know this node.
     """
 
     def __init__(self, sock: Netfilter, key: str, data_address: IPv4Address) -> None:
@@ -170,37 +170,37 @@ class IngressTable:
 
     @property
     def ports(self) -> Ports:
-        """The ports that are in force."""
+        """The ports currently in the table, with their backends."""
         return self._ports
 
     def make(self, ports: Ports) -> None:
-        """Put a new table with these ports in place of what is there.
+        """Replace the table with a new one that has these ports.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         try:
             self._replace(ports)
         except SwarmError:
             if not self._has_timeouts:
                 raise
-            self._has_timeouts = False  # a kernel without them
+            self._has_timeouts = False  # the kernel may lack conntrack timeout objects
             self._replace(ports)
         self._ports, self._is_made = dict(ports), True
 
     def _replace(self, ports: Ports) -> None:
         batch = Batch()
-        batch.add_table(self._table)  # so that the deletion always finds one
+        batch.add_table(self._table)  # so that the delete cannot fail
         batch.delete_table(self._table)
         self._add_layout(batch)
         self._change(batch, {}, ports)
         self._sock.commit(batch)
 
     def sync(self, ports: Ports) -> None:
-        """Make these the ports, all of them, in one step; those that stay the same are not touched.
+        """Atomically set the full list of ports. Unchanged ports are not touched.
 
         Raises:
-            SwarmError: the kernel refuses, because somebody else has changed the table for example; `make` mends that.
+            SwarmError: the kernel rejects the change, for example after an external modification. `make` fixes that.
         """
         if not self._is_made:
             self.make(ports)
@@ -212,10 +212,10 @@ class IngressTable:
         self._ports = dict(ports)
 
     def expect_answers(self, flows: Iterable[DatagramFlow]) -> None:
-        """Have these flows' last answers reach their clients, for `late_answers.PATIENCE_S`; then forget the flows.
+        """Keep delivering these flows' responses for `late_answers.PATIENCE_S`. Call before deleting the flows.
 
         Raises:
-            SwarmError: the kernel refuses, because somebody else has changed the table for example; `make` mends that.
+            SwarmError: the kernel rejects the change, for example after an external modification. `make` fixes that.
         """
         batch = Batch()
         if self._has_timeouts:
@@ -223,16 +223,16 @@ class IngressTable:
         self._sock.commit(batch)
 
     def ensure(self) -> None:
-        """Make the table anew if somebody has removed it (`nft flush ruleset`, for example).
+        """Recreate the table if it was deleted externally, for example by `nft flush ruleset`.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         if self._is_made and all(row.name != self._table for row in dump.tables(self._sock)):
             self.make(self._ports)
 
     def remove(self) -> None:
-        """Remove the table with everything in it; one that is not there is no error."""
+        """Delete the table, if it exists."""
         delete_table(self._sock, self._table)
         self._ports, self._is_made = {}, False
 
@@ -245,7 +245,7 @@ class IngressTable:
             batch.add_timeouts(table, BRIEF, TCP, {TIME_WAIT: TIME_WAIT_S})
             late_answers.add_layout(batch, table)
         self._add_entrances(batch)
-        batch.add_chain(table, "postrouting", Base("nat", Hook.POSTROUTING, 99))  # before tasks are masqueraded
+        batch.add_chain(table, "postrouting", Base("nat", Hook.POSTROUTING, 99))  # before the host table's masquerade
         if self._has_timeouts:
             batch.add_chain(table, "input", Base("nat", Hook.INPUT, 99))
             for chain in ("input", "postrouting"):
@@ -253,12 +253,12 @@ class IngressTable:
         ours = (Immediate(self._data_address.packed), SourceNat())
         batch.add_rule(table, "postrouting", *destination_translated(), *PLACE, Lookup(REMOTE, FIRST_WORD), *ours)
         for chain, hook in (("refused", Hook.PREROUTING), ("unreachable", Hook.OUTPUT)):
-            batch.add_chain(table, chain, Base("filter", hook, -150))  # behind tracking, which has forgotten them
+            batch.add_chain(table, chain, Base("filter", hook, -150))  # after conntrack has dropped the entry
             for refusal in _REFUSALS:
                 batch.add_rule(table, chain, *refusal, *_LED, DROP)
 
     def _add_entrances(self, batch: Batch) -> None:
-        """Add the chains in which ports are looked up."""
+        """Add the prerouting and output chains, which dispatch to the per-port chains."""
         table = self._table
         number = (Meta(MetaKey.PROTOCOL, FIRST_WORD), destination_port(FIRST_WORD + 1))
         for chain, hook in (("prerouting", Hook.PREROUTING), ("output", Hook.OUTPUT)):
@@ -268,7 +268,7 @@ class IngressTable:
                 if hook is Hook.OUTPUT:
                     batch.add_rule(table, chain, *_BALANCERS)
             if hook is Hook.OUTPUT and not self._data_address.is_loopback:
-                # Its source is a loopback address, too, with which nothing leaves the machine: the balancer's.
+                # The source is loopback too and cannot leave the host, so leave this to the load balancer.
                 batch.add_rule(table, chain, *to_loopback(), ACCEPT)
             lookup = Lookup(PORTS, FIRST_WORD, into=VERDICT_REGISTER)
             batch.add_rule(table, chain, *destination_local(), *PLACE, lookup)
@@ -304,7 +304,7 @@ class IngressTable:
             port = Immediate(target.port.to_bytes(2, "big"), _PORT_REGISTER)
             to = (address, port, DestinationNat(FIRST_REGISTER, _PORT_REGISTER))
             brief = (TimeoutReference(BRIEF),) if self._has_timeouts and entry.transport == "tcp" else ()
-            # Which protocol it is was looked up; but `nft` reads no rule with a port that does not say so itself.
+            # The protocol was already matched, but `nft` cannot parse a rule with a port and no protocol match.
             known = protocol(PROTOCOLS[entry.transport])
             batch.add_rule(self._table, chain(entry), *turn, *known, *brief, *to)
 

@@ -1,6 +1,7 @@
-"""The table of a task on internal networks only: its way out lets others reach it, and it begins nothing there.
+"""The nftables table that blocks outbound connections from a task that is only on internal networks.
 
-But for what it says to the host as the gateway of networks of this node alone, which have no other link to it.
+The task stays reachable through its egress link. It may also connect to the host as the gateway of its node-local
+networks, because that link is the only path to the host.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ OUTPUT: Final = "output"
 
 
 def enclose(sock: Netfilter, interface: str, gateways: Iterable[IPv4Address] = ()) -> None:
-    """Refuse every connection that begins in this namespace and leaves by `interface`; may be repeated.
+    """Reject new outbound connections through `interface` in a task's namespace. Idempotent.
 
     Args:
-        sock: opened in the task's namespace.
-        gateways: to which they may go all the same.
+        sock: a netfilter socket in the task's namespace.
+        gateways: destination addresses that remain allowed.
 
     Raises:
-        SwarmError: the kernel refuses.
+        SwarmError: the kernel rejects the change.
     """
     others = sorted(gateways)
     comment = " ".join((LAYOUT, interface, *map(str, others)))
@@ -42,16 +43,16 @@ def enclose(sock: Netfilter, interface: str, gateways: Iterable[IPv4Address] = (
     batch.add_chain(TABLE, OUTPUT, Base("filter", Hook.OUTPUT, 0))
     for gateway in others:
         batch.add_rule(TABLE, OUTPUT, *destined_to(gateway), ACCEPT)
-    # With its closing zero the name is no beginning of another.
+    # The NUL terminator makes this an exact match rather than a prefix match.
     batch.add_rule(TABLE, OUTPUT, *leaves_by(f"{interface}\0"), *in_state(CT_NEW), Reject())
     sock.commit(batch)
 
 
 def open_up(sock: Netfilter) -> None:
-    """Let connections begin in this namespace again; may be repeated.
+    """Allow outbound connections from a task's namespace again. Idempotent.
 
     Raises:
-        SwarmError: the kernel refuses.
+        SwarmError: the kernel rejects the change.
     """
     if _comment(sock) is not None:
         batch = Batch()
@@ -60,5 +61,5 @@ def open_up(sock: Netfilter) -> None:
 
 
 def _comment(sock: Netfilter) -> str | None:
-    """Return what the table says of itself; None if there is none."""
+    """Return the table's comment, or None if the table does not exist."""
     return next((row.comment for row in dump.tables(sock) if row.name == TABLE), None)

@@ -1,11 +1,12 @@
-"""Answers by UDP of tasks to which a port leads no more: they reach who has asked, by the address that was asked.
+"""Delivery of late UDP responses from tasks that were removed from a published port.
 
-Who sends without end would stay with such a task, so his flow is forgotten, and his next datagram begins another one.
-What he had asked before is answered by a packet that belongs to no flow. It is translated by what is noted here, and
-tracked for no time at all: else his next datagram would be taken for a part of that flow, and go to the same task.
+A client that never pauses would stay with such a task, so its conntrack entry is deleted and its next datagram starts a
+new flow. Responses to its earlier requests then match no flow. The maps below restore their addresses, so that they
+reach the client from the address it sent to. They are tracked with a zero timeout, because otherwise the client's next
+datagram would join that flow and go to the same task.
 
-    late_clients  task, and whom it takes for the client, to the client: where we had translated its address or port
-    late_ports    the same, to the address and port that was asked
+    late_clients  (task, client as the task sees it) -> real client; only if the client was SNATed
+    late_ports    the same key -> the address and port that the client sent to
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ TO_CLIENT: Final[Phrase] = (
     _UNTRACKED,
     DestinationNat(FIRST_REGISTER, FIRST_WORD + 1),
 )
-"""Before the packet's way is chosen."""
+"""Restores the client as the destination of a late response. Runs before routing."""
 FROM_PORT: Final[Phrase] = (
     *_TASK,
     Ct(CtKey.DESTINATION_IPV4, FIRST_WORD + 2, original=True),
@@ -60,18 +61,21 @@ FROM_PORT: Final[Phrase] = (
     _UNTRACKED,
     SourceNat(FIRST_REGISTER, FIRST_WORD + 1),
 )
-"""When it leaves, and where it comes in for a program of this machine: it may be for the client by now."""
+"""Restores the published port as the source of a late response. Runs in postrouting, and in input for local clients.
+
+It matches on the original destination, because `TO_CLIENT` may have rewritten it.
+"""
 
 
 def add_layout(batch: Batch, table: str) -> None:
-    """Add what the two phrases refer to."""
+    """Add the timeout object and maps that `TO_CLIENT` and `FROM_PORT` use."""
     batch.add_timeouts(table, AT_ONCE, UDP, {_UNANSWERED: 0, _ANSWERED: 0})
     for name in (LATE_CLIENTS, LATE_PORTS):
         batch.add_set(table, Set(name, (*_PLACE, *_PLACE), _PLACE, lasting_ms=round(PATIENCE_S * 1000)))
 
 
 def expect(batch: Batch, table: str, flows: Iterable[DatagramFlow]) -> None:
-    """Note flows that are about to be forgotten."""
+    """Add map entries for flows whose conntrack entries are about to be deleted."""
     clients, ports = {}, {}
     for flow in flows:
         if flow.seen != flow.client:

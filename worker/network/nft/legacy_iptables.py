@@ -1,4 +1,4 @@
-"""The tables of iptables before nf_tables: they have no netlink, so their own program is called."""
+"""Support for iptables-legacy tables, which have no netlink API and are changed by running `iptables`."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ USER_CHAIN: Final = "DOCKER-USER"
 
 
 class LegacyTables:
-    """The older tables of one network namespace; nothing is called while they are not in use.
+    """The iptables-legacy tables of one network namespace. No program is run unless they are in use.
 
     Args:
-        programs: commands of which the first that is installed and speaks of these tables is taken.
-        in_use: the kernel's list of the tables that are in use in the namespace.
+        programs: candidate commands. The first that is installed and reports a legacy version is used.
+        in_use: the kernel's list of the legacy tables loaded in the namespace.
     """
 
     def __init__(self, programs: Sequence[Sequence[str]] = PROGRAMS, in_use: Path = IN_USE) -> None:
@@ -30,12 +30,12 @@ class LegacyTables:
         self._in_use = in_use
 
     def ensure(self, mark: str, prefix: str) -> tuple[str, ...]:
-        """Put two accept rules with this comment into FORWARD, if it is in use; return sentences on why not."""
+        """Add two accept rules with the comment `mark` to FORWARD, if it is in use. Return any error messages."""
         if not self.are_used():
             return ()
         try:
             return self._ensure(mark, prefix)
-        except SwarmError as error:  # it waits for another program that changes the tables, or is broken
+        except SwarmError as error:  # timed out on the xtables lock, or iptables is broken
             return (
                 f"the host's packet filter (iptables, legacy) is in use, and may drop tasks' packets: {error.message}",
             )
@@ -60,10 +60,10 @@ class LegacyTables:
         return ()
 
     def remove(self, mark: str) -> None:
-        """Remove the rules with this comment; without any there is nothing to do.
+        """Remove the rules with the comment `mark`, if any.
 
         Raises:
-            SwarmError: the program refuses.
+            SwarmError: iptables failed.
         """
         program = self._program() if self.are_used() else None
         if program is not None:
@@ -74,11 +74,11 @@ class LegacyTables:
             self._run(program, "-D", *line[1:])
 
     def are_used(self) -> bool:
-        """Whether the machine's packet filter is one of these tables."""
+        """Return whether the host uses the legacy `filter` table."""
         try:
             return "filter" in self._in_use.read_text().split()
         except FileNotFoundError:
-            return False  # a kernel without them
+            return False  # a kernel without legacy iptables
 
     def _program(self) -> Sequence[str] | None:
         for program in self._programs:
@@ -92,7 +92,7 @@ class LegacyTables:
 
     def _run(self, program: Sequence[str], *words: str) -> list[list[str]]:
         """Run the program and return the words of each line that it prints."""
-        wait = () if words == ("--version",) else ("-w", "5")  # for others that change the tables
+        wait = () if words == ("--version",) else ("-w", "5")  # wait for the xtables lock
         command = [*program, *wait, *words]
         try:
             done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=True)

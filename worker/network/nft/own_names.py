@@ -1,4 +1,4 @@
-"""Leads what a task asks of its name server to another port, so that the task can have port 53 for itself."""
+"""Redirection of a task's DNS queries to another port, so that the task itself can bind port 53."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ DNS_PORT: Final = 53
 
 
 def lead_names(sock: Netfilter, server: IPv4Address, port: int) -> None:
-    """Lead what is sent to port 53 of `server` from this namespace to another port of it; may be repeated.
+    """Redirect traffic for port 53 of `server` to `port` within a task's namespace. Idempotent.
 
     Args:
-        sock: opened in the task's namespace.
+        sock: a netfilter socket in the task's namespace.
 
     Raises:
-        SwarmError: the kernel refuses.
+        SwarmError: the kernel rejects the change.
     """
     comment = f"{LAYOUT} {server}:{port}"
     there = next((row.comment for row in dump.tables(sock) if row.name == TABLE), None)

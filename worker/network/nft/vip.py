@@ -1,4 +1,4 @@
-"""A service's address in a task's namespace, as a value."""
+"""Value types for service VIPs (virtual IPs) in task namespaces."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from ipaddress import IPv4Address
 from swarmpy.model.endpoints import TargetPort
 
 Withdrawn = frozenset[tuple[IPv4Address, IPv4Address]]
-"""Pairs of a VIP and a backend to which no new connection goes by it."""
+"""(VIP, backend) pairs for which the backend no longer gets new connections."""
 
 
 @dataclass(frozen=True)
 class VipPort:
-    """A port of a VIP that has other backends than the rest of its ports; it has at least one."""
+    """A VIP port whose backends differ from the VIP's default ones. It has at least one."""
 
     port: TargetPort
     backends: tuple[IPv4Address, ...]
@@ -22,7 +22,9 @@ class VipPort:
 
 @dataclass(frozen=True)
 class Vip:
-    """A service's address in a network, and the tasks that may get new connections; without any it refuses at once."""
+    """A service's virtual IP on a network, and the tasks that get new connections. With none,
+    connections are refused.
+    """
 
     address: IPv4Address
     backends: tuple[IPv4Address, ...]
@@ -30,5 +32,5 @@ class Vip:
 
     @cached_property
     def members(self) -> frozenset[IPv4Address]:
-        """The backends, each once. One object serves all tasks of a node, and addresses are slow to hash."""
+        """The set of backends. Cached, because all tasks on a node share this object and addresses are slow to hash."""
         return frozenset(self.backends)

@@ -1,13 +1,13 @@
-"""The table of a task's namespace that balances VIPs over tasks; pure.
+"""The layout of the nftables table that load-balances VIPs inside a task's namespace. Pure.
 
-    output       calls `ports`, then looks up a VIP's verdict: its own chain, or `refuse` while it has no backend
-    ports        has a rule for each backend of a port on which only some tasks listen; it is usually empty
-    vip-...      takes the next number below the number of its backends, and the backend of that number
-    refuse       answers at once that nobody is there
+    output       jumps to `ports`, then dispatches to the VIP's chain, or to `refuse` if it has no backends
+    ports        has one rule per backend for ports on which only some tasks listen; usually empty
+    vip-...      increments a counter modulo the number of backends, and DNATs to the backend with that index
+    refuse       rejects the connection immediately
 
-A VIP's backends are the elements `(vip . number)` of one map, numbered from 0 without gaps. When their number changes
-the rule with it changes in the same batch; a packet that meets the rule of before and the elements of after finds
-number 0 in the next rule, so that none is lost.
+One map holds all backends, keyed by `(vip . index)` and numbered from 0 without gaps. When the backend count changes,
+the VIP's rule changes in the same batch. A packet that sees the old rule with the new elements falls through to a rule
+that uses index 0, so it is not lost.
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ from swarmpy.worker.network.nft.vip import VipPort
 
 TABLE: Final = "swarmpy"
 NAMES: Final = IPv4Address("127.0.0.11")
-"""Where tasks ask for names."""
+"""The address of the DNS server in each task's namespace."""
 
 DNS_PORT: Final = (53).to_bytes(2, "big")
 LAYOUT: Final = 2
-"""Goes up with changes of the chains and rules below, so that the table of an older version is replaced."""
+"""Increment on every change to the chains and rules below, so that tables of older versions are replaced."""
 
 VIPS: Final = "vips"
 BACKENDS: Final = "backends"
@@ -69,28 +69,28 @@ SETS: Final = (
 )
 
 Backends = Sequence[IPv4Address]
-"""A VIP's backends in the order of their numbers."""
+"""A VIP's backends, in the order of their map indexes."""
 
 PortsByVip = Mapping[IPv4Address, Sequence[VipPort]]
 
 
 def describe(names_port: int) -> str:
-    """Return what a table says of itself: one that says anything else is not as this one is to be."""
+    """Return the table comment that identifies this configuration. A table with another comment is outdated."""
     return f"swarmpy layout {LAYOUT}" + (f", names at port {names_port}" if names_port else "")
 
 
 def add_layout(batch: Batch, names_port: int = 0) -> None:
-    """Add the table as it is without VIPs.
+    """Add the table with its chains and sets, but no VIPs, to `batch`.
 
     Args:
-        names_port: where what is asked at port 53 of `NAMES` is led to; 0 leaves it alone.
+        names_port: the port to redirect port 53 of `NAMES` to; 0 for no redirect.
     """
     batch.add_table(TABLE, describe(names_port))
     for made in SETS:
         batch.add_set(TABLE, made)
     batch.add_chain(TABLE, REFUSE)
-    # A namespace tracks connections as long as a rule speaks of them. This one always does, so that connections to a
-    # service that has lost its last backend are still translated; it holds for whatever comes here.
+    # Conntrack is active in a namespace only while some rule uses it. This always-true state match keeps it active, so
+    # that existing connections are still translated after a service loses its last backend.
     batch.add_rule(TABLE, REFUSE, *in_state(CT_NEW), *protocol(TCP), Reject(RejectKind.TCP_RESET))
     batch.add_rule(TABLE, REFUSE, Reject())
     batch.add_chain(TABLE, OUTPUT, Base("nat", Hook.OUTPUT, -100))
@@ -106,7 +106,7 @@ def add_layout(batch: Batch, names_port: int = 0) -> None:
 
 
 def count_rules(vips: Mapping[IPv4Address, Backends], ports: PortsByVip, names_port: int) -> int:
-    """Return how many rules the table of these VIPs has."""
+    """Return the expected number of rules in a table with these VIPs."""
     port_rules = sum(len(port.backends) for of_vip in ports.values() for port in of_vip)
     return 4 + (2 if names_port else 0) + 3 * sum(bool(backends) for backends in vips.values()) + port_rules
 
@@ -125,7 +125,7 @@ def set_ports(batch: Batch, ports: PortsByVip) -> None:
 
 
 def change(batch: Batch, vip: IPv4Address, have: Backends | None, wanted: Backends | None) -> None:
-    """Add what leads a VIP from one list of backends to another; None is no VIP at all."""
+    """Add the operations that change a VIP's backends from `have` to `wanted`. None means that the VIP is absent."""
     if have == wanted:
         return
     old, new = have or (), wanted or ()
@@ -142,7 +142,7 @@ def change(batch: Batch, vip: IPv4Address, have: Backends | None, wanted: Backen
 
 
 def _open(batch: Batch, vip: IPv4Address, have: Backends | None, count: int) -> None:
-    """Let the VIP's chain choose among so many; make it if there is none yet."""
+    """Create or rewrite the VIP's chain to round-robin over `count` backends."""
     name = chain(vip)
     if have:
         batch.flush_chain(TABLE, name)
@@ -155,13 +155,13 @@ def _open(batch: Batch, vip: IPv4Address, have: Backends | None, count: int) -> 
     batch.add_rule(TABLE, name, REFUSED)
     if have:
         return
-    if have is not None:  # it was refused so far
+    if have is not None:  # the VIP currently maps to `refuse`
         batch.delete_elements(TABLE, VIPS, [Element(vip.packed)])
     batch.add_elements(TABLE, VIPS, [Element(vip.packed, Verdict(Outcome.GOTO, name))])
 
 
 def _close(batch: Batch, vip: IPv4Address, wanted: Backends | None) -> None:
-    """Refuse the VIP, or forget it, and remove its chain."""
+    """Delete the VIP's chain. Map the VIP to `refuse`, or remove it if `wanted` is None."""
     batch.delete_elements(TABLE, VIPS, [Element(vip.packed)])
     if wanted is not None:
         batch.add_elements(TABLE, VIPS, [Element(vip.packed, REFUSED)])
@@ -170,7 +170,7 @@ def _close(batch: Batch, vip: IPv4Address, wanted: Backends | None) -> None:
 
 
 def elements(vip: IPv4Address, backends: Backends, other: Backends = ()) -> list[Element]:
-    """Return the elements of a VIP's backends, without those that another list has, too."""
+    """Return the map elements for a VIP's backends, except those that `other` has at the same index."""
     return [
         Element(vip.packed + native(number), backend.packed)
         for number, backend in enumerate(backends)
@@ -183,12 +183,12 @@ def chain(vip: IPv4Address) -> str:
 
 
 def renumber(have: Backends, wanted: AbstractSet[IPv4Address], new: Sequence[IPv4Address]) -> list[IPv4Address]:
-    """Return the wanted backends in an order in which as many as possible keep the number that they have.
+    """Order the wanted backends so that as many as possible keep their index.
 
-    The number that a backend gave up goes to a new one; where there are fewer now, the last ones move down.
+    A freed index goes to a new backend. If the list shrinks, the last backends move into the gaps.
 
     Args:
-        new: those of the wanted ones that have no number yet, in the order in which they get one.
+        new: the wanted backends that have no index yet, in the order in which to assign them.
     """
     if len(have) + len(new) == len(wanted):
         return [*have, *new]
@@ -199,10 +199,10 @@ def renumber(have: Backends, wanted: AbstractSet[IPv4Address], new: Sequence[IPv
 
 
 def read(vips: Iterable[Element], backends: Iterable[Element]) -> dict[IPv4Address, list[IPv4Address]]:
-    """Return each VIP's backends from the elements in force.
+    """Return each VIP's backends from the table's current elements.
 
     Raises:
-        SwarmError: CORRUPT, they are not as `change` leaves them: somebody else has been there.
+        SwarmError: CORRUPT if the indexes have gaps, which means that the table was modified externally.
     """
     found: dict[IPv4Address, dict[int, IPv4Address]] = {IPv4Address(element.key): {} for element in vips}
     for element in backends:

@@ -1,4 +1,4 @@
-"""The VIPs of a task's network namespace in the kernel: made or adopted, then changed in single steps."""
+"""Management of the VIP table in a task's network namespace: created or adopted once, then updated atomically."""
 
 from __future__ import annotations
 
@@ -32,29 +32,29 @@ log = structlog.get_logger()
 
 
 class VipTable:
-    """The table `swarmpy` of one task's namespace.
+    """The nftables table `swarmpy` in one task's namespace.
 
-    Every port and protocol of a VIP goes to the same port of one of its backends, in turn. Connections stay with the
-    backend that they have. What is in force outlives this process: `ensure` reads it back, except for the ports that
-    have their own backends, which the next `sync` sets again.
+    New connections to any port and protocol of a VIP go round-robin to the same port on its backends. Established
+    connections keep their backend. The table outlives this process, and `ensure` reads it back, except for per-port
+    backends, which the next `sync` sets again.
 
     Args:
-        sock: opened in the task's namespace.
-        rng: draws the order of backends, so that not all tasks begin with the same one.
-        names_port: what is asked at port 53 of `NAMES` is led to this port of it; 0 leaves it alone.
+        sock: a netfilter socket in the task's namespace.
+        rng: shuffles the backends, so that not all tasks start with the same one.
+        names_port: the port to redirect port 53 of `NAMES` to; 0 for no redirect.
     """
 
     def __init__(self, sock: Netfilter, *, rng: random.Random, names_port: int = 0) -> None:
         self._sock = sock
         self._rng = rng
         self._names_port = names_port
-        self._is_known = False  # before the kernel was asked
+        self._is_known = False  # false until the table has been read or created
         self._vips: dict[IPv4Address, list[IPv4Address]] = {}
         self._ports: dict[IPv4Address, tuple[VipPort, ...]] = {}
 
     @property
     def vips(self) -> Mapping[IPv4Address, list[IPv4Address]]:
-        """The VIPs that are in force, each with its backends in the order of their turns."""
+        """The current VIPs, each with its backends in round-robin order."""
         return MappingProxyType(self._vips)
 
     def destinations(self, vip: IPv4Address) -> set[IPv4Address]:
@@ -62,13 +62,13 @@ class VipTable:
         return set(self._vips.get(vip, ())).union(*(port.backends for port in self._ports.get(vip, ())))
 
     def ensure(self) -> None:
-        """Make the table, or take over the one that is there; call it before anything else, and now and then.
+        """Create or adopt the table. Call this before any other method, and then periodically.
 
-        One of another layout is replaced in one step, with the VIPs in it. Called again, it makes the table anew if
-        somebody else has changed it: a task that may, for example.
+        A table with a different layout is replaced atomically, keeping its VIPs. Later calls rebuild the table if it
+        was modified externally, for example by a privileged task.
 
         Raises:
-            SwarmError: the kernel refuses.
+            SwarmError: the kernel rejects the change.
         """
         comment = next((row.comment for row in dump.tables(self._sock) if row.name == TABLE), None)
         found = {} if comment is None else self._read()
@@ -83,9 +83,9 @@ class VipTable:
         self._make(wanted)
 
     def _make(self, vips: Mapping[IPv4Address, list[IPv4Address]]) -> None:
-        """Put a new table with these VIPs in place of what may be there."""
+        """Atomically replace the table with one that has these VIPs."""
         batch = Batch()
-        batch.add_table(TABLE)  # so that the deletion always finds one
+        batch.add_table(TABLE)  # so that the delete cannot fail
         batch.delete_table(TABLE)
         add_layout(batch, self._names_port)
         for vip, backends in vips.items():
@@ -108,20 +108,20 @@ class VipTable:
             return None
 
     def sync(self, vips: Iterable[Vip]) -> Withdrawn:
-        """Make these the VIPs, all of them, in one step; return what is withdrawn.
+        """Atomically set the full list of VIPs, and return the withdrawn (VIP, backend) pairs.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, a VIP comes twice, or is a backend; or the kernel refuses.
+            SwarmError: INVALID_ARGUMENT if a VIP is duplicated or is its own backend; or the kernel rejects the change.
         """
         wanted = tuple(vips)
         there = {vip.address for vip in wanted}
         return self.change(wanted, remove=[address for address in self._vips if address not in there])
 
     def change(self, vips: Iterable[Vip] = (), *, remove: Iterable[IPv4Address] = ()) -> Withdrawn:
-        """Set these VIPs and remove others, in one step; return what is withdrawn. A call may be repeated.
+        """Atomically set `vips` and delete `remove`, and return the withdrawn (VIP, backend) pairs. Idempotent.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, a VIP comes twice, or is a backend; or the kernel refuses.
+            SwarmError: INVALID_ARGUMENT if a VIP is duplicated or is its own backend; or the kernel rejects the change.
         """
         wanted: dict[IPv4Address, list[IPv4Address] | None] = dict.fromkeys(remove)
         ports = {address: rows for address, rows in self._ports.items() if address not in wanted}
@@ -162,7 +162,7 @@ class VipTable:
         return renumber(have, vip.members, new)
 
     def remove(self) -> None:
-        """Remove the table with everything in it; one that is not there is no error."""
+        """Delete the table, if it exists."""
         delete_table(self._sock, TABLE)
         self._note({})
         self._ports = {}
