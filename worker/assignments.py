@@ -1,4 +1,4 @@
-"""What the manager wants this node to hold, and what a batch of assignments changes in it. Pure."""
+"""Task assignments from the manager, and pure functions that apply a batch of them to the node's state."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from swarmpy.model.states import TaskState
 
 
 class OnNetwork(Model, frozen=True):
-    """A network that a task is on, and its address there.
+    """A task's attachment to a network, with its address on that network.
 
-    An `own` one is kept by this node alone: no manager knows of it.
+    `own` marks a node-local network, which the managers do not know about.
     """
 
     row: NetworkRow
@@ -30,21 +30,19 @@ class OnNetwork(Model, frozen=True):
 
 
 class Assignment(Model, frozen=True):
-    """One task as this node is to run it, with the template that it is made from.
+    """A task that this node must run, with the service version it was created from.
 
-    `row_state` is the state that was known to who sent the task: one that had been started and is not known here is
-    lost, and not started again. `withdrawn_at` is the endpoints revision that every data plane must have applied before
-    the stop signal; it means something for a `desired_state` above RUNNING only.
+    `row_state` is the task's state as known to the sender. A task that was already started but is unknown here is
+    reported as lost and not started again. `withdrawn_at` is the endpoints revision that every data plane must have
+    applied before the stop signal is sent; it only matters when `desired_state` is above RUNNING.
 
-    A `local` task is a container that a user started on this node: no manager knows of it. It may run again after it
-    has stopped, with the files that it wrote; `run` counts that. Its ports are the `bindings`, one host port each.
+    A `local` task is a standalone container that a user started on this node; the managers do not know about it. It can
+    be restarted with its files intact, and `run` counts its runs. `bindings` are its published ports, one host port
+    each. `fitting` is its host config, which service tasks cannot set.
 
-    `resources` are the names, by kind, that the task has of what its node has by name; the worker gives them.
-
-    With `stdin` a container has a standard input. `fitting` is what only a local one can ask for. `node_id` is what the
-    cluster calls the node that a service's task is on.
-
-    `port_history` decides how long the task's ports are waited for (`health.port_wait`).
+    `resources` lists the named resources (such as GPUs) that the worker allocated to the task, by kind. `stdin` gives a
+    container a standard input. `node_id` is the ID of the node that a service task runs on. `port_history` determines
+    how long to wait for the task's ports to open (`health.port_wait`).
     """
 
     id: str
@@ -68,24 +66,24 @@ class Assignment(Model, frozen=True):
 
     @property
     def place(self) -> Place:
-        """What the task holds for its service."""
+        """The task's position in its service: its slot, or the node it is pinned to."""
         return Place(self.slot, self.pinned_to)
 
     @property
     def name(self) -> str:
-        """The task's full name: `<service>.<place>.<task id>`; a local one has the name that its user gave it."""
+        """The task's full name, `<service>.<place>.<task id>`, or the container name for a local task."""
         if self.local:
             return self.version.name
         return f"{self.version.name}.{self.place}.{self.id}"
 
     @property
     def must_stop(self) -> bool:
-        """Whether the task is to end. A job's desired COMPLETE lets it run to its own end."""
+        """Whether the task must be stopped. A job task with desired state COMPLETE runs until it exits."""
         return self.desired_state >= TaskState.SHUTDOWN
 
 
 def swarm_labels(task: Assignment) -> dict[str, str]:
-    """Return the labels by which Docker's users find the containers of a service or of a stack."""
+    """Return the Docker labels that identify a container's node, service, task and stack."""
     labels = {
         "com.docker.swarm.node.id": task.node_id,
         "com.docker.swarm.service.id": task.service_id,
@@ -100,7 +98,7 @@ def swarm_labels(task: Assignment) -> dict[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class AssignedRow:
-    """One task of a batch, before its service version is looked up."""
+    """A task in a `Batch`, before its service version and networks are resolved."""
 
     id: str
     service_id: str
@@ -117,7 +115,7 @@ class AssignedRow:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """One message of assignments. `complete` replaces everything known; otherwise only what is named changes."""
+    """One assignments message: the full state if `complete` is set, otherwise an incremental update."""
 
     complete: bool = False
     tasks: tuple[AssignedRow, ...] = ()
@@ -130,7 +128,7 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """What the manager has told that tasks refer to by id, and the node that they are on."""
+    """The service versions and networks that tasks refer to by ID, plus this node's ID."""
 
     versions: Mapping[str, ServiceVersion] = field(default_factory=dict)
     networks: Mapping[str, NetworkRow] = field(default_factory=dict)
@@ -139,21 +137,21 @@ class Known:
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """What the runner is to do: hold `put` (new or changed), let `removed` end and be forgotten."""
+    """Changes for the task runner: tasks to add or update (`put`), and tasks to stop and forget (`removed`)."""
 
     put: tuple[Assignment, ...] = ()
     removed: tuple[str, ...] = ()
 
 
 def resolve(batch: Batch, known: Known) -> tuple[tuple[Assignment, ...], Known]:
-    """Return the batch's tasks with what they refer to, and what is known after the batch.
+    """Resolve the batch's tasks to assignments, and return them with the updated versions and networks.
 
-    A network that nobody knows any more is left out: tasks outlive it, to be stopped or as history. One that is to run
-    is refused for want of its address when it is wired.
+    Unknown networks are omitted, because a task that is stopping or kept as history can outlive its network. A task
+    that still has to run is rejected later, during network setup, because it has no address.
 
     Raises:
-        SwarmError: CORRUPT, a task names a version that was never sent. Managers keep one as long as a task has it, so
-            a new session, which begins with a complete set, mends that.
+        SwarmError: CORRUPT if a task refers to a version that was never sent. Managers keep a version while any task
+            uses it, so the complete set at the start of a new session fixes this.
     """
     versions = {} if batch.complete else dict(known.versions)
     versions.update((v.id, v) for v in batch.versions)
@@ -194,9 +192,9 @@ def _assignment(row: AssignedRow, known: Known) -> Assignment:
 
 
 def diff(held: Mapping[str, Assignment], batch: Batch, tasks: tuple[Assignment, ...]) -> Changes:
-    """Return what `batch`, resolved to `tasks`, changes in what is held; nothing if they agree already.
+    """Return the changes that `batch`, resolved to `tasks`, makes to the current assignments in `held`.
 
-    A desired state never moves back: a batch of a manager that knows less than its predecessor changes nothing.
+    Desired states never move backwards, so a stale batch from a new leader changes nothing.
     """
     put = tuple(new for t in tasks if (new := _merged(held.get(t.id), t)) is not None)
     if batch.complete:
@@ -212,8 +210,8 @@ def _merged(old: Assignment | None, new: Assignment) -> Assignment | None:
         return new
     if new.desired_state < old.desired_state:
         return None
-    # The template of a task is immutable, and the manager's view of its state is ours by now. A task was withdrawn
-    # when its desired state changed; later batches name later revisions.
+    # A task's spec is immutable, and the worker now owns its observed state. Keep the `withdrawn_at` from when the
+    # desired state changed, because later batches carry later revisions.
     withdrawn_at = old.withdrawn_at if old.must_stop and old.withdrawn_at else new.withdrawn_at
     # An empty history may only mean that the predecessor has been deleted.
     history = old.port_history if new.port_history in (None, PortHistory()) else new.port_history
@@ -222,7 +220,7 @@ def _merged(old: Assignment | None, new: Assignment) -> Assignment | None:
         desired_state=new.desired_state,
         desired_reason=new.desired_reason,
         withdrawn_at=withdrawn_at,
-        node_id=new.node_id,  # what an earlier release has stored lacks it
+        node_id=new.node_id,  # missing in records from older releases
         port_history=history or new.port_history,
     )
     return None if kept == old else kept

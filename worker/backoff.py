@@ -1,7 +1,7 @@
-"""How long to wait before the next try: exponential with full jitter. Pure.
+"""Exponential backoff with full jitter.
 
-tenacity serves retries that nothing but time may end; here a wait ends early when a task's desired state changes
-or another manager is at hand, so only the arithmetic is wanted.
+tenacity is not used because these waits end early when a task's desired state changes or another manager is available.
+Only the delay calculation is needed.
 """
 
 from __future__ import annotations
@@ -13,9 +13,6 @@ _LARGEST_EXPONENT: Final = 32
 
 
 def full_jitter_s(failures: int, rng: random.Random, *, base_s: float, cap_s: float) -> float:
-    """Return the seconds to wait after some failures in a row: uniform up to `base_s * 2**failures`.
-
-    The upper end is `cap_s` at most.
-    """
+    """Return a random delay in seconds, uniform between 0 and `min(cap_s, base_s * 2**failures)`."""
     exponent = min(failures, _LARGEST_EXPONENT)
     return rng.uniform(0.0, min(cap_s, base_s * float(2**exponent)))

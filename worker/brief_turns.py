@@ -1,4 +1,4 @@
-"""Turns for work that mostly computes: few at a time, but for those that turn out to wait for something."""
+"""A concurrency limit for CPU-bound work that does not count operations that block for long."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ from contextlib import ExitStack, asynccontextmanager
 
 
 class BriefTurns:
-    """Has `most` at a time. Who takes longer than `brief_s` goes on, and the next one begins: one that hangs, on a file
-    server that is away or a process that cannot be killed, holds up no others.
+    """A semaphore with `most` slots, each released automatically after `brief_s` seconds.
+
+    A slow operation keeps running but lets the next one start. One that hangs, on an unreachable file server or an
+    unkillable process, therefore does not block the others.
     """
 
     def __init__(self, most: int, brief_s: float) -> None:
@@ -18,7 +20,7 @@ class BriefTurns:
 
     @asynccontextmanager
     async def take(self) -> AsyncIterator[ExitStack]:
-        """Wait for a turn, which lasts as long as the context, or until what it yields is closed."""
+        """Acquire a slot. It is released when the context exits or the yielded stack is closed."""
         await self._places.acquire()
         with ExitStack() as turn:
             turn.callback(self._places.release)

@@ -1,4 +1,4 @@
-"""Passes reads of the cluster on to its managers, for the tools that ask this node's Docker socket."""
+"""Proxy that forwards read-only cluster RPCs to the managers, for clients of this node's Docker socket."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from swarmpy.rpc.status import to_error
 
 
 class ClusterReads(grpc.GenericRpcHandler):
-    """Handles calls of managers without knowing their messages: reads are passed on, all others refused."""
+    """Generic gRPC handler that forwards read-only control RPCs as raw bytes and rejects the others."""
 
     def __init__(self, channel: Callable[[], grpc.aio.Channel | None]) -> None:
-        """`channel` returns the connection to the manager that leads; None while there is none."""
+        """`channel` returns the channel to the leader, or None while disconnected."""
         self._channel = channel
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any] | None:
-        """Return a handler of any control call."""
+        """Return a handler for a control RPC, or None for other services."""
         method = details.method
         if not method.startswith(CONTROL):
             return None

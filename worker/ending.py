@@ -1,7 +1,7 @@
-"""Ends a node's containers and takes their mounts away: `python -m swarmpy.worker.ending --state-dir DIR`.
+"""Stop a node's containers and remove their mounts: `python -m swarmpy.worker.ending --state-dir DIR`.
 
-swarmpyd runs it when the node ends with its tasks: it can itself not talk to containerd. The worker is gone by then.
-Records of containers stay, with what they wrote, for the next worker to collect.
+swarmpyd cannot talk to containerd itself, so it runs this when the node shuts down together with its tasks. The worker
+has exited by then. Container records and their files remain for the next worker to clean up.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from swarmpy.worker.volume.mounting import unmount_below
 START_S: Final = 10.0
 GRACE_S: Final = 10.0
 MOST_GRACE_S: Final = 60.0
-"""The node ends with the machine: nobody waits for longer, whatever a container was promised."""
+"""Upper limit on a container's stop grace period, because the machine is shutting down."""
 KILL_S: Final = 5.0
 
 
 async def end_containers(client: Containerd, grace_s: float | None = None) -> list[str]:
-    """Stop and delete all tasks of the client's namespace; return a sentence for each that could not be.
+    """Stop and delete all tasks in the client's namespace. Return an error message for each failure.
 
     Args:
-        grace_s: what each has to end after its signal; None is what its user gave it.
+        grace_s: time to wait after the stop signal; None uses each container's own grace period.
     """
     tasks = await client.tasks.list()
     outcomes = await asyncio.gather(*(_end(client, task, grace_s) for task in tasks))
@@ -63,7 +63,7 @@ async def _stop(client: Containerd, task: Process, grace_s: float | None) -> Non
                 await client.tasks.wait(name)
                 return
         except TimeoutError:
-            pass  # it had its time
+            pass  # the grace period is over
     await client.tasks.kill(name, signal.SIGKILL, all_processes=True)
     async with asyncio.timeout(KILL_S):
         await client.tasks.wait(name)
@@ -88,14 +88,15 @@ async def _end_what_runs(state_dir: Path) -> list[str]:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """End the containers; return 1 if some are left, having said which."""
+    """Stop the containers and clean up. Print any failures and return 1 if there were some."""
     parser = argparse.ArgumentParser(prog="swarmpy.worker.ending", description=__doc__)
     parser.add_argument("--state-dir", type=Path, required=True)
-    given, _ = parser.parse_known_args(argv)  # it gets the options of swarmpyd's other children too
+    given, _ = parser.parse_known_args(argv)  # swarmpyd passes the same options to all its children
     mend_timeouts()
     problems = asyncio.run(_end_what_runs(given.state_dir))
     problems += end_networks(given.state_dir, namespace_of(given.state_dir).removeprefix("swarmpy-"))
-    # Roots whose shim was killed, pinned network namespaces, volumes with options. Nobody mounts disks in run/.
+    # Unmount root file systems of killed shims, pinned network namespaces and volumes with options. This is safe
+    # because users do not mount disks under run/.
     problems += unmount_below(given.state_dir.resolve() / "run")
     for sentence in problems:
         sys.stderr.write(f"swarmpyd: {sentence}\n")

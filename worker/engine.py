@@ -1,4 +1,4 @@
-"""What runs tasks on this node, whether or not it is in a cluster: it lives as long as the worker."""
+"""The task engine: the components that run tasks on this node, whether or not it is in a cluster."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ log = structlog.get_logger()
 
 
 class Engine:
-    """The task runner of a node with its executors, logs and ports."""
+    """A node's task runner with its executors, logs and ports. It lives as long as the worker."""
 
     local_networks: LocalNetworks | None = None
 
@@ -92,9 +92,9 @@ class Engine:
     ) -> None:
         """
         Args:
-            node_id: returns what the cluster calls this node; empty outside of one.
-            managers: returns `host:port` of the cluster's managers.
-            channel: returns the connection to the one that leads; None while there is none.
+            node_id: returns this node's ID, or an empty string outside a cluster.
+            managers: returns the `host:port` of each manager.
+            channel: returns the channel to the leader, or None while disconnected.
         """
         self._place = place
         self._clock = clock
@@ -144,7 +144,7 @@ class Engine:
 
     @cached_property
     def _resources(self) -> Mapping[str, int | tuple[str, ...]]:
-        """What services may reserve here, by kind: how many, or their names."""
+        """The generic resources that services can reserve here: a count or a list of names for each kind."""
         return self._file.resources or told_docker(DOCKER)
 
     def _find_out(self, no_network: str) -> Machine:
@@ -162,12 +162,12 @@ class Engine:
         return replace(found, hostname=place.hostname, permissions=permissions)
 
     async def describe(self) -> NodeDescription:
-        """Return what the node says of itself."""
+        """Return the node description that is reported to the managers."""
         description = msgspec.structs.replace(self.machine.describe(), subnets=self.reached_subnets())
         return description if self.api is None else await self.api.containers.described(description)
 
     async def end_containers(self) -> tuple[str, ...]:
-        """End the containers of this node's users, as it goes down; return the names of those that are left."""
+        """Stop the standalone containers at node shutdown, and return the names of those still running."""
         if self.api is None:
             return ()
         from swarmpy.worker.containers.node_shutdown import end_containers
@@ -175,12 +175,12 @@ class Engine:
         return await end_containers(self.api)
 
     def reached_subnets(self) -> tuple[str, ...]:
-        """Return the networks (CIDR) that this node reaches by itself, as of now: by routes, and its own."""
+        """Return the subnets (CIDR) that this node currently has routes to, plus those of its local networks."""
         own = () if self.local_networks is None else self.local_networks.subnets()
         return (*routes.reached(COMMON_PREFIX), *map(str, own))
 
     async def run(self) -> None:
-        """Run tasks until cancelled; they go on when the worker goes."""
+        """Run tasks until cancelled. The tasks keep running after the worker exits."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.timers.run())
@@ -210,24 +210,24 @@ class Engine:
 
     @property
     def kernel_tables(self) -> tuple[KernelTables, ...]:
-        """What in the kernel follows the cluster's endpoints."""
+        """The kernel tables that are kept in sync with the cluster's endpoints."""
         if self.networks is None:
             return ()
         return tuple(t for t in (self.networks.kernel_sync, self.networks.publishing) if t is not None)
 
     def take_network_keys(self, ring: Ring) -> None:
-        """Have the kernel encrypt networks by these keys of the cluster."""
+        """Install the cluster's keys for encrypted networks in the kernel."""
         if self.networks is not None:
             self.networks.keys.take(ring)
 
     def take_data_path_port(self, port: int) -> None:
-        """Have the tunnels to other nodes at the cluster's port, unless the node's file names another one."""
+        """Use the cluster's port for tunnels to other nodes, unless the node's config file overrides it."""
         if self.networks is not None and not self._file.data_path_port:
             self.networks.tunnel_by(port)
 
     @contextmanager
     def naming(self, name_server: Callable[[], str]) -> Iterator[None]:
-        """Have new tasks told of a name server, `host:port` or empty, as long as the context lasts."""
+        """Give new tasks the DNS server that `name_server` returns (`host:port` or empty) inside this context."""
         self._name_server = name_server
         try:
             yield
@@ -235,7 +235,7 @@ class Engine:
             self._name_server = _no_name_server
 
     def _executors(self) -> dict[Runtime, Executor]:
-        """Return what runs which kind of task here; why containers are missing is in `machine.missing`."""
+        """Return the executor for each runtime. If containers are unavailable, `machine.missing` has the reason."""
         executors: dict[Runtime, Executor] = {Runtime.PROCESS: self._process_executor()}
         if self._runtime.socket is not None and self.networks is not None:
             from swarmpy.worker.executor.container.assembly import Containers
@@ -263,14 +263,14 @@ class Engine:
         return executors
 
     def tasks(self) -> tuple[Assignment, ...]:
-        """Return the tasks of services that this node has, and its users' containers, running or not."""
+        """Return this node's service tasks and standalone containers, running or not."""
         from swarmpy.worker.containers.life import assignment
 
         records = self.api.keeper.records.values() if self.api is not None else ()
         return (*self.runner.assignments.values(), *map(assignment, records))
 
     def problems(self) -> tuple[str, ...]:
-        """Return what is known to be in the way of tasks' packets, as sentences."""
+        """Return messages that describe known problems with task networking."""
         return () if self.networks is None else self.networks.problems
 
     def _make_networks(self) -> NodeNetworks:
@@ -292,7 +292,10 @@ class Engine:
         )
 
     def _leads_ports(self) -> bool:
-        """Whether the kernel is to lead published ports. Nodes on loopback share their machine with others."""
+        """Return whether nftables forwards published ports.
+
+        In auto mode it does not for a node on a loopback address, which shares its machine with other nodes.
+        """
         is_alone = not IPv4Address(self._place.data_addr).is_loopback
         return self._publish_driver == NFTABLES or (self._publish_driver == AUTO and is_alone)
 
@@ -302,12 +305,12 @@ class Engine:
         return (self._place.addr, self._place.data_addr, *managers)
 
     def _make_api(self) -> ContainerApi | None:
-        """Return the containers of this node's users; None where it runs none."""
+        """Return the API for standalone containers, or None if this node cannot run containers."""
         from swarmpy.worker.containers.record import Records
 
         place = self._place
         records = Records(place.state_dir / "worker" / "containers")
-        self.runner.is_kept = records.holds  # also where containerd is missing for once
+        self.runner.is_kept = records.holds  # even if containerd is temporarily unavailable
         if self.containers is None or self.networks is None:
             return None
         from swarmpy.worker.containers.assembly import make_api
@@ -360,7 +363,7 @@ class Engine:
         )
 
     def facts(self) -> NodeFacts:
-        """Return what tasks may know of the node, as of now."""
+        """Return the current node details that are exposed to tasks."""
         machine = self.machine
         return NodeFacts(
             self._node_id(), machine.hostname, machine.platform, self._place.data_addr, self._name_server()
@@ -371,12 +374,12 @@ class Engine:
 
 
 def node_key(state_dir: Path) -> str:
-    """Return what tells this node's groups, links and tables from those of other nodes on the machine."""
+    """Return a key that distinguishes this node's cgroups, links and tables from other nodes' on the machine."""
     return hex_digest(str(state_dir.resolve()))[:12]
 
 
 def read_publish_driver(state_dir: Path) -> str:
-    """Return who balances published ports on this node, as swarmpyd was told."""
+    """Return the driver for published ports that swarmpyd was configured with."""
     try:
         return (state_dir / "run" / PUBLISHING_RECORD).read_text().strip()
     except OSError:
@@ -384,14 +387,14 @@ def read_publish_driver(state_dir: Path) -> str:
 
 
 def _no_name_server() -> str:
-    """What `name_server` returns until the node has a data plane that answers."""
+    """Return no DNS server; the default until the node's data plane is up."""
     return ""
 
 
 def _cgroups(place: Place, clock: Clock) -> Cgroups:
-    """Return this node's control groups; its key tells them from those of other nodes on the machine.
+    """Return this node's cgroups, which are named after its node key.
 
-    Where they are is noted for swarmpyd, which outlives us when the node stops with its tasks.
+    Their paths are written to a file for swarmpyd, which outlives the worker when the node stops with its tasks.
     """
     mountinfo = Path("/proc/self/mountinfo").read_text()
     mounted = hierarchies(mountinfo, lambda mount: (mount / "cgroup.controllers").read_text())
@@ -400,5 +403,5 @@ def _cgroups(place: Place, clock: Clock) -> Cgroups:
     try:
         write_atomic(place.state_dir / "run" / CGROUPS_RECORD, record.encode())
     except SwarmError as error:
-        log.warning("cgroups_not_noted", reason=error.message)  # a full disk: empty groups may be left at the end
+        log.warning("cgroups_not_noted", reason=error.message)  # disk full: empty cgroups may be left behind
     return made

@@ -1,4 +1,4 @@
-"""What has happened on this node: told to whoever listens, and remembered for a while for who asks later."""
+"""Node events: delivered to subscribers, with a bounded history for later queries."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from swarmpy.clock import Clock
 from swarmpy.model.event import NodeEvent
 
 MOST: Final = 4096
-"""How many events are remembered, each of some hundred bytes."""
+"""Number of past events kept. Each takes a few hundred bytes."""
 MOST_WAITING: Final = 4096
-"""How many a listener may fall behind; he misses the oldest then."""
+"""Queue size per subscriber. A subscriber that falls further behind loses the oldest events."""
 
 
 class Events:
-    """The events of one node since its worker began."""
+    """The event bus of one node. History starts when the worker starts."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -25,7 +25,7 @@ class Events:
         self._listeners: set[asyncio.Queue[NodeEvent]] = set()
 
     def tell(self, event: NodeEvent) -> None:
-        """Take in that something has happened."""
+        """Record an event and deliver it to all subscribers."""
         self._past.append(event)
         for queue in self._listeners:
             if queue.full():
@@ -33,13 +33,13 @@ class Events:
             queue.put_nowait(event)
 
     def happened(self, kind: str, action: str, object_id: str, **attributes: str) -> None:
-        """Take in that something has happened just now."""
+        """Publish an event with the current time."""
         self.tell(NodeEvent(kind=kind, action=action, id=object_id, at=self._clock.now(), attributes=attributes))
 
     async def follow(self, since: float, until: float) -> AsyncGenerator[NodeEvent]:
-        """Yield what has happened since a time, 0 for now, and what happens until another, 0 for without end."""
+        """Yield past and future events from `since` (0: now) to `until` (0: forever)."""
         queue: asyncio.Queue[NodeEvent] = asyncio.Queue(MOST_WAITING)
-        self._listeners.add(queue)  # before the past is read: nothing falls between the two
+        self._listeners.add(queue)  # subscribe before reading history, so no event is missed
         past = [event for event in self._past if since and event.at >= since and (not until or event.at <= until)]
         left_s = max(0.0, until - self._clock.now())
         end_s = asyncio.get_running_loop().time() + left_s if until else None
@@ -47,7 +47,7 @@ class Events:
             for event in past:
                 yield event
             while True:
-                async with asyncio.timeout_at(end_s):  # for the waiting alone: who is told an event may take his time
+                async with asyncio.timeout_at(end_s):  # covers only the wait, not the consumer
                     event = await queue.get()
                 if until and event.at > until:
                     return

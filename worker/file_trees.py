@@ -1,4 +1,7 @@
-"""Work on directories that may hold millions of files: it takes minutes, and the event loop has few threads."""
+"""A dedicated thread pool for operations on large directory trees.
+
+They can take minutes and would exhaust the event loop's default executor.
+"""
 
 from __future__ import annotations
 
@@ -15,5 +18,5 @@ _threads: Final = ThreadPoolExecutor(MOST_AT_ONCE, thread_name_prefix="trees")
 
 
 async def over_tree(work: Callable[_P, _T], *args: _P.args, **more: _P.kwargs) -> _T:
-    """Return what `work` returns, which removes, copies or looks at a whole directory."""
+    """Run `work`, which removes, copies or scans a directory tree, in the pool and return its result."""
     return await asyncio.get_running_loop().run_in_executor(_threads, partial(work, *args, **more))

@@ -1,10 +1,10 @@
-"""`python -m swarmpy.worker.fork_server`: forks a process for each piece of work that the worker sends it.
+"""`python -m swarmpy.worker.fork_server`: forks a child process for each job that the worker sends.
 
-Standard input is a socket of whole messages: each is a pickled function, with the descriptor of a channel and those
-that the function is called with. What the function yields goes through the channel, a frame each. Whose channel is
-closed is killed, and all end with the worker.
+Standard input is a SOCK_SEQPACKET socket. Each message is a pickled function, sent with the file descriptor of a result
+channel and the descriptors to call the function with. Each value that the function yields is written to the channel as
+one frame. A child is killed when its channel is closed, and all children exit with the worker.
 
-The worker has gRPC's threads, so it cannot fork; this process has one thread, and little memory to share.
+The worker cannot fork because it runs gRPC threads. This process is single-threaded and small.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ MOST_REQUEST_BYTES: Final = 128 * 1024
 MOST_DESCRIPTORS: Final = 4
 LENGTH: Final = struct.Struct("!I")
 MOST_MEMORY_BYTES: Final = 512 << 20
-"""Of one piece of work: what hostile archives and endless trees may take."""
+"""Memory limit per job, as protection against malicious archives and huge directory trees."""
 _FIRST_TO_GO: Final = "500"
 _NICE: Final = 5
-"""The node's event loops come first."""
+"""Jobs run at a lower priority than the node's event loops."""
 _PR_SET_PDEATHSIG: Final = 1
 _CONTROL: Final = 0
 
@@ -45,7 +45,7 @@ Work = Callable[..., Iterable[Any]]
 
 
 class _Server:
-    """The processes that run, by descriptors: each has one that tells of its end, and one of its channel."""
+    """The fork server's poll loop. It tracks each child by a pidfd and by its result channel."""
 
     def __init__(self) -> None:
         self._control = socket.socket(fileno=_CONTROL)
@@ -55,10 +55,10 @@ class _Server:
         self._channels: dict[int, int] = {}
 
     def run(self) -> None:
-        """Serve until the worker has gone."""
+        """Serve requests until the worker disconnects."""
         while True:
             for descriptor, _ in self._poll.poll():
-                if descriptor in self._channels:  # nothing comes through it but its end: nobody waits any more
+                if descriptor in self._channels:  # the only possible event is a hangup by the worker
                     os.kill(self._channels[descriptor], signal.SIGKILL)
                     self._poll.unregister(descriptor)
                 elif descriptor in self._ended:
@@ -67,13 +67,13 @@ class _Server:
                     return
 
     def _take(self) -> bool:
-        """Begin what the worker sends; False if it has gone."""
+        """Receive one job and start it. Return False if the worker has disconnected."""
         data, descriptors, _, _ = socket.recv_fds(self._control, MOST_REQUEST_BYTES, MOST_DESCRIPTORS + 1)
         if not data:
             return False
         channel, *given = descriptors
         try:
-            work: Work = pickle.loads(data)  # what it needs is loaded here, once for all
+            work: Work = pickle.loads(data)  # imports happen here, once for all children
             self._fork(work, channel, given)
         except Exception:  # noqa: BLE001  # the worker sees that its channel ends
             traceback.print_exc()
@@ -94,7 +94,7 @@ class _Server:
                 os.dup2(os.open(os.devnull, os.O_RDONLY), _CONTROL)
                 _do(work, channel, given)
             finally:
-                os._exit(0)  # whatever happened: this is no server
+                os._exit(0)  # the child must never return to the server loop
         ended = syscalls.pidfd_open(pid)
         self._ended[ended], self._channels[channel] = (pid, channel), pid
         self._poll.register(ended, select.POLLIN)
@@ -111,16 +111,16 @@ class _Server:
 
 
 def _end_with(parent: int) -> None:
-    """Have the kernel kill this process when its parent ends."""
+    """Ask the kernel to kill this process when its parent exits."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(0)
 
 
 def _do(work: Work, channel: int, given: Sequence[int]) -> None:
-    """Do a piece of work, and tell what comes of it.
+    """Run a job in the child and send its results over the channel.
 
-    Each value is a tuple of one, the end is an empty one, an error one of its code, sentence, retryability and cause.
+    A value is sent as a 1-tuple, completion as an empty tuple, and an error as `(code, message, retryable, cause)`.
     """
     gc.enable()
     os.nice(_NICE)
@@ -133,7 +133,7 @@ def _do(work: Work, channel: int, given: Sequence[int]) -> None:
                 _send(out, (value,))
             _send(out, ())
         except BrokenPipeError:
-            pass  # nobody waits for it
+            pass  # the worker closed the channel
         except SwarmError as error:
             cause = error.__cause__ if isinstance(error.__cause__, OSError) else None
             _send(out, (error.code.value, error.message, error.retryable, cause))
@@ -141,7 +141,7 @@ def _do(work: Work, channel: int, given: Sequence[int]) -> None:
             sentence = f"this takes more memory than the {MOST_MEMORY_BYTES >> 20} MB that it may"
             _send(out, (Code.RESOURCE_EXHAUSTED.value, f"{sentence}: do it in smaller parts", False, None))
         except Exception as error:  # noqa: BLE001  # the process's boundary
-            # No traceback: the files that it would read its lines from may be a container's by now.
+            # No traceback: it reads source files, and the process may now see a container's file system.
             _send(out, (Code.INTERNAL.value, f"{type(error).__name__}: {error}", False, None))
 
 
@@ -152,7 +152,7 @@ def _send(out: Any, message: tuple[Any, ...]) -> None:
 
 
 class _Pickler(pickle.Pickler):
-    """Has dataclasses made by their constructors: methods of theirs may not have been written yet over there."""
+    """Pickles dataclasses as constructor calls, since the receiver may not have generated their methods yet."""
 
     def reducer_override(self, value: Any) -> Any:
         if dataclasses.is_dataclass(value) and not isinstance(value, type):
@@ -161,16 +161,16 @@ class _Pickler(pickle.Pickler):
 
 
 def pickled(value: object) -> bytes:
-    """Return a value as it goes from one process to the other."""
+    """Serialize a value for transfer between the worker and a job process."""
     buffer = io.BytesIO()
     _Pickler(buffer, pickle.HIGHEST_PROTOCOL).dump(value)
     return buffer.getvalue()
 
 
 def main() -> int:
-    """Serve the worker at standard input; return the exit status."""
+    """Serve the worker's requests on standard input and return the exit status."""
     os.chdir("/")
-    os.closerange(_CONTROL + 3, os.sysconf("SC_OPEN_MAX"))  # what the worker's libraries have not kept to themselves
+    os.closerange(_CONTROL + 3, os.sysconf("SC_OPEN_MAX"))  # descriptors leaked by the worker's libraries
     gc.disable()
     _Server().run()
     return 0

@@ -1,4 +1,4 @@
-"""The LocalNode service on node.sock: what concerns this node alone, in a cluster or not."""
+"""The LocalNode gRPC service on node.sock: operations on this node, whether or not it is in a cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarmpy.worker.membership.membership import Membership
 
 
 class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
-    """Translates for `Membership`."""
+    """Translates LocalNode RPCs into calls to `Membership`."""
 
     def __init__(
         self,
@@ -33,9 +33,9 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
     ) -> None:
         """
         Args:
-            describe: returns what the node says of itself, also where it is in no cluster.
-            problems: returns what is in the way of its containers, in a cluster or not.
-            end_containers: ends those of its users with the node, and returns the names of what is left.
+            describe: returns the node description; also works outside a cluster.
+            problems: returns the known problems that affect the node's containers.
+            end_containers: stops standalone containers at shutdown and returns the names of those still running.
         """
         self._end_containers = end_containers
         self._problems = problems

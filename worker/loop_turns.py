@@ -1,4 +1,4 @@
-"""Works on many things and leaves the event loop its turns."""
+"""Cooperative iteration that keeps long loops from blocking the event loop."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _T = TypeVar("_T")
 
 
 async def spread(items: Iterable[_T], most_s: float = MOST_S) -> AsyncGenerator[_T]:
-    """Yield items, with a turn of the event loop whenever they and what is done with them have taken `most_s`."""
+    """Yield items, pausing for one event loop iteration after every `most_s` seconds of processing."""
     begun_s = time.perf_counter()
     for item in items:
         yield item

@@ -1,4 +1,4 @@
-"""The worker process: arguments, lock, and then the worker."""
+"""Entry point of the worker process: parse arguments, lock the state directory and run the worker."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def main() -> int:
     arguments = options()
 
     async def serve() -> None:
-        # Loaded here so that a failure of an import is reported as one of this process.
+        # Import here so that an import error is reported as a failure of this process.
         from swarmpy.worker.machine.host import find_place
         from swarmpy.worker.worker import Worker
 
@@ -24,5 +24,5 @@ def main() -> int:
             await Worker(place, SystemClock()).run()
 
     logging.configure("worker")
-    leave_memory_out()  # secrets
+    leave_memory_out()  # memory holds secrets
     return run("worker", arguments.state_dir, serve)

@@ -1,4 +1,4 @@
-"""Asks the cluster's managers something, over the connection of the node's session."""
+"""RPCs to the managers over the channel of the node's session."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ T = TypeVar("T")
 
 
 class ManagerConnection:
-    """Where calls to the managers go. An election is a delay and no error."""
+    """Makes RPCs to the leader with retries, so that a leader election causes a delay rather than an error."""
 
     def __init__(self, channel: Callable[[], grpc.aio.Channel | None], clock: Clock) -> None:
         """
         Args:
-            channel: returns that connection; None while there is no session. It is closed when the session ends.
+            channel: returns the session's channel, or None without a session. It is closed when the session ends.
         """
         self._channel = channel
         self._clock = clock
 
     async def ask(self, call: Callable[[grpc.aio.Channel], Awaitable[T]]) -> T:
-        """Return what `call` returns, given the connection; it is made again for `CALL_DEADLINE_S` if that may help.
+        """Return the result of `call(channel)`, retrying retryable errors for up to `CALL_DEADLINE_S`.
 
         Raises:
-            SwarmError: what the managers answered; UNAVAILABLE, none did.
+            SwarmError: the manager's error, or UNAVAILABLE if no manager responded.
         """
         until_s = self._clock.monotonic() + CALL_DEADLINE_S
         while True:
@@ -57,5 +57,5 @@ class ManagerConnection:
         except (asyncio.CancelledError, grpc.aio.UsageError) as error:
             if times_asked_to_end():
                 raise
-            # The session has ended, and its connection with it.
+            # The session ended and closed its channel.
             raise SwarmError(Code.UNAVAILABLE, _NO_SESSION) from error

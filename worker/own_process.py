@@ -1,4 +1,4 @@
-"""Work on users' files and logs in processes of its own: it shares no interpreter with the event loop."""
+"""Subprocesses for work on users' files and logs, so that it does not compete with the event loop for the GIL."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.fork_server import LENGTH, MOST_REQUEST_BYTES, pickled
 
 IDLE_S: Final = 10.0
-"""How long the fork server waits for more work: it takes a tenth of a second to start, and 14 MB."""
+"""Idle time after which the fork server is stopped. It takes 0.1 s to start and uses 14 MB."""
 MOST_AT_ONCE: Final = 128
 MOST_BESIDE: Final = 8
 MOST_UNREAD_BYTES: Final = 64 * 1024
@@ -26,7 +26,7 @@ _T = TypeVar("_T")
 
 
 class OwnProcesses:
-    """Has functions called in processes of their own, by a fork server that is there while it is needed."""
+    """Runs functions in child processes of a fork server, which is started on demand and stopped when idle."""
 
     def __init__(self, idle_s: float = IDLE_S) -> None:
         self._idle_s = idle_s
@@ -37,27 +37,27 @@ class OwnProcesses:
 
     @property
     def is_busy(self) -> bool:
-        """Whether what can be done without a process of its own should be."""
+        """Whether so many jobs are running that callers should work in-process where they can."""
         return self._running >= MOST_BESIDE
 
     async def run(self, work: Callable[..., _T], *files: IO[bytes]) -> _T:
-        """Return what `work` returns, once the process has gone and all that it had mounted; else like `each`."""
+        """Like `each`, for a function with one result. Return after the process has exited and its mounts are gone."""
         async with aclosing(self.each(partial(_alone, work), *files)) as values:
             (value,) = [value async for value in values]
         return value
 
     async def each(self, work: Callable[..., Iterable[_T]], *files: IO[bytes]) -> AsyncGenerator[_T]:
-        """Yield what `work` yields, called with the files' descriptors; it goes on as fast as that is taken.
+        """Run `work` in a child process with the files' descriptors, and yield its values with backpressure.
 
-        The process is killed when the generator is closed.
+        Closing the generator kills the process.
 
         Args:
-            work: a function of a module, or a `partial` of one, with plain values.
-            files: are the process's from now on, and closed here.
+            work: a module-level function, or a `partial` of one with plain values.
+            files: handed over to the child and closed in this process.
 
         Raises:
-            SwarmError: what `work` raises; INTERNAL, it raises something else, or was killed; RESOURCE_EXHAUSTED, it
-                takes too much memory, or too many want something at once.
+            SwarmError: the error that `work` raised; INTERNAL if it raised another exception or was killed;
+                RESOURCE_EXHAUSTED if it used too much memory or too many jobs are running.
         """
         ours, theirs = socket.socketpair()
         given: tuple[socket.socket | IO[bytes], ...] = (theirs, *files)
@@ -71,8 +71,8 @@ class OwnProcesses:
             try:
                 while len(message := await _next(reader)) == 1:
                     yield message[0]
-                    await asyncio.sleep(0)  # many may be here already, and the loop has others to serve
-                await reader.read()  # until the process has gone
+                    await asyncio.sleep(0)  # many values may be buffered; let other tasks run
+                await reader.read()  # wait for the process to exit
                 if message:
                     code, sentence, retryable, cause = message
                     raise SwarmError(Code(code), sentence, retryable=retryable) from cause
@@ -80,7 +80,7 @@ class OwnProcesses:
                 writer.close()
 
     def close(self) -> None:
-        """End the fork server, and all that it has forked."""
+        """Stop the fork server and all its children."""
         if self._end is not None:
             self._end.cancel()
         if self._server is not None:
@@ -114,17 +114,17 @@ class OwnProcesses:
                     return
                 except BlockingIOError:
                     await ready(self._server, write=True)
-                except (BrokenPipeError, ConnectionResetError):  # it was killed
+                except (BrokenPipeError, ConnectionResetError):  # the fork server was killed
                     self._server.close()
                     self._server = None
 
 
 def _start() -> socket.socket:
-    """Start a fork server; return the connection to it, with which it ends."""
+    """Start a fork server and return its control socket. The server exits when the socket is closed."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     ours.setblocking(False)
     with theirs:
-        # This does not fork, which gRPC's threads would not survive.
+        # Use posix_spawn because forking is unsafe with gRPC's threads.
         command = (*APART, "-m", "swarmpy.worker.fork_server")
         pid = os.posix_spawn(APART[0], command, os.environ, file_actions=[(os.POSIX_SPAWN_DUP2, theirs.fileno(), 0)])
     loop, ended = asyncio.get_running_loop(), syscalls.pidfd_open(pid)
@@ -139,7 +139,7 @@ def _start() -> socket.socket:
 
 
 async def _next(reader: asyncio.StreamReader) -> tuple[Any, ...]:
-    """Return the next message of a process: one value, nothing at its end, or the four parts of an error."""
+    """Read the next message from a child: `(value,)`, `()` on completion, or a 4-tuple for an error."""
     try:
         (length,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
         message: tuple[Any, ...] = pickle.loads(await reader.readexactly(length))

@@ -1,4 +1,4 @@
-"""Docker's placeholders in a task's environment, mounts, secrets and configs: `{{.Task.Slot}}` and their like. Pure."""
+"""Expansion of Docker placeholders such as `{{.Task.Slot}}` in a task's environment, mounts, secrets and configs."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ HOSTNAME_CHARACTERS: Final = 64
 
 
 def host_name(template: str, assignment: Assignment, node: NodeFacts) -> str:
-    """Return a host name with its placeholders filled in.
+    """Return a hostname with its placeholders expanded.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, there is an unknown one, or the whole is too long.
+        SwarmError: INVALID_ARGUMENT if a placeholder is unknown or the result is too long.
     """
     name = expand(template, assignment, node)
     if len(name) > HOSTNAME_CHARACTERS:
@@ -29,17 +29,15 @@ def host_name(template: str, assignment: Assignment, node: NodeFacts) -> str:
 
 
 def expand(text: str, assignment: Assignment, node: NodeFacts, functions: Functions = NO_FUNCTIONS) -> str:
-    """Return `text` with its placeholders filled in, or as the template of Go's that it is.
-
-    A label that is not set becomes empty.
+    """Expand the placeholders or Go template in `text`. An unset label expands to an empty string.
 
     Args:
-        functions: what `{{ name "argument" }}` stands for, by name.
+        functions: the functions available as `{{ name "argument" }}`, by name.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a placeholder is not one of those that there are.
+        SwarmError: INVALID_ARGUMENT if a placeholder is unknown.
     """
-    if "{{" not in text or assignment.local:  # they are a service's; a user's own container is given the text itself
+    if "{{" not in text or assignment.local:  # only services support templates, not standalone containers
         return text
     known = placeholder_values(
         service_id=assignment.service_id,
@@ -55,9 +53,9 @@ def expand(text: str, assignment: Assignment, node: NodeFacts, functions: Functi
 
 
 def filled(assignment: Assignment, node: NodeFacts) -> Assignment:
-    """Return a task as its container has it, for who looks at that: with values in place of placeholders.
+    """Return the assignment with its hostname, environment and mounts expanded, for inspection.
 
-    One whose placeholders make no sense has no container, and stays as it is.
+    An assignment with invalid placeholders never gets a container and is returned unchanged.
     """
     container = assignment.version.task.container
     in_mounts = (text for mount in container.mounts for text in (mount.source, mount.target))

@@ -1,7 +1,7 @@
-"""Callbacks at monotonic times: one asyncio task serves any number of them.
+"""Timer callbacks on the monotonic clock, all served by one asyncio task.
 
-Waiting tasks, grace periods, back-offs and heartbeats all end here, so that a worker with thousands of
-tasks (or a process with a thousand simulated workers) needs no asyncio task for each wait.
+Waits, grace periods, backoffs and heartbeats use these timers. A worker with thousands of tasks, or a process with a
+thousand simulated workers, therefore needs no asyncio task per wait.
 """
 
 from __future__ import annotations
@@ -58,13 +58,13 @@ class Timers:
         return self.at(self._clock.monotonic() + delay_s, callback)
 
     async def run(self) -> None:
-        """Fire what falls due until cancelled."""
+        """Fire timers as they expire, until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
                 self._fire_due()
                 self._sleeping_until_s = self._heap[0][0] if self._heap else _NEVER
                 delay_s = self._sleeping_until_s - self._clock.monotonic()
-                # A cancelled sleeper (an earlier timer came) is no failure of the group.
+                # Adding an earlier timer cancels the sleeper, which does not fail the task group.
                 self._sleeper = group.create_task(self._sleep(delay_s))
                 await asyncio.wait((self._sleeper,))
                 self._sleeping_until_s = -_NEVER

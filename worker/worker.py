@@ -1,4 +1,4 @@
-"""The worker, put together: the local socket, what runs tasks, and membership in a cluster."""
+"""The worker's composition root: the local gRPC socket, the task engine and cluster membership."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ log = structlog.get_logger()
 
 STOP_GRACE_S: Final = 0.5
 SWITCH_S: Final = 0.0005
-"""How long a thread that packs or lists a user's files keeps the event loop waiting; Python's own is ten times that."""
+"""GIL switch interval, a tenth of Python's default. Limits how long file-handling threads delay the event loop."""
 
 
 class Worker:
@@ -52,7 +52,7 @@ class Worker:
         self._engine = Engine(place, clock, self._rng, self._node_id, self._managers, self._channel)
 
     async def run(self) -> None:
-        """Serve until cancelled; the tasks go on."""
+        """Serve until cancelled. Tasks keep running afterwards."""
         raise_open_files_limit()
         sys.setswitchinterval(SWITCH_S)
         gc.freeze()
@@ -64,7 +64,9 @@ class Worker:
             log.info("worker_serves", socket=str(self._place.node_socket))
 
     async def _tell_supervisor(self) -> None:
-        """Say that commands are answered. A supervisor that is away looks for itself when it is back."""
+        """Notify the supervisor that the worker is ready. A supervisor that is down checks by
+        itself when it returns.
+        """
         supervisor = AsyncSupervisorClient(socket_path(self._place.state_dir))
         try:
             await supervisor.call("ready")

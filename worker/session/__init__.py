@@ -1,5 +1,5 @@
-"""The stream between this node and the leading manager: what comes by it, what goes by it, and in which order.
+"""The worker's gRPC stream to the leader: incoming and outgoing messages and their order.
 
-Owns nothing on disk. Reads what the worker's parts have to say (statuses, endpoints in force, logs, figures) and hands
-on what the manager says: assignments, endpoints, and what this node is (`role`). `messages` alone knows protobuf.
+It sends task statuses, the applied endpoints revision, logs and metrics, and receives assignments, endpoints and the
+node's role. `messages` does the protobuf conversion. This package stores nothing on disk.
 """

@@ -1,10 +1,10 @@
-"""Endpoints on their way from the manager to this node's data plane, and how far they are applied.
+"""Forwarding of endpoint updates from the manager to the data plane, and tracking of the applied revision.
 
-Updates pass through as bytes. A data plane that restarts has its last endpoints on disk; if it missed some, a new
-session brings them, for the manager sends what lies after the revision that the session's hello names.
+Updates are forwarded as raw bytes. A restarted data plane loads its last endpoints from disk. If it missed updates, a
+new session fetches them: the manager sends everything after the revision in the session's hello.
 
-Where this node's tasks are on networks, the kernel's tables follow the same updates. What is reported as applied is
-then in force in both; a worker that has just started knows of no endpoints, so it says 0 and is sent all of them.
+On nodes with task networks, the kernel tables receive the same updates, and a revision counts as applied only when it
+is active in both. A newly started worker then has no endpoints, so it reports revision 0 and receives them all.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ Event = Hello | Applied | PortProblem | PortCleared
 
 
 class DataPlane(Protocol):
-    """What is needed of a connection to the data plane (`swarmpy.worker.dataplane.client.DataPlaneClient`)."""
+    """A connection to the data plane, implemented by `swarmpy.worker.dataplane.client.DataPlaneClient`."""
 
     hello: Hello | None
 
@@ -47,23 +47,23 @@ class DataPlane(Protocol):
 
 
 class KernelTables(Protocol):
-    """What is needed of the node's networks (`network.kernel_sync.KernelSync`) and of its ports (`publishing`).
+    """Kernel state that follows endpoint updates: networks (`network.kernel_sync.KernelSync`) or published ports.
 
-    `busy` are withdrawn tasks to which the kernel leads connections still.
+    `busy` holds the withdrawn tasks to which the kernel still forwards connections.
     """
 
     applied: int
     busy: frozenset[str]
 
     def reset(self, on_applied: Callable[[], None]) -> None:
-        """Begin anew at revision 0; `on_applied` is called when `applied` has changed by itself."""
+        """Reset to revision 0. `on_applied` is called whenever `applied` changes asynchronously."""
 
     def take(self, update: EndpointsUpdate) -> None:
-        """Take over an update; `applied` says when it is in force, perhaps at once."""
+        """Start applying an update. `applied` advances once it is active, possibly immediately."""
 
 
 class _Head(msgspec.Struct, gc=False):
-    """The one field of an `EndpointsUpdate` that is read on the way."""
+    """The only field of an `EndpointsUpdate` that is decoded when forwarding it."""
 
     revision: int
 
@@ -72,7 +72,7 @@ _HEAD: Final = msgspec.msgpack.Decoder(_Head)
 
 
 class EndpointsLink:
-    """Keeps one connection to the data plane and knows what it has applied."""
+    """Maintains the connection to the data plane and tracks the endpoints revision that it has applied."""
 
     def __init__(
         self,
@@ -83,8 +83,8 @@ class EndpointsLink:
     ) -> None:
         """
         Args:
-            connect: opens a connection; raises SwarmError UNAVAILABLE.
-            tables: what else follows the endpoints.
+            connect: opens a connection, or raises `SwarmError` UNAVAILABLE.
+            tables: the kernel tables that also receive endpoint updates.
         """
         self._connect = connect
         self._clock = clock
@@ -98,7 +98,7 @@ class EndpointsLink:
         self._tables = tables
         self.applied: tuple[int, tuple[str, ...]] = (0, ())
         self.problems: dict[tuple[str, str, int], str] = {}
-        self._unsaid: set[tuple[str, str, int]] = set()  # since the last hello, which the present ones follow
+        self._unsaid: set[tuple[str, str, int]] = set()  # problems not repeated since the last hello
         self.on_problems: Callable[[frozenset[Place]], None] = _nobody_leads
         self.on_opened: Callable[[int], None] = _nobody_waits
         self.on_applied: Callable[[int, tuple[str, ...]], None] = _nobody_listens
@@ -108,12 +108,12 @@ class EndpointsLink:
             table.reset(self._compare)
 
     def forward(self, update: bytes) -> None:
-        """Hand on a manager's encoded `EndpointsUpdate`.
+        """Forward an encoded `EndpointsUpdate` from the manager.
 
-        Without a data plane only the kernel's tables follow it: a later session repeats it.
+        If the data plane is down, only the kernel tables get the update; a later session resends it.
 
         Raises:
-            SwarmError: CORRUPT, the bytes are no update.
+            SwarmError: CORRUPT if the update cannot be decoded.
         """
         try:
             if not self._tables:
@@ -136,14 +136,14 @@ class EndpointsLink:
             self._waiting.put_nowait(update)
 
     def session_begins(self) -> None:
-        """A new session names `applied` in its hello, and the manager goes on from there."""
+        """Drop queued updates. The manager resumes from the `applied` revision in the new session's hello."""
         self._expected_revision = self.applied[0]
         while not self._waiting.empty():
             self._waiting.get_nowait()
         self._waiting_bytes = 0
 
     async def counters(self) -> Counters | None:
-        """Return what the data plane has counted; None while there is none, or it does not answer."""
+        """Return the data plane's counters, or None if it is disconnected or does not respond."""
         if self._plane is None:
             return None
         try:
@@ -153,7 +153,7 @@ class EndpointsLink:
             return None
 
     async def run(self) -> None:
-        """Keep connected until cancelled."""
+        """Stay connected to the data plane, reconnecting with backoff, until cancelled."""
         failures = 0
         while True:
             try:
@@ -213,7 +213,7 @@ class EndpointsLink:
             self._tell_problems()
 
     def unserved_ports(self) -> tuple[UnservedPort, ...]:
-        """Return the published ports that cannot be had here, in order, as managers are told of them."""
+        """Return the published ports that this node cannot serve, sorted, for reporting to the managers."""
         return tuple(
             UnservedPort(port=port, transport=Transport[kind.upper()], address=address, reason=reason)
             for (kind, address, port), reason in sorted(self.problems.items())[:MOST_UNSERVED]
@@ -229,7 +229,7 @@ class EndpointsLink:
         self.on_applied(*self.applied)
 
     def _compare(self) -> None:
-        """Say how far data plane and tables have come together, if that has changed."""
+        """Report the revision applied by both the data plane and the kernel tables, if it changed."""
         applied = self._least()
         if applied != self.applied:
             self.applied = applied
@@ -248,24 +248,24 @@ class EndpointsLink:
             try:
                 await plane.send_endpoints(update)
             except SwarmError:
-                return  # the events end too, and the next connection finds what is missing
+                return  # the event stream ends too; reconnecting detects missed updates
 
 
 def _nobody_listens(_revision: int, _busy: tuple[str, ...]) -> None:
-    """What `on_applied` does until a session sets it."""
+    """Do nothing; the `on_applied` callback until a session sets it."""
 
 
 def _nobody_asks() -> None:
-    """What `on_ports` does until a session sets it."""
+    """Do nothing; the `on_ports` callback until a session sets it."""
 
 
 def _nobody_leads(_taken: frozenset[Place]) -> None:
-    """What `on_problems` does where the kernel leads no ports."""
+    """Do nothing; the `on_problems` callback when nftables does not forward ports."""
 
 
 def _nobody_waits(_revision: int) -> None:
-    """What `on_opened` does where the kernel leads no ports."""
+    """Do nothing; the `on_opened` callback when nftables does not forward ports."""
 
 
 def _nobody_cares(_reason: str) -> None:
-    """What `on_stale` does until a session sets it."""
+    """Do nothing; the `on_stale` callback until a session sets it."""

@@ -1,4 +1,4 @@
-"""Sends heartbeats from a thread while the event loop is held up, so that a busy node is not taken for dead."""
+"""Backup heartbeats from a thread while the event loop is blocked, so that a busy node is not marked down."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.worker.timers import Timer, Timers
 
 HUNG_AFTER_S: Final = 60.0
-"""A loop that has not turned for so long will not: others should have the node's tasks."""
+"""An event loop blocked for this long is considered hung. Heartbeats stop so that tasks get rescheduled."""
 _log = structlog.get_logger()
 
 
 class HeartbeatThread:
-    """A thread that looks whether the loop turns, and says so to the manager if it is late. It costs nothing otherwise.
+    """A watchdog thread that sends heartbeats to the manager only while the event loop is stalled.
 
-    Use it by `async with`, for as long as a session is open.
+    Use it with `async with` for the duration of a session.
     """
 
     def __init__(
@@ -34,8 +34,8 @@ class HeartbeatThread:
     ) -> None:
         """
         Args:
-            connect: opens a channel to the manager of the session; called by the thread, once it is needed.
-            period_s: seconds between heartbeats, as the manager wants them.
+            connect: opens a channel to the session's manager; called from the thread on first use.
+            period_s: the heartbeat interval that the manager requested.
         """
         self._connect = connect
         self._timers = timers
@@ -49,7 +49,7 @@ class HeartbeatThread:
         self._turn()
         try:
             threading.Thread(target=self._watch, name="pulse", daemon=True).start()
-        except RuntimeError as error:  # the machine has none left: the session does without
+        except RuntimeError as error:  # out of threads; continue without backup heartbeats
             _log.warning("nothing beats while the event loop is held up", reason=str(error))
         return self
 
@@ -60,7 +60,7 @@ class HeartbeatThread:
 
     @property
     def is_due(self) -> bool:
-        """Whether the loop is late enough for its own heartbeats to be missed, and not hung."""
+        """Whether the event loop is stalled long enough to miss heartbeats, but not yet considered hung."""
         return self._period_s < self._monotonic() - self._turned_s < HUNG_AFTER_S
 
     def _turn(self) -> None:
@@ -76,6 +76,6 @@ class HeartbeatThread:
             try:
                 dispatcher_pb2_grpc.DispatcherStub(channel).Beat(pb.BeatRequest(), timeout=self._period_s)
             except grpc.RpcError:
-                continue  # the session itself tells why, once the loop turns again; an earlier release knows no beats
+                continue  # the session reports real failures later; older releases lack this RPC
         if channel is not None:
             channel.close()

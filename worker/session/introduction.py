@@ -1,4 +1,4 @@
-"""How a node presents itself to the manager with which a session begins."""
+"""The node details that are sent to the manager at the start of a session."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from swarmpy.model.node import NodeDescription
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Introduction:
-    """What a node says of itself.
+    """The node details for a session's hello message.
 
     Attributes:
-        describe: returns the rest, asked at the beginning of each session.
-        node_id: what the cluster calls this node.
-        manager_addr: returns `host:port` of this node's own manager, empty if it runs none.
-        feature_level: what that manager can store.
+        describe: returns the node description; called at the start of each session.
+        node_id: this node's ID in the cluster.
+        manager_addr: returns `host:port` of this node's manager, or an empty string if it runs none.
+        feature_level: the store feature level that this manager supports.
     """
 
     describe: Callable[[], Awaitable[NodeDescription]]

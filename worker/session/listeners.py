@@ -1,4 +1,4 @@
-"""Who is told what the managers say of the node itself; what they say of tasks the session passes on by itself."""
+"""Callbacks for session messages about the node itself. The session dispatches task messages directly."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from swarmpy.worker.session.security import WantedSecurity
 
 
 def _ignore(_said: object) -> None:
-    """Do nothing: nobody wants to know."""
+    """Do nothing; the default callback."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Listeners:
-    """Called by a session, each with what has come.
+    """The callbacks that a `Session` invokes for node-level updates.
 
     Attributes:
-        opened: a session has begun, perhaps with another manager, which may know less.
-        managers: `host:port` of each manager, whenever the list changes, so that it can be kept on disk.
-        role: what the cluster says that this node is.
-        network_keys: those of encrypted networks, once the node is on one and whenever they change.
-        data_path_port: of the tunnels between nodes, 0 for the usual one, before any task.
-        security: what the cluster wants of this node's certificate and keys; answered by `Session.tell_security`.
+        opened: a session was opened, possibly with another manager that has older state.
+        managers: the list of manager addresses (`host:port`) changed and should be persisted.
+        role: the node's role according to the leader.
+        network_keys: the keys of encrypted networks; sent once the node is on one and whenever they change.
+        data_path_port: the port for tunnels between nodes, 0 for the default; sent before any task.
+        security: the desired state of the node's certificate and keys; respond with `Session.tell_security`.
     """
 
     opened: Callable[[], None] = lambda: None

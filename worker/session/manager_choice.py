@@ -1,4 +1,4 @@
-"""Which manager a worker turns to next, and when it takes a breath."""
+"""Selection of the manager to connect to next, and of when to back off."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from swarmpy.errors import NotLeaderError, SwarmError
 
 
 class ManagerChoice:
-    """The managers in turn, but first the one that another has named as the leader.
+    """Picks managers round-robin, but follows a leader redirect first.
 
-    Those known may all have moved; one that was asked and does not lead knows where to, and its word adds to theirs.
+    The known addresses may all be stale, so addresses returned by a follower are added to the candidates.
     """
 
     def __init__(self) -> None:
@@ -19,7 +19,7 @@ class ManagerChoice:
         self._heard_of: tuple[str, ...] = ()
 
     def next(self, managers: Sequence[str]) -> str:
-        """Return the address to try; `managers` holds those known now, at least one."""
+        """Return the next address to try. `managers` is the current list and must not be empty."""
         if self._named:
             address, self._named = self._named, ""
             return address
@@ -28,10 +28,12 @@ class ManagerChoice:
         return candidates[(self._place - 1) % len(candidates)]
 
     def ended(self, error: SwarmError, managers: Sequence[str], *, settled: bool) -> int:
-        """Take in how a session ended; return how many rounds in a row have now been in vain, 0 to go on at once.
+        """Record how a session ended. Return 0 to retry at once, or after a failed round, the number of such rounds.
+
+        A round is one attempt per candidate; only consecutive failures count.
 
         Args:
-            settled: it was open for a while; one that ends at once counts as one in vain.
+            settled: the session stayed open for a while. One that ends immediately counts as a failed attempt.
         """
         if settled:
             self._heard_of = ()

@@ -1,4 +1,4 @@
-"""The dispatcher's protobuf messages and what the worker makes of them; nothing else here knows both."""
+"""Conversion between the dispatcher's protobuf messages and the worker's own types."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ from swarmpy.worker.session.role import ToldRole
 from swarmpy.worker.session.security import WantedSecurity
 
 MAX_VOLUME_NAMES: Final = 10_000
-"""So many names of 255 characters fit in one message."""
+"""This many names of 255 characters fit in one message."""
 
 PROTOCOL_MIN: Final = 1
 PROTOCOL_MAX: Final = 1
 
 
 def batch_of(message: pb.Assignments) -> Batch:
-    """Return a batch of assignments.
+    """Convert an assignments message to a `Batch`.
 
     Raises:
-        ValueError: it holds a number that no enumeration here has.
+        ValueError: the message contains an unknown enum value.
     """
     return Batch(
         complete=message.complete,
@@ -51,12 +51,12 @@ def ring_of(message: pb.NetworkKeys) -> Ring:
 
 
 def told_role_of(message: pb.NodeUpdate) -> ToldRole:
-    """Return what the cluster says of this node. ValueError: it names a role that there is not here."""
+    """Convert a node update to the node's assigned role. Raise `ValueError` for an unknown role."""
     return ToldRole(NodeRole(message.role), message.member_id, message.next_member_id)
 
 
 def wanted_security_of(message: pb.SecurityUpdate) -> WantedSecurity:
-    """Return what the cluster wants of this node's certificate and keys."""
+    """Convert a security update to the desired state of this node's certificate and keys."""
     return WantedSecurity(message.issuer, message.trusted, message.within_s, message.unlock_key)
 
 

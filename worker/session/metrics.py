@@ -1,4 +1,4 @@
-"""The worker's figures for Prometheus, read from its parts when they are asked for."""
+"""The worker's Prometheus collectors, which read their values at scrape time."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ class ImageMetrics(Collector):
 
 
 class DataPlaneMetrics(Collector):
-    """The data plane's figures, as it gave them last; None while it does not answer: nothing is shown of it then."""
+    """Exports the data plane's latest counters. Exports nothing while it is unreachable (`latest` returns None)."""
 
     def __init__(self, latest: Callable[[], Counters | None]) -> None:
         self._latest = latest
@@ -132,7 +132,7 @@ def _proxy(family: Family, counters: Counters, name: str) -> Family:
 
 
 def registry_of(*collectors: Collector) -> CollectorRegistry:
-    """Return a registry of these alone."""
+    """Return a new registry that contains only these collectors."""
     registry = CollectorRegistry()
     for collector in collectors:
         registry.register(collector)

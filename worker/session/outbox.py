@@ -1,4 +1,4 @@
-"""What a session has to send, in order of importance: statuses, endpoints, heartbeats, and logs with what is left."""
+"""A session's outgoing messages, sent in priority order: statuses, endpoints, heartbeats, then logs."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ MOST_CHUNKS: Final = 8
 
 
 class Outbox:
-    """Everything outgoing of one session is state with a mark, but for logs, which wait in a short queue."""
+    """The outgoing messages of one session. Only the latest value of each state is sent; logs use a short queue."""
 
     def __init__(self, reports: StatusReports, timers: Timers, *, heartbeat_s: float) -> None:
         """
         Args:
-            heartbeat_s: seconds between heartbeats, as the manager wants them.
+            heartbeat_s: the heartbeat interval that the manager requested.
         """
         self._reports = reports
         self._timers = timers
@@ -41,25 +41,25 @@ class Outbox:
         self._timer: Timer | None = None
 
     def open(self) -> None:
-        """Begin to gather: reports of the tasks wake the sender from now on."""
+        """Start the heartbeat timer and subscribe to task status reports."""
         self._reports.restart()
         self._reports.wake = self._wake.set
         self._wake.set()
         self._timer = self._timers.after(self._heartbeat_s, self._beat)
 
     def close(self) -> None:
-        """Stop gathering; statuses that are not acknowledged stay with the reports."""
+        """Stop heartbeats and unsubscribe. Unacknowledged statuses remain in `StatusReports`."""
         self._reports.wake = _nobody_sends
         if self._timer is not None:
             self._timer.cancel()
 
     def applied(self, revision: int, busy: tuple[str, ...]) -> None:
-        """Send the data plane's newest watermark."""
+        """Send the latest applied endpoints revision and the withdrawn tasks that still have connections."""
         self._applied = (revision, busy)
         self._wake.set()
 
     def unserved_ports(self, ports: tuple[UnservedPort, ...]) -> None:
-        """Send which published ports the node cannot serve now."""
+        """Send the published ports that the node currently cannot serve."""
         self._ports = ports
         self._wake.set()
 
@@ -69,22 +69,22 @@ class Outbox:
         self._wake.set()
 
     def security(self, security: NodeSecurity) -> None:
-        """Send which certificate the node has now, and what locks its keys."""
+        """Send the state of the node's certificate and unlock key."""
         self._security = security
         self._wake.set()
 
     def end(self) -> None:
-        """Have `drain_to` end the stream from our side once everything else is sent."""
+        """Make `drain_to` return once all pending messages are sent, which closes the stream."""
         self._closing = True
         self._wake.set()
 
     def say_goodbye(self) -> None:
-        """End the stream as `end` does, with the word that this node has left the cluster."""
+        """Like `end`, but first notify the manager that this node has left the cluster."""
         self._goodbye = True
         self.end()
 
     def put_answer(self, answer: pb.WorkerMessage) -> None:
-        """Send what a name server has said; so many questions as there may be at a time, so many answers."""
+        """Queue a DNS response. The limit on concurrent queries bounds this queue."""
         self._answers.append(answer)
         self._wake.set()
 
@@ -94,7 +94,7 @@ class Outbox:
         self._wake.set()
 
     async def drain_to(self, write: Callable[[pb.WorkerMessage], Awaitable[None]]) -> None:
-        """Write what there is to send, as it comes, until `end` is called."""
+        """Write messages as they become available, until `end` is called."""
         while True:
             message = self._next()
             if message is not None:
@@ -140,4 +140,4 @@ class Outbox:
 
 
 def _nobody_sends() -> None:
-    """What the reports wake between sessions."""
+    """Do nothing; the `wake` callback of `StatusReports` between sessions."""

@@ -1,4 +1,4 @@
-"""The managers' questions for name servers of this node: each put as a task would put it."""
+"""DNS queries that a manager asks this node to make on behalf of a task."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ MOST: Final = 16
 
 
 class Questions:
-    """Those of one session: they end with it.
+    """Runs the DNS queries of one session. They are cancelled when the session ends.
 
     Args:
-        name_server: returns whom a task asks; None if nobody serves names there.
-        send: takes an answer for the manager.
-        group: runs the asking.
+        name_server: returns the DNS server that a task uses, or None if there is none.
+        send: queues a response for the manager.
+        group: runs the queries.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class Questions:
         self._asking: set[asyncio.Task[None]] = set()
 
     def put(self, question: pb.NameQuestion) -> None:
-        """Begin to ask; the answer is sent when it is there."""
+        """Start a DNS query, and send the response to the manager when it arrives."""
         server = self._name_server(question.task_id)
         if server is None:
             self._send(messages.name_answer(question.id, b"", "", "no name server runs"))
@@ -55,6 +55,6 @@ class Questions:
         self._send(messages.name_answer(question.id, answer, str(server), problem))
 
     def close(self) -> None:
-        """Stop asking; nobody waits for the answers any more."""
+        """Cancel all pending queries."""
         for task in tuple(self._asking):
             task.cancel()

@@ -1,4 +1,4 @@
-"""What the cluster says that this node is, and whether its manager is still a member of the managers' group."""
+"""Tracking of this node's assigned role, and of its removal from the Raft group or the cluster."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ REMOVED_FOR_S: Final = 10.0
 
 @dataclass(frozen=True)
 class ToldRole:
-    """What the cluster says of this node.
+    """This node's role according to the leader.
 
-    `member_id` is the member of the managers' group that the node is, 0 if none; `next_member_id` the group's next new
-    one, 0 if the manager that says so is of a release that does not tell.
+    `member_id` is the node's Raft member ID, or 0 if it is not a member. `next_member_id` is the ID that the next new
+    member will get, or 0 if the leader's release does not send it.
     """
 
     role: NodeRole
@@ -34,23 +34,26 @@ class ToldRole:
 
 
 def is_let_go(own_id: int, told: ToldRole) -> bool:
-    """Tell whether the group has let member `own_id` go. One that is newer than the word has come since."""
+    """Return whether Raft member `own_id` was removed. An ID newer than `told` joined later and does not count."""
     return 0 < own_id < told.next_member_id and own_id != told.member_id
 
 
 class Removal:
-    """Whether the cluster has removed this node for good: one manager may say so that is cut off, and behind."""
+    """Decides whether this node was really removed from the cluster.
+
+    A single NODE_REMOVED error is not enough, because it may come from a partitioned manager with stale state.
+    """
 
     def __init__(self) -> None:
         self._since_s = math.inf
 
     @property
     def is_said(self) -> bool:
-        """Whether a manager has said so since there was a session."""
+        """Whether a manager has reported the removal since the last open session."""
         return self._since_s < math.inf
 
     def ended(self, error: SwarmError, now_s: float, *, was_open: bool) -> bool:
-        """Take in how a session ended, or why there was none; return whether the node's tasks are nobody's any more."""
+        """Record how a connection attempt ended. Return whether the removal has stood for `REMOVED_FOR_S`."""
         if was_open:
             self._since_s = math.inf
         if error.code is Code.NODE_REMOVED:
@@ -59,11 +62,11 @@ class Removal:
 
 
 class RoleWatch:
-    """Has a manager that was let go while it was away, and is to be one again, join anew.
+    """Makes this node's manager rejoin if it was removed from Raft while offline but still has the manager role.
 
     Args:
-        own_id: returns which member this node's manager is; None while it does not answer.
-        begin_anew: sees to it that the manager forgets what it has stored, and joins as another member.
+        own_id: returns the local manager's Raft member ID, or None if it does not respond.
+        begin_anew: makes the manager discard its stored state and join as a new member.
     """
 
     def __init__(
@@ -74,12 +77,12 @@ class RoleWatch:
         self._told = asyncio.Event()
 
     def tell(self, told: ToldRole) -> None:
-        """Be told what the cluster says now."""
+        """Record the latest role update from the leader."""
         self._told_role = told
         self._told.set()
 
     async def run(self) -> None:
-        """Look after every word, until cancelled."""
+        """Process role updates until cancelled."""
         while True:
             await self._told.wait()
             self._told.clear()
@@ -87,13 +90,13 @@ class RoleWatch:
                 await self._clock.sleep(RETRY_S)
 
     async def _look(self) -> bool:
-        """Return whether the newest word is dealt with."""
+        """Process the latest role update. Return False if it must be retried."""
         if self._told_role.role is not NodeRole.MANAGER:
             return True
         own_id = await self._own_id()
         if own_id is None:
             return False
-        # The word may be another one than before the question.
+        # The role may have changed during the await.
         if self._told_role.role is NodeRole.MANAGER and is_let_go(own_id, self._told_role):
             log.warning("manager_was_let_go", member=own_id, consequence="joining anew, as another member")
             self._begin_anew()

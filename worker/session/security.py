@@ -1,4 +1,4 @@
-"""What the cluster wants of this node's certificate and keys, and whether it has that."""
+"""The desired state of this node's certificate and keys."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from swarmpy.security.identity import Identity
 
 @dataclass(frozen=True)
 class WantedSecurity:
-    """Digests of the root that the node's certificate is to be of, and of the one that it is to trust.
+    """Digests of the root CA that must issue the node's certificate, and of the root CA that it must trust.
 
-    The node asks for what it lacks at a random moment of the next `within_s` seconds. `unlock_key` is to lock what its
-    manager has on disk; empty: nothing is.
+    A node that does not match renews at a random time within `within_s` seconds. `unlock_key` encrypts its manager's
+    data on disk; it is empty if autolock is off.
     """
 
     issuer: str
@@ -21,6 +21,6 @@ class WantedSecurity:
     unlock_key: str = ""
 
     def is_met_by(self, identity: Identity) -> bool:
-        """Tell whether the node has the certificate, and trusts the root, that it is to."""
+        """Return whether the identity has the required issuer and trusted root."""
         trusted = identity.trusted
         return (identity.issuer or trusted, trusted) == (self.issuer, self.trusted)

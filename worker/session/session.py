@@ -1,7 +1,7 @@
-"""The worker's session with the leading manager: one stream, made again elsewhere when it ends.
+"""The worker's session with the leader: one gRPC stream, reopened with any manager when it ends.
 
-The tasks do not depend on it. A session begins with all statuses and a COMPLETE set of assignments, so nothing
-has to be remembered of the one before, except statuses that were not acknowledged.
+Tasks keep running without a session. Each session starts with all statuses and a complete set of assignments, so only
+unacknowledged statuses carry over from the previous one.
 """
 
 from __future__ import annotations
@@ -43,26 +43,26 @@ from swarmpy.worker.timers import Timers
 
 RETRY_BASE_S: Final = 0.1
 RETRY_CAP_S: Final = 4.0
-# A host that is gone is given up sooner, when its connection is not made in 5 s. A manager that a thousand workers come
-# back to is slow, and who leaves before the answer only adds to that.
+# An unreachable host fails sooner, at the 5 s connect timeout. This timeout is long because a manager is slow while a
+# thousand workers reconnect, and giving up early only adds to its load.
 OPEN_WITHIN_S: Final = 15.0
 SETTLED_AFTER_S: Final = 1.0
 RAREST_PING_S: Final = 20.0
-"""The next leader may count by a shorter period: the node finds it before most nodes are taken for dead."""
+"""Longest ping interval. A new leader may use a shorter heartbeat period, and must be found before it expires."""
 _log = structlog.get_logger()
 
 Call = grpc.aio.StreamStreamCall[pb.WorkerMessage, pb.ManagerMessage]
 
 
 class Dialer(Protocol):
-    """How a manager is reached."""
+    """Opens gRPC channels to managers."""
 
     def dial(self, address: str, ping_s: float) -> grpc.aio.Channel:
-        """Return a channel to the manager at `address` (host:port) that pings so often; the session closes it."""
+        """Return a channel to `address` (host:port) with keepalive interval `ping_s`. The session closes it."""
 
 
 def ping_for(heartbeat_s: float) -> float:
-    """Return the seconds between pings of a node that was last told this period of heartbeats.
+    """Return the keepalive ping interval, in seconds, for a given heartbeat period.
 
     A ping costs a manager as much as a heartbeat, and a new leader waits six periods for the node.
     """
@@ -70,10 +70,10 @@ def ping_for(heartbeat_s: float) -> float:
 
 
 class Session:
-    """Keeps one worker in touch with its cluster.
+    """Keeps a worker connected to the cluster's leader.
 
-    `managers` is the last known list; while a session is open `connected_to` is the manager's address, else empty, and
-    `channel` the connection to it, for other calls; `last_error` is why the last one ended or did not come about.
+    `managers` is the last known list of addresses. While a session is open, `connected_to` is the manager's address
+    (otherwise empty) and `channel` can be used for other RPCs. `last_error` is why the last attempt ended or failed.
     """
 
     def __init__(
@@ -92,8 +92,9 @@ class Session:
     ) -> None:
         """
         Args:
-            managers: `host:port` of the managers known so far, at least one.
-            dial_blocking: returns a channel for a thread that beats while the event loop is held up; None: nobody does.
+            managers: `host:port` of the known managers, at least one.
+            dial_blocking: returns a channel for the thread that sends heartbeats while the event loop is blocked; None
+                disables that thread.
         """
         self._runner, self._endpoints = runner, endpoints
         self._logs, self._timers = logs, timers
@@ -118,10 +119,10 @@ class Session:
         self.removal = Removal()
 
     async def run(self, dialer: Dialer) -> None:
-        """Keep a session open until cancelled, or until the node has left its cluster.
+        """Keep a session open until cancelled or until the node leaves the cluster.
 
-        When one ends, all managers are tried in turn without delay, the leader first if one of them names it; after a
-        round in vain comes a pause of up to 100 ms, then longer ones of up to 4 s.
+        When a session ends, every manager is tried without delay, following leader redirects first. After a failed
+        round, back off for up to 100 ms, growing to at most 4 s.
         """
         self._endpoints.on_applied = self._applied
         self._endpoints.on_stale = self.restart
@@ -142,18 +143,18 @@ class Session:
                 await self._clock.sleep(full_jitter_s(rounds - 1, self._rng, base_s=RETRY_BASE_S, cap_s=RETRY_CAP_S))
 
     def restart(self, reason: str) -> None:
-        """End the present session, if there is one, so that the next brings everything anew."""
+        """End the current session, if any, so that the next one resynchronizes all state."""
         if self._outbox is not None:
             _log.info("asking for a new session", reason=reason)
             self._outbox.end()
 
     def describe_anew(self, reason: str) -> None:
-        """Have the managers hear what the node says of itself now, even if it is just saying something else."""
+        """Restart the session to send a new node description, even if a session is being opened right now."""
         self._is_outdated = True
         self.restart(reason)
 
     def tell_security(self, security: NodeSecurity) -> None:
-        """Have the manager know which certificate the node has now; without a session, the next one asks."""
+        """Report the node's current certificate. Without a session, do nothing; the next session requests it."""
         if self._outbox is not None:
             self._outbox.security(security)
 
@@ -170,7 +171,7 @@ class Session:
             self._outbox.say_goodbye()
 
     async def _once(self, dialer: Dialer, address: str) -> SwarmError:
-        """Hold one session with the manager at `address`; return why it ended."""
+        """Run one session with the manager at `address` and return the error that ended it."""
         self._is_outdated = False
         description = await self._introduction.describe()
         channel = dialer.dial(address, self._ping_s)
@@ -214,7 +215,7 @@ class Session:
             feature_level=me.feature_level,
         )
         async with asyncio.timeout(OPEN_WITHIN_S):
-            with contextlib.suppress(asyncio.InvalidStateError):  # the call has ended; reading tells why
+            with contextlib.suppress(asyncio.InvalidStateError):  # the call ended; the read raises the cause
                 await call.write(first)
             message = await _read(call)
         if message.WhichOneof("message") != "welcome":
@@ -227,7 +228,7 @@ class Session:
                 " bring both to one release",
             )
         dialed_s, self._ping_s = self._ping_s, ping_for(welcome.heartbeat_period_s)
-        self._is_outdated |= dialed_s > 2 * self._ping_s  # it would find the next leader too late
+        self._is_outdated |= dialed_s > 2 * self._ping_s  # pings too rare to detect a leader change in time
         self._take_managers(welcome.managers)
         self._listeners.data_path_port(welcome.data_path_port)
         return welcome
@@ -238,7 +239,7 @@ class Session:
         self._outbox = outbox
         if self._is_outdated:
             outbox.end()
-        if self._endpoints.applied != self._said_applied:  # it went on while the session was being opened
+        if self._endpoints.applied != self._said_applied:  # changed while the session was opening
             outbox.applied(*self._endpoints.applied)
         self._tell_ports()
         if self._volumes is not None:
@@ -259,13 +260,13 @@ class Session:
             outbox.close()
 
     def _pulse(self, period_s: float) -> contextlib.AbstractAsyncContextManager[object]:
-        """Return what beats beside the stream."""
+        """Return a context manager that runs the backup heartbeat thread, if one is configured."""
         if self._dial_blocking is None:
             return contextlib.nullcontext()
         return HeartbeatThread(partial(self._dial_blocking, self.connected_to), self._timers, period_s)
 
     async def _read_all(self, call: Call) -> SwarmError:
-        """Take what comes until the stream ends; return why."""
+        """Handle incoming messages until the stream ends, and return the error that ended it."""
         try:
             while True:
                 self._take(await _read(call))
@@ -327,15 +328,15 @@ class Session:
 
 
 def _nobody_serves(_task_id: str) -> None:
-    """Whom a task asks for names, until the worker says."""
+    """Return no DNS server; the default `name_server` callback."""
 
 
 async def _read(call: Call) -> pb.ManagerMessage:
     """Return the next message.
 
     Raises:
-        SwarmError: UNAVAILABLE, the manager has ended the stream in good order.
-        grpc.RpcError: it broke.
+        SwarmError: UNAVAILABLE if the manager closed the stream cleanly.
+        grpc.RpcError: the stream failed.
     """
     message: Any = await call.read()
     if message is grpc.aio.EOF:
@@ -349,4 +350,4 @@ async def _write(call: Call, outbox: Outbox) -> None:
         await outbox.drain_to(call.write)
         await call.done_writing()
     except (grpc.RpcError, asyncio.InvalidStateError):
-        return  # the stream is over, and the reader learns why
+        return  # the stream ended; the reader reports the cause

@@ -1,5 +1,5 @@
-"""The life of each task on this node: decided in `state` (a table), done in `operations`, kept in `journal`.
+"""The task lifecycle on this node: `state` decides, `operations` acts and `journal` persists.
 
-Owns `worker/tasks/` below the state directory, one record a task. Told by the session what is wanted and by an executor
-what happens; tells the session statuses (`swarmpy.worker.task.reports`).
+This package owns `worker/tasks/` in the state directory, with one record per task. It receives desired state from the
+session and process events from the executors, and sends statuses to the session through `swarmpy.worker.task.reports`.
 """

@@ -1,4 +1,4 @@
-"""Where the trouble of one task ends: whatever goes wrong over it, the worker of all the others goes on."""
+"""An error boundary that keeps one task's failure from crashing the worker."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ _log = structlog.get_logger()
 
 @contextmanager
 def contained(what: str) -> Iterator[None]:
-    """Have all that goes wrong inside be a SwarmError; what nobody foresaw is logged with its traceback, each time.
+    """Convert every exception in the block to `SwarmError`, and log unexpected ones with a traceback.
 
-    What was refused for want of descriptors, memory or threads may pass, whoever met it and whatever he made of it.
+    Errors caused by a shortage of file descriptors, memory or threads are always made retryable.
 
     Args:
-        what: is being done: `cannot {what}`.
+        what: the action, for the message `cannot {what}`.
 
     Raises:
-        SwarmError: as it came, or INTERNAL for anything else.
+        SwarmError: the original error, or INTERNAL for any other exception.
     """
     try:
         yield

@@ -1,8 +1,8 @@
-"""Tasks that are withdrawn and not yet told to stop: how far the cluster has let go of them, and who has not.
+"""Connection draining for withdrawn tasks that have not been sent their stop signal yet.
 
-The data planes tell of connections that run through them, by way of the managers. Tasks on networks, and containers
-with ports in mode host, are connected to directly, which only their own node sees: it looks, once every node sends new
-connections elsewhere.
+Data planes report the connections that they proxy through the managers. Clients connect directly to tasks on networks
+and to containers with host-mode ports, and only the task's own node can see those connections. It starts polling them
+once every node has stopped routing new connections to the task.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from swarmpy.worker.task.held import Held
 
 LOOK_S: Final = 0.05
 QUIET_LOOKS: Final = 2
-"""Looks in a row without a connection: the first may have come before one that was on its way."""
+"""Consecutive polls that must find no connection. A single poll could miss one that is being established."""
 
 Connections = Callable[[Sequence[str]], Awaitable[Mapping[str, int]]]
 
 
 class Draining:
-    """The withdrawn tasks of one runner. `run` must be under way for those on networks."""
+    """Tracks a runner's draining tasks. `run` must be running to drain tasks with direct connections."""
 
     def __init__(self, connections: Connections, clock: Clock, poke: Callable[[Held], None]) -> None:
         """
         Args:
-            connections: returns how many connections others have to tasks by their networks, as far as it can see.
-            poke: has a task take its next steps.
+            connections: returns the number of direct connections to each task, omitting tasks it cannot inspect.
+            poke: makes the runner re-evaluate a task.
         """
         self._connections = connections
         self._clock = clock
@@ -40,19 +40,21 @@ class Draining:
         self.busy: frozenset[str] = frozenset()
 
     def add(self, held: Held) -> None:
-        """A task has been withdrawn."""
+        """Start tracking a withdrawn task."""
         self._tasks[held.id] = held
         self._wake.set()
 
     def discard(self, task_id: str) -> None:
-        """A task is wanted again, or gone."""
+        """Stop tracking a task that was removed or is no longer withdrawn."""
         self._looks.pop(task_id, None)
         held = self._tasks.pop(task_id, None)
         if held is not None:
             held.quiet = False
 
     def settle(self, settled: int, busy: Iterable[str]) -> None:
-        """Take in how far the endpoints are withdrawn everywhere, and which tasks still have connections."""
+        """Record the endpoints revision that all data planes have applied, and the tasks that still
+        have connections.
+        """
         self.settled = settled
         self.busy = frozenset(busy)
         for held in list(self._tasks.values()):
@@ -63,7 +65,7 @@ class Draining:
         self._wake.set()
 
     async def run(self) -> None:
-        """Look after connections until cancelled."""
+        """Poll the connections of draining tasks until cancelled."""
         while True:
             await self._wake.wait()
             self._wake.clear()
@@ -76,7 +78,7 @@ class Draining:
         return not over and held.is_reached_directly and held.is_withdrawn_everywhere(self.settled, self.busy)
 
     async def _look(self, waiting: Sequence[Held]) -> None:
-        """Look at tasks once. One that cannot be seen is not quiet: its drain timeout ends the wait."""
+        """Poll connection counts once. A task that cannot be inspected waits for its drain timeout."""
         counts = await self._connections([held.id for held in waiting])
         for held in waiting:
             if held.id not in self._tasks or held.id not in counts:
@@ -88,5 +90,5 @@ class Draining:
 
 
 async def nobody_is_connected(task_ids: Sequence[str]) -> Mapping[str, int]:
-    """What is asked on a node whose tasks are on no networks."""
+    """Report zero connections for every task; used on nodes without task networks."""
     return dict.fromkeys(task_ids, 0)

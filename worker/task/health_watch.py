@@ -1,4 +1,4 @@
-"""Watches the health and readiness of running tasks, and turns the verdicts into facts."""
+"""Health and readiness monitoring for running tasks, which updates their state with the results."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from swarmpy.worker.task.operations import Operations
 from swarmpy.worker.task.state import Process
 
 AGAIN_S: Final = 5.0
-"""After which a task's checks are read again, where that has failed; then after twice as long each time."""
+"""Initial delay before retrying to read a task's check configuration. It doubles on each failure."""
 
 _RAREST_S: Final = 600.0
 UNASKED_S: Final = 0.5
-"""After which a check is made again for which nobody could be asked."""
+"""Delay before retrying a probe when the executor was unavailable."""
 
 _HEALTH: Final = {
     Verdict.STARTING: HealthState.STARTING,
@@ -40,7 +40,7 @@ _log = structlog.get_logger()
 
 
 class HealthWatch:
-    """Starts and ends the monitors of tasks. `group` must be set before the first `watch`."""
+    """Starts and stops the health and readiness monitors of tasks. Set `group` before the first `watch`."""
 
     def __init__(self, operations: Operations, clock: Clock, poke: Callable[[Held], None]) -> None:
         self._operations = operations
@@ -50,12 +50,12 @@ class HealthWatch:
         self.on_health: Callable[[Assignment, HealthState], None] = _nobody_listens
 
     def watch(self, held: Held, *, again_s: float = AGAIN_S) -> None:
-        """Begin to probe a task whose process runs; a task without checks is well and ready at once.
+        """Start probing a running task. A task without checks is healthy and ready immediately.
 
         Args:
-            again_s: after which its checks are read again if they cannot be now.
+            again_s: delay before retrying if the task's check configuration cannot be read.
         """
-        if held.unhealthy:  # known from the start
+        if held.unhealthy:  # already known to be unhealthy
             self._tell(held)
             return
         executor = self._operations.executor(held)
@@ -85,7 +85,7 @@ class HealthWatch:
         self._tell(held)
 
     def ask_no_more(self, held: Held) -> None:
-        """Stop probing a task that has exited or is being stopped, which would make its checks fail."""
+        """Stop probing a task that has exited or is stopping, since its checks would fail."""
         for monitor in held.monitors:
             monitor.cancel()
         held.monitors = ()
@@ -141,7 +141,7 @@ class HealthWatch:
                 await self._clock.sleep(wait.next_delay_s())
 
     async def _probe(self, executor: Executor, held: Held, check: Check) -> ProbeResult:
-        """Probe at the task's host ports, and again if it turns out to listen on other ones."""
+        """Probe the task's host ports, and probe again if it turns out to listen on different ones."""
         result = await self._answer(executor, held, at_ports(check, held.status.host_ports))
         if result.ports:
             self._operations.publish(held, host_ports=result.ports)
@@ -149,7 +149,9 @@ class HealthWatch:
         return result
 
     async def _answer(self, executor: Executor, held: Held, check: Check) -> ProbeResult:
-        """Probe until the result counts: a task has not failed that was frozen meanwhile, or that nobody could ask."""
+        """Probe until there is a valid result. Retry if the executor was unavailable or the task
+        was paused meanwhile.
+        """
         while True:
             thawed = held.thawed
             if thawed is not None:
@@ -188,11 +190,11 @@ class HealthWatch:
 
 
 def _nobody_listens(_task: Assignment, _health: HealthState) -> None:
-    """What `on_health` does until somebody sets it."""
+    """Do nothing; the default `on_health` callback."""
 
 
 async def _ask(executor: Executor, held: Held, check: Check) -> ProbeResult | None:
-    """Probe once; a check that cannot be run has failed. None: who would run it is away, while the tasks go on."""
+    """Probe once. Return None if the executor is unavailable; any other error counts as a failed check."""
     try:
         with contained(f"check task {held.id}"):
             return await executor.probe(held.assignment, held.status.host_ports, check)

@@ -1,4 +1,4 @@
-"""One task as the runner holds it: what it was told, how far it got, and what is known of its process."""
+"""The task runner's in-memory state for one task: its assignment, status and process."""
 
 from __future__ import annotations
 
@@ -34,44 +34,44 @@ class HealthLog:
 
 @dataclass(slots=True)
 class Held:
-    """Mutable, owned by the runner alone. Times are monotonic seconds, None until they have happened."""
+    """Mutable state of one task, owned by the runner. Times are monotonic seconds, or None before the event."""
 
     assignment: Assignment
-    status: TaskStatus  # as it was last reported
+    status: TaskStatus  # as last reported
     boot_id: str
     data_addr: str = ""
 
     process: Process = Process.ABSENT
-    start_time: int = 0  # of its process, in clock ticks: with the pid it names one process for ever
+    start_time: int = 0  # in clock ticks; with the PID, identifies the process uniquely
     ended: Exit | None = None
 
-    removed: bool = False  # nobody assigns it any more: it goes once it has ended
-    released: bool = False  # it has ended, and what it had of the node is given back
-    has_ports: bool = True  # else its status still names host ports, but another task may have them by now
+    removed: bool = False  # no longer assigned; deleted once it has stopped
+    released: bool = False  # stopped, and its node resources have been freed
+    has_ports: bool = True  # if False, the host ports in its status may belong to another task
     acknowledged: bool = False  # the manager has stored its status
 
     healthy: bool = False  # a health check has passed, or there is none
-    unhealthy: str = ""  # why it is not well, such as a failing check; a task of a service is ended for it
+    unhealthy: str = ""  # why it is unhealthy; a service task is stopped for this
     health_log: HealthLog = field(default_factory=HealthLog)
     ready: bool = False
     not_ready_reason: str = ""
     closed_ports: tuple[TargetPort, ...] = ()  # no listener yet; only where readiness is inferred from ports
-    was_discoverable: bool = False  # so there may be connections
+    was_discoverable: bool = False  # if so, it may have connections
 
     withdrawn_s: float | None = None
-    quiet: bool = False  # nobody is connected to it directly any more, as far as its node sees
+    quiet: bool = False  # its node sees no more direct connections to it
     signalled_s: float | None = None
     killed_s: float | None = None
 
-    failures: int = 0  # of the next operation, in a row
-    failing_since_s: float | None = None  # the next operation, or a part of it
-    preparation: asyncio.Timeout | None = None  # the one that is under way
+    failures: int = 0  # consecutive failures of the next operation
+    failing_since_s: float | None = None  # when that operation, or part of it, began failing
+    preparation: asyncio.Timeout | None = None  # cancel scope of the running preparation
     retry_at_s: float = 0.0
-    unsaved: bool = False  # the journal could not be written: it has an older status
-    driving: bool = False  # an asyncio task takes its steps at this moment
-    timer: Timer | None = None  # wakes it for its next step, where that is to wait
-    monitors: tuple[asyncio.Task[None], ...] = ()  # ask how it is
-    thawed: asyncio.Event | None = None  # the last time that it was frozen is over, if it ever was
+    unsaved: bool = False  # the last journal write failed, so the record is stale
+    driving: bool = False  # an asyncio task is currently running its operations
+    timer: Timer | None = None  # wakes it at the end of a WAIT step
+    monitors: tuple[asyncio.Task[None], ...] = ()  # health and readiness monitors
+    thawed: asyncio.Event | None = None  # set when its latest pause ends; None if never paused
 
     @property
     def id(self) -> str:
@@ -79,17 +79,17 @@ class Held:
 
     @property
     def is_withdrawn(self) -> bool:
-        """Whether the manager wants the task ended."""
+        """Whether the task was removed or its desired state requires it to stop."""
         return self.removed or self.assignment.must_stop
 
     def interrupt(self) -> None:
-        """End a preparation that is under way: nobody needs any more what it pulls or waits for."""
+        """Cancel the running preparation, such as an image pull, if there is one."""
         if self.preparation is not None:
             self.preparation.reschedule(0.0)
             self.preparation = None
 
     def record(self) -> TaskRecord:
-        """Return what the journal is to remember."""
+        """Return the task's journal record."""
         has_ended = self.status.state.is_stopped
         return TaskRecord(
             assignment=self.assignment,
@@ -103,11 +103,11 @@ class Held:
         )
 
     def facts(self, *, settled: int, busy: frozenset[str]) -> Facts:
-        """Return what the next operation depends on.
+        """Return the state machine's inputs for this task.
 
         Args:
             settled: the endpoints revision that every data plane has applied.
-            busy: withdrawn tasks that still have connections somewhere.
+            busy: withdrawn tasks that still have connections on some node.
         """
         container = self.assignment.version.task.container
         withdrawn_s = self.withdrawn_s if self.withdrawn_s is not None else 0.0
@@ -119,7 +119,7 @@ class Held:
             acknowledged=self.acknowledged,
             released=self.released,
             healthy=self.healthy,
-            # A container that a user started is only said to be unwell.
+            # An unhealthy standalone container is only reported, not stopped.
             failing=bool(self.unhealthy) and not self.assignment.local,
             drained=self._is_drained(settled, busy),
             drain_until_s=withdrawn_s + container.drain_timeout_s,
@@ -131,9 +131,10 @@ class Held:
 
     @property
     def is_reached_directly(self) -> bool:
-        """Whether its own node alone sees who is connected to it: by networks, or by ports that lead to a container.
+        """Whether clients bypass the data plane, through a network or a container's host-mode port.
 
-        A process that listens on a port of the node by itself takes connections until it is told to stop.
+        Only the task's own node can see such connections. A process that binds a host port itself is excluded, because
+        it accepts connections until it gets its stop signal.
         """
         version = self.assignment.version
         is_container = version.task.runtime is Runtime.CONTAINER
@@ -142,7 +143,7 @@ class Held:
         )
 
     def is_withdrawn_everywhere(self, settled: int, busy: frozenset[str]) -> bool:
-        """Whether no data plane begins or has a connection to the task; the arguments are those of `facts`."""
+        """Return whether no data plane routes to the task or has a connection to it. See `facts` for the arguments."""
         return settled >= self.assignment.withdrawn_at and self.id not in busy
 
     def _is_drained(self, settled: int, busy: frozenset[str]) -> bool:
@@ -153,7 +154,7 @@ class Held:
 
 
 class Assignments(Mapping[str, Assignment]):
-    """The cluster's tasks that are held, a view without a copy: it is asked for with each message of the manager."""
+    """A read-only view of the service tasks' assignments. It avoids a copy for every message from the manager."""
 
     def __init__(self, held: Mapping[str, Held]) -> None:
         self._held = held
@@ -174,11 +175,11 @@ class Assignments(Mapping[str, Assignment]):
 def recovered(
     record: TaskRecord, *, boot_id: str, data_addr: str, now_s: float, runs: Collection[Runtime] = tuple(Runtime)
 ) -> Held:
-    """Return a task as a former worker left it. Its process is unknown until the executor has told of it.
+    """Rebuild a task's state from its journal record. Its process is UNKNOWN until the executor reports it.
 
-    A task of another boot has ended with it; its files are still there. One that listens where the node was is to end:
-    nobody reaches it there, and it cannot be told otherwise. One of a kind that this node does not run any more (`runs`
-    are those that it does) is given up, as nobody would tell of its end; what a user started waits for better times.
+    A task from an earlier boot has exited, but its files remain. A task that listens on the node's previous address is
+    marked unhealthy, because it is unreachable and cannot be rebound. A service task whose runtime is not in `runs` is
+    treated as exited, because no executor would report its exit. A local task waits for its runtime to return.
     """
     runtime = record.assignment.version.task.runtime
     held = Held(record.assignment, record.status, record.boot_id, record.data_addr, removed=record.removed)
@@ -188,7 +189,7 @@ def recovered(
     held.ready, held.closed_ports = record.status.ready, record.status.closed_ports
     held.was_discoverable = held.ready or bool(held.closed_ports)
     held.healthy = record.status.state == TaskState.RUNNING
-    if held.healthy:  # before that it says what the start waits for
+    if held.healthy:  # before RUNNING, the field describes a start delay
         held.not_ready_reason = record.status.not_ready_reason
     if held.is_withdrawn:
         held.withdrawn_s = now_s

@@ -1,7 +1,7 @@
-"""What each task was told and how far it got, one file a task, so that a restarted worker goes on where it was.
+"""The task journal: one file per task with its assignment and status, so that a restarted worker can resume.
 
-A file is replaced by rename, never changed in place, so it is whole after a crash of the worker. It is not synced:
-after a crash of the machine no task runs any more, and a file that was lost with it stands for a task that is lost.
+Files are replaced atomically by rename, so they survive a worker crash intact. They are not fsynced: no task survives a
+machine crash, and a task whose file is missing is reported as lost.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ _log = structlog.get_logger()
 
 
 class TaskRecord(Model, frozen=True):
-    """One task as it is remembered.
+    """The persisted state of one task.
 
-    `boot_id` names the boot in which its process was started, `data_addr` the address at which it was told to listen.
-    `checks` and `failed_checks` are the health log of a task that has ended.
+    `boot_id` identifies the boot in which its process started, and `data_addr` is the address it was told to listen on.
+    `checks` and `failed_checks` hold the health log of a stopped task.
     """
 
     assignment: Assignment
@@ -47,28 +47,28 @@ _DECODER: Final = msgspec.msgpack.Decoder(TaskRecord)
 
 
 class Journal(Protocol):
-    """Where task records are kept."""
+    """Storage for task records."""
 
     def load(self) -> list[TaskRecord]:
         """Return all records, in no particular order."""
 
     def save(self, record: TaskRecord) -> None:
-        """Keep `record` in place of the task's last one.
+        """Store `record`, replacing the task's previous record.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the disk is full or cannot be written.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full or not writable.
         """
 
     def remove(self, task_id: str) -> None:
-        """Forget a task; one that is not known is no error.
+        """Delete a task's record, if there is one.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the disk cannot be written.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is not writable.
         """
 
 
 def _without_spent_credentials(record: TaskRecord) -> TaskRecord:
-    """Return the record without what its image was pulled with, once it is pulled: no secret stays on disk for long."""
+    """Strip the registry credentials once the image is pulled, so that they do not stay on disk."""
     assignment = record.assignment
     if assignment.version.pull_auth is None or record.status.state < TaskState.READY:
         return record
@@ -77,18 +77,18 @@ def _without_spent_credentials(record: TaskRecord) -> TaskRecord:
 
 
 class FileJournal:
-    """Records in `<directory>/<task id>.msgpack`."""
+    """A journal that stores each record in `<directory>/<task id>.msgpack`."""
 
     def __init__(self, directory: Path) -> None:
         """
         Args:
-            directory: made if it is missing; nothing else may write to it.
+            directory: created if missing. Nothing else may write to it.
         """
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def load(self) -> list[TaskRecord]:
-        """Return all records. A damaged one is set aside and said: its task is then unknown, thus lost."""
+        """Return all records. A corrupt file is logged and renamed, and its task is treated as lost."""
         records = []
         for path in sorted(self._directory.iterdir()):
             if path.suffix == _SUFFIX:
@@ -127,7 +127,7 @@ class FileJournal:
 
 
 class MemoryJournal:
-    """Records of a simulated worker, which has nothing to outlive."""
+    """An in-memory journal for simulated workers."""
 
     def __init__(self) -> None:
         self.records: dict[str, TaskRecord] = {}

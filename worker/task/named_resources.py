@@ -1,6 +1,6 @@
-"""Gives tasks what the node has by name, such as its GPUs: each to one task at a time.
+"""Allocation of the node's named resources, such as GPUs, to one task at a time.
 
-The managers only count: a task comes to a node that has enough of a kind left.
+The managers only track counts: they schedule a task on a node that has enough of a kind left.
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ from swarmpy.worker.assignments import Assignment
 
 
 class NamedResources:
-    """Which task has what."""
+    """Tracks which named resources are allocated to which task."""
 
     def __init__(self) -> None:
         self._names: Mapping[str, Sequence[str]] = {}
         self._held: dict[str, Assignment] = {}
 
     def offer(self, resources: Mapping[str, int | tuple[str, ...]]) -> None:
-        """Take note of what the node has by kind: the names count, and of others the number is no business here."""
+        """Set the node's resources by kind. Kinds that have only a count are ignored."""
         self._names = {kind: names for kind, names in resources.items() if isinstance(names, tuple)}
 
     def take(self, assignment: Assignment) -> Assignment:
-        """Return the assignment with names for what it reserves of such kinds; those that it has, if it has any.
+        """Return the assignment with named resources allocated for its reservations. An existing allocation is kept.
 
-        One that reserves 0 of a kind has them all, together with others. One that starts only when the one before it in
-        its place has stopped may have the names of that one.
+        A task that reserves 0 of a kind shares all of them with other tasks. A task that starts only after its
+        predecessor in the same slot has stopped may reuse the predecessor's resources.
 
         Raises:
-            SwarmError: UNAVAILABLE, other tasks have too many of them still.
+            SwarmError: UNAVAILABLE if other tasks still hold too many of them.
         """
         reserved = assignment.version.task.reservations.generic
         if not assignment.resources and not self._names.keys().isdisjoint(reserved):
@@ -45,7 +45,7 @@ class NamedResources:
         return assignment
 
     def hold(self, assignment: Assignment) -> None:
-        """Keep what a task has been given, maybe by a former worker."""
+        """Record a task's existing allocation, which may come from a previous worker process."""
         if assignment.resources:
             self._held[assignment.id] = assignment
 
@@ -64,13 +64,13 @@ class NamedResources:
         return tuple(free[:amount])
 
     def _of_place(self, assignment: Assignment, kind: str) -> Iterator[str]:
-        """Yield the names that tasks before this one in its place have."""
+        """Yield the resource names held by earlier tasks in the same slot."""
         for other in self._held.values():
             if (other.service_id, other.place) == (assignment.service_id, assignment.place):
                 yield from _own(other, kind)
 
 
 def _own(assignment: Assignment, kind: str) -> tuple[str, ...]:
-    """Return the names that nobody else is to have."""
+    """Return the resource names of this kind that the task holds exclusively."""
     is_own = assignment.version.task.reservations.generic.get(kind, 0) > 0
     return assignment.resources.get(kind, ()) if is_own else ()

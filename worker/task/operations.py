@@ -1,4 +1,4 @@
-"""What each step of a task does: one operation, which leaves the task and its journal in a state to go on from."""
+"""The operations of the task state machine. Each leaves the task and its journal record in a resumable state."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from swarmpy.worker.task.reports import StatusReports
 from swarmpy.worker.task.state import Operation, Process
 
 GIVE_UP_S: Final = 30.0
-"""How long a task's node tries to prepare or start it."""
+"""How long a node retries preparing or starting a task before it gives up."""
 
 _CLEANING: Final = frozenset({Operation.SIGNAL, Operation.KILL, Operation.RELEASE, Operation.REMOVE})
 _log = structlog.get_logger()
@@ -37,7 +37,7 @@ ServiceListener = Callable[[Assignment, TaskStatus, TaskStatus | None], None]
 
 
 class Operations:
-    """The operations of `swarmpy.worker.task.state`, on one task at a time; knows nothing of other tasks."""
+    """Performs the operations chosen by `swarmpy.worker.task.state`, each on a single task."""
 
     def __init__(
         self,
@@ -50,8 +50,8 @@ class Operations:
     ) -> None:
         """
         Args:
-            on_local: told the status of a local task whenever it changes.
-            on_service: told the former and the present status of a service's task.
+            on_local: called with a local task's status whenever it changes.
+            on_service: called with the previous and the new status of a service task.
         """
         self._executors = executors
         self._journal = journal
@@ -75,33 +75,33 @@ class Operations:
         self.started = 0
 
     async def perform(self, operation: Operation, held: Held) -> None:
-        """Do one operation.
+        """Perform one operation on a task.
 
         Raises:
-            SwarmError: it could not be done; `settle_failure` says what becomes of the task.
+            SwarmError: the operation failed. Pass the error to `settle_failure`.
         """
         with contained(f"{operation.name.lower()} task {held.id}"):
             await self._methods[operation](held)
         held.failing_since_s = None
 
     def executor(self, held: Held) -> Executor | None:
-        """Return what runs this task; None if this node cannot run its kind."""
+        """Return the task's executor, or None if this node does not support its runtime."""
         return self._executors.get(held.assignment.version.task.runtime)
 
     def adopt(self, held: Held) -> None:
-        """Take over a task that a former worker had prepared."""
+        """Adopt a task that a previous worker process prepared."""
         self.resources.hold(held.assignment)
         executor = self.executor(held)
         if executor is not None:
             executor.adopt(held.assignment, held.status.host_ports)
 
     def publish(self, held: Held, *, save: bool = True, **changes: Any) -> None:
-        """Change the task's status, remember it in the journal, and report it if it says anything new.
+        """Update the task's status, report it if it changed, and save it to the journal.
 
-        Its time is that at which the task came into its state, or its program was started.
+        The status timestamp is updated only when the state or the PID changes.
 
         Raises:
-            SwarmError: the journal cannot be written; the status is changed and reported all the same.
+            SwarmError: the journal cannot be written. The status is still updated and reported.
         """
         before = held.status
         after = msgspec.structs.replace(before, **changes).in_short()
@@ -114,15 +114,12 @@ class Operations:
             self.save(held)
 
     def _enter(self, held: Held, state: TaskState, message: str) -> None:
-        """Report a state that the task only passes through; one that is tried again goes on saying what it waits for.
-
-        Nothing of it needs to outlive the worker.
-        """
+        """Report a transient state without saving it. On a retry, the message that explains the delay is kept."""
         if held.status.state is not state:
             self.publish(held, save=False, state=state, message=message)
 
     def _tell(self, held: Held, before: TaskStatus) -> None:
-        held.acknowledged = held.assignment.local  # nobody else has to store it
+        held.acknowledged = held.assignment.local  # local tasks need no acknowledgement
         if held.assignment.local:
             self._on_local(held.id, held.status)
         else:
@@ -130,9 +127,9 @@ class Operations:
             self._on_service(held.assignment, before, held.status)
 
     def save(self, held: Held) -> None:
-        """Write the task's record. From STARTING on a full disk is said and tried again later, not fatal.
+        """Write the task's journal record. From STARTING on, a write failure is logged and retried later.
 
-        What runs is known to the task host too, so an old record is enough to take the task over.
+        The task host also tracks running processes, so a stale record is enough to adopt the task.
         """
         try:
             self._journal.save(held.record())
@@ -144,9 +141,10 @@ class Operations:
             _log.warning("task record not written", task=held.id, error=error.message)
 
     def settle_failure(self, operation: Operation, held: Held, error: SwarmError) -> bool:
-        """Return whether the operation is to be tried again; otherwise the task has ended now."""
+        """Handle a failed operation. Return True to retry it; otherwise put the task in a final state."""
         if operation in _CLEANING or error.retryable:
-            # What may pass has mostly passed by the second try: a worker that has just started knows no task host yet.
+            # Log a retryable error only on the second failure. The first is common: a new worker is not yet connected
+            # to the task host.
             if held.failures == int(error.retryable):
                 _log.warning("task operation failed", task=held.id, operation=operation.name, error=error.message)
             if operation in _CLEANING:
@@ -159,7 +157,7 @@ class Operations:
         return False
 
     def delayed(self, held: Held, reason: str) -> None:
-        """Take note that a preparation which goes on has to try something again; without a reason, that it gets on."""
+        """Record that part of a running preparation is being retried. An empty `reason` means it has recovered."""
         if held.preparation is None:
             return
         if reason:
@@ -169,7 +167,7 @@ class Operations:
             self.publish(held, save=False, message="preparing", not_ready_reason="")
 
     def interrupt_if_late(self, held: Held) -> None:
-        """End a preparation that is still waiting: a registry may ask for an hour."""
+        """Cancel a preparation that has been failing for `GIVE_UP_S`. A registry may ask for an hour's delay."""
         if self._gives_up(Operation.PREPARE, held):
             held.interrupt()
 
@@ -179,19 +177,20 @@ class Operations:
         self.publish(held, save=False, message="trying again", not_ready_reason=reason)
 
     def _gives_up(self, operation: Operation, held: Held) -> bool:
-        """Whether a task that cannot be run for now is to be tried anew, perhaps on another node.
+        """Return whether to stop retrying, so that the task can be rescheduled, possibly on another node.
 
-        Not what its user waits for here, and no process that may have been started: giving a container back ends it.
+        Local tasks never give up, because a user is waiting for them here. Neither does the start of a plain process,
+        which may already be running. A container's start can, because releasing the container stops it.
         """
         is_container = held.assignment.version.task.runtime is Runtime.CONTAINER
         may_begin_elsewhere = operation is Operation.PREPARE or (operation is Operation.START and is_container)
         since_s = held.failing_since_s
         lasts = since_s is not None and self._clock.monotonic() >= since_s + GIVE_UP_S
-        is_promised = held.status.not_ready_reason.endswith(HELD_PORT)  # the one that has it may take long to stop
+        is_promised = held.status.not_ready_reason.endswith(HELD_PORT)  # its current holder may be slow to stop
         return may_begin_elsewhere and not held.assignment.local and lasts and not is_promised
 
     async def _accept(self, held: Held) -> None:
-        # Until the task is READY nothing of it outlives the worker that the next assignment would not bring again.
+        # No need to save before READY: after a restart, the next assignment recreates this state.
         self.publish(held, save=False, state=TaskState.ACCEPTED, message="accepted")
 
     async def _prepare(self, held: Held) -> None:
@@ -212,8 +211,8 @@ class Operations:
             raise SwarmError(Code.UNAVAILABLE, held.status.not_ready_reason) from None
         finally:
             held.preparation = None
-        held.status = msgspec.structs.replace(held.status, host_ports=ports)  # given back, whatever ends the task now
-        executor.health_plan(held.assignment, ports)  # refuses a malformed check before anything runs
+        held.status = msgspec.structs.replace(held.status, host_ports=ports)  # so that they are always released
+        executor.health_plan(held.assignment, ports)  # reject a malformed check before starting
         self.publish(held, state=TaskState.READY, message="prepared", not_ready_reason="")
 
     async def _start(self, held: Held) -> None:
@@ -228,14 +227,14 @@ class Operations:
         plan = executor.health_plan(held.assignment, held.status.host_ports)
         held.healthy = plan.health is None
         held.ready = plan.readiness is None
-        # A task without a health check is RUNNING in the next step, which saves the pid.
+        # A task without a health check becomes RUNNING in the next step, which saves the PID.
         self.publish(held, save=not held.healthy, pid=started.pid, message="started", not_ready_reason="")
 
     async def _run(self, held: Held) -> None:
         self.publish_running(held)
 
     def publish_running(self, held: Held) -> None:
-        """Report a running task with its readiness, if that says anything new."""
+        """Report the task as RUNNING with its current readiness, if that has changed."""
         status = held.status
         reason = "" if held.ready else held.not_ready_reason or "the first readiness check is under way"
         closed_ports = () if held.unhealthy else held.closed_ports  # they would keep the task discoverable
@@ -261,7 +260,7 @@ class Operations:
         if delivered or held.is_withdrawn:
             held.signalled_s = self._clock.monotonic()
         else:
-            held.unhealthy = ""  # it has ended by itself, which is what its check has met; its exit is about to be told
+            held.unhealthy = ""  # the check failed because the process exited; its exit event follows
 
     async def _kill(self, held: Held) -> None:
         executor = self.executor(held)
@@ -295,8 +294,9 @@ class Operations:
         )
 
     async def _release(self, held: Held) -> None:
-        # The executor forgets the exit status here, so it must be on disk before: the manager is owed it. Nobody asks
-        # for that of a task that goes, and a user who stops a container on a full disk is not kept waiting for space.
+        # Releasing makes the executor forget the exit status, so it must be saved for the manager first. This is not
+        # required for a removed task. For a local task it is best effort, so that stopping a container does not block
+        # on a full disk.
         if held.unsaved and held.assignment.local:
             self.save(held)
         elif held.unsaved and not held.removed:
@@ -316,7 +316,7 @@ class Operations:
 
 
 def _given_port(held: Held) -> int:
-    """Return the port of the node that a plain process was to listen on by PORT; 0 if it has none."""
+    """Return the host port passed to a process task in `PORT`, or 0 if there is none."""
     if held.assignment.version.task.runtime is not Runtime.PROCESS or has_own_network(held.assignment):
         return 0
     return next((p.port for p in held.status.host_ports if p.transport is Transport.TCP and not p.address), 0)

@@ -1,4 +1,4 @@
-"""What a task's end means: its final state and the sentence that people read. Pure."""
+"""Pure functions that derive a task's final state and status message from how it ended."""
 
 from __future__ import annotations
 
@@ -38,15 +38,15 @@ def conclude(
     relative: Sequence[str] = (),
     port: int = 0,
 ) -> Outcome:
-    """Return the final state of a task that had got as far as ACCEPTED or further.
+    """Return the final state of a task that reached at least ACCEPTED.
 
     Args:
-        ended: how its process ended; None if there never was one.
-        stopping: whether this worker had told it to stop, or was told to before it started.
-        unhealthy: the last output of a health check that had failed for good; empty otherwise.
-        reason: why the manager wanted it stopped.
-        relative: its command, if it began in a directory of its own, where no file of the user is.
-        port: the port of the node that it was given to listen on, 0 for none.
+        ended: how its process exited, or None if it never started.
+        stopping: whether the worker had been stopping the task.
+        unhealthy: the last health check output if the task was unhealthy, otherwise empty.
+        reason: the manager's reason for stopping it.
+        relative: its command, if it ran in its own task directory, which has none of the user's files.
+        port: the host port that it was told to listen on, or 0.
     """
     stopped = f"stopped: {reason}" if reason else "stopped"
     if ended is None:
@@ -67,7 +67,7 @@ def conclude(
 
 
 def exit_sentence(ended: Exit) -> str:
-    """Return how a process failed, with the last thing that it said."""
+    """Return an error message with a process's exit code or signal and its last output."""
     code = ended.exit_code
     assert code is not None, "only a known exit has a sentence"
     if code < 0:
@@ -81,7 +81,7 @@ def exit_sentence(ended: Exit) -> str:
 
 
 def _hint(said: str, command: Iterable[str], port: int) -> str:
-    """Return what to do where a program could not have its port, or has not found a file; or an empty string."""
+    """Return a hint if the output shows a port conflict or a missing file, otherwise an empty string."""
     if port and _TAKEN.search(said):
         return f"; have it listen on $PORT ({port})"
     if _MISSES.search(said):
@@ -92,13 +92,13 @@ def _hint(said: str, command: Iterable[str], port: int) -> str:
 
 
 def failure(error: SwarmError, state: TaskState) -> Outcome:
-    """Return the final state for an error that no retry mends: REJECTED before STARTING, FAILED after."""
+    """Return the final state for a permanent error: REJECTED before STARTING, otherwise FAILED."""
     final = TaskState.REJECTED if state < TaskState.STARTING else TaskState.FAILED
     return Outcome(final, "rejected" if final == TaskState.REJECTED else "failed", error.message)
 
 
 def size_text(size_bytes: int) -> str:
-    """Return a size as people write it: `64 MiB`, `1.5 GiB`."""
+    """Format a size for display, such as `64 MiB` or `1.5 GiB`."""
     for unit, factor in _UNITS:
         if size_bytes >= factor:
             return f"{size_bytes / factor:.4g} {unit}"
@@ -106,7 +106,7 @@ def size_text(size_bytes: int) -> str:
 
 
 def lost_without_memory(state: TaskState) -> SwarmError:
-    """Return the error of a task that the manager knows as started and this node knows nothing of."""
+    """Return the error for a task that the manager considers started but this node has no record of."""
     return SwarmError(
         Code.FAILED_PRECONDITION,
         f"lost: this node has no record of the task, which was {state.name.lower()};"

@@ -1,8 +1,8 @@
-"""Statuses on their way to the manager: the newest of each task, in batches, kept until acknowledged. Sans-IO.
+"""Sans-IO queue of status reports for the manager: the latest per task, batched and kept until acknowledged.
 
-Leading edge: what is waited for (running, ready, stopped, prepared and held) wakes the sender at once, and while a
-batch is in flight newer statuses replace older ones. A state that a task only passes through may wait a moment, so that
-a start that takes 20 ms costs the manager one write.
+States that others wait for (running, ready, stopped, prepared and held) wake the sender immediately. While a batch is
+in flight, newer statuses replace older ones. Transient states are delayed briefly, so that a 20 ms start costs the
+manager only one write.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ MOST_BATCH_BYTES: Final = 1 << 20
 
 
 class StatusReports:
-    """The outbox of task statuses of one worker; survives its sessions."""
+    """A worker's outbox for task statuses. It persists across sessions."""
 
     def __init__(self, timers: Timers, acknowledged: Callable[[str], None]) -> None:
         """
         Args:
-            timers: wakes the sender for states that were held back.
-            acknowledged: told the id of each task whose newest status the manager has stored.
+            timers: wakes the sender for delayed statuses.
+            acknowledged: called with the ID of each task whose latest status the manager has stored.
         """
         self._timers = timers
         self._acknowledged = acknowledged
@@ -37,7 +37,7 @@ class StatusReports:
         self.wake: Callable[[], None] = _nobody_listens
 
     def put(self, task_id: str, status: TaskStatus, *, desired: TaskState = TaskState.RUNNING) -> None:
-        """Report `status` in place of an older one of a task that is on its way to the `desired` state."""
+        """Queue a task's status, replacing any unsent one. It is delayed if it is below both `desired` and RUNNING."""
         self._waiting[task_id] = status
         if self._due:
             return
@@ -47,15 +47,15 @@ class StatusReports:
             self._timer = self._timers.after(PASSING_DELAY_S, self._fall_due)
 
     def forget(self, task_id: str) -> None:
-        """Drop what is not sent of a task that is gone."""
+        """Drop the unsent status of a removed task."""
         self._waiting.pop(task_id, None)
 
     def is_acknowledged(self, task_id: str) -> bool:
-        """Whether the manager has stored the newest status of the task."""
+        """Return whether the manager has stored the task's latest status."""
         return task_id not in self._waiting and task_id not in self._in_flight
 
     def take(self) -> tuple[int, Mapping[str, TaskStatus]] | None:
-        """Return the next batch with its sequence; None while one is in flight or nothing is due."""
+        """Return the next sequence number and batch, or None if a batch is in flight or nothing is due."""
         if self._in_flight or not self._due or not self._waiting:
             return None
         batch: dict[str, TaskStatus] = {}
@@ -71,7 +71,7 @@ class StatusReports:
         return self._sequence, batch
 
     def acknowledge(self, sequence: int) -> None:
-        """The manager has stored the batch `sequence`; an older one's word means nothing."""
+        """Mark batch `sequence` as stored by the manager. Stale acknowledgements are ignored."""
         if sequence != self._sequence or not self._in_flight:
             return
         batch, self._in_flight = self._in_flight, {}
@@ -82,14 +82,14 @@ class StatusReports:
             self.wake()
 
     def end(self) -> None:
-        """There are no managers any more that have to know: whatever was not stored counts as if it was."""
+        """Treat all pending statuses as acknowledged, because the node no longer has managers to report to."""
         owed = (*self._in_flight, *self._waiting)
         self._in_flight, self._waiting, self._due = {}, {}, False
         for task_id in dict.fromkeys(owed):
             self._acknowledged(task_id)
 
     def restart(self) -> None:
-        """A new session begins: sequences start over and what was not acknowledged is sent again."""
+        """Reset the sequence number for a new session and requeue unacknowledged statuses."""
         self._waiting = {**self._in_flight, **self._waiting}
         self._in_flight = {}
         self._sequence = 0
@@ -107,4 +107,4 @@ class StatusReports:
 
 
 def _nobody_listens() -> None:
-    """What `wake` does between sessions: statuses gather."""
+    """Do nothing; the `wake` callback between sessions, while statuses accumulate."""

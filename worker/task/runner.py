@@ -1,7 +1,7 @@
-"""Brings every task of this node to what the manager wants, one operation at a time.
+"""The task runner, which drives each task on this node to its desired state, one operation at a time.
 
-Everything that happens to a task (an assignment, an exit, a verdict, a deadline) changes what is held of it and pokes
-it; a poked task takes steps until the next one is to wait. A task that waits costs no asyncio task.
+Every event (an assignment, an exit, a health result, a deadline) updates the task's state and "pokes" the task. A poked
+task performs operations until the state machine returns WAIT. A waiting task needs no asyncio task.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _log = structlog.get_logger()
 
 
 class TaskRunner:
-    """All tasks of one worker. Used from one event loop; only `run` waits."""
+    """Manages all tasks of one worker. Use it from a single event loop; only `run` is asynchronous."""
 
     def __init__(
         self,
@@ -59,13 +59,13 @@ class TaskRunner:
     ) -> None:
         """
         Args:
-            executors: what runs which kind of task; a kind without one is rejected with the reason.
-            journal: what a former worker left, and where this one leaves its own.
-            timers: wakes tasks at deadlines; must be run by the caller.
-            boot_id: this boot of the machine; processes of another one have ended.
-            data_addr: where the node's tasks listen, if they do.
-            orphan_grace_s: how long a process that no record stands for may take to end.
-            connections: returns how many connections others have to tasks by their networks.
+            executors: the executor for each runtime. Tasks of other runtimes are rejected.
+            journal: persists task records across worker restarts.
+            timers: wakes tasks at their deadlines; the caller must run it.
+            boot_id: the machine's current boot ID. Processes from another boot have exited.
+            data_addr: the address that the node's tasks listen on.
+            orphan_grace_s: the stop grace period for processes that have no task record.
+            connections: returns the number of direct network connections to each task.
         """
         self._executors = executors
         self._journal = journal
@@ -90,52 +90,52 @@ class TaskRunner:
 
     @property
     def assignments(self) -> Mapping[str, Assignment]:
-        """The cluster's tasks that are held now, by id; those that are on their way out are not in it."""
+        """The assignments of service tasks by ID, excluding tasks that are being removed."""
         return Assignments(self._held)
 
     @property
     def statuses(self) -> Mapping[str, TaskStatus]:
-        """The status of every task of the cluster that is held."""
+        """The status of every service task, by ID."""
         return {i: h.status for i, h in self._held.items() if not h.assignment.local}
 
     def status(self, task_id: str) -> TaskStatus | None:
-        """Return the status of one task, the cluster's or a local one; None if it is not held."""
+        """Return the status of a service task or local task, or None if the task is unknown."""
         held = self._held.get(task_id)
         return None if held is None else held.status
 
     @property
     def local_statuses(self) -> Mapping[str, TaskStatus]:
-        """The status of every local task that is held."""
+        """The status of every local task, by ID."""
         return {i: h.status for i, h in self._held.items() if h.assignment.local}
 
     def local_run(self, task_id: str) -> int:
-        """Return which run of a local task is held; 0 if none is."""
+        """Return the run number of a local task, or 0 if the task is unknown."""
         held = self._held.get(task_id)
         return held.assignment.run if held is not None and held.assignment.local else 0
 
     def may_run_again(self, task_id: str) -> bool:
-        """Whether nothing is left to do for a task that has stopped: a local one may be put for another run."""
+        """Return whether a stopped task is fully cleaned up, so that a local task can be started again."""
         held = self._held.get(task_id)
         return held is None or (held.released and not held.removed)
 
     @property
     def operations(self) -> Operations:
-        """What was done so far, in counts, for the metrics."""
+        """The `Operations` instance, which has the task counters for metrics."""
         return self._operations
 
     def health_log(self, task_id: str) -> HealthLog | None:
-        """Return the results of a task's health check, also after its exit; None if the task is not held."""
+        """Return a task's recent health check results, even after it has exited, or None if the task is unknown."""
         held = self._held.get(task_id)
         return None if held is None else held.health_log
 
     def is_live(self, task_id: str) -> bool:
-        """Whether the task is held and has not stopped: its log may still grow."""
+        """Return whether the task is known and has not stopped, so its log may still grow."""
         held = self._held.get(task_id)
         return held is not None and not held.status.state.is_stopped
 
     @contextmanager
     def frozen(self, task_id: str) -> Iterator[None]:
-        """Hold nothing against a task that does not answer its checks meanwhile: whoever enters this freezes it."""
+        """Suspend a task's health checks while the caller has it paused."""
         self.freeze(task_id)
         try:
             yield
@@ -143,7 +143,7 @@ class TaskRunner:
             self.thaw(task_id)
 
     def freeze(self, task_id: str) -> None:
-        """Ask a task no more how it is, until `thaw`."""
+        """Suspend a task's health checks until `thaw` is called."""
         if held := self._held.get(task_id):
             held.thawed = asyncio.Event()
 
@@ -153,7 +153,7 @@ class TaskRunner:
             held.thawed.set()
 
     async def run(self) -> None:
-        """Take over what a former worker left, then run tasks until cancelled. The tasks outlive it."""
+        """Recover tasks from the journal, then run tasks until cancelled. Their processes keep running afterwards."""
         async with asyncio.TaskGroup() as group:
             self._group = group
             self.vitals.group = group
@@ -170,7 +170,7 @@ class TaskRunner:
                 self._group = None
 
     def apply(self, changes: Changes) -> None:
-        """Take in what the manager changed, or a user of local tasks."""
+        """Apply assignment changes from the manager or from the local container API."""
         for assignment in changes.put:
             held = self._held.get(assignment.id)
             if held is not None and assignment.run > held.assignment.run:
@@ -180,7 +180,7 @@ class TaskRunner:
                 self._admit(assignment)
             else:
                 held.assignment = assignment
-                held.removed &= held.status.state.is_stopped  # a user may have removed what is left of it
+                held.removed &= held.status.state.is_stopped  # a user may have removed the stopped task
                 self._wish_changed(held)
         for task_id in changes.removed:
             held = self._held.get(task_id)
@@ -189,11 +189,13 @@ class TaskRunner:
                 self._wish_changed(held)
 
     def drain(self, settled: int, busy: Iterable[str]) -> None:
-        """Take in how far the endpoints are withdrawn everywhere, and which tasks still have connections."""
+        """Record the endpoints revision that all data planes have applied, and the tasks that still
+        have connections.
+        """
         self._draining.settle(settled, busy)
 
     def _admit(self, assignment: Assignment) -> None:
-        """Begin to hold a task that this worker has no record of."""
+        """Start tracking a task that this worker has no record of."""
         if assignment.row_state.is_stopped:
             return
         held = Held(assignment, TaskStatus(state=TaskState.ASSIGNED), self._boot_id, self._data_addr)
@@ -205,7 +207,7 @@ class TaskRunner:
         self._wish_changed(held)
 
     def _wish_changed(self, held: Held) -> None:
-        """Go by what is wanted of the task now: it may be another thing, or the same."""
+        """React to a possible change in the task's desired state."""
         if held.is_withdrawn and held.withdrawn_s is None:
             held.withdrawn_s = self._clock.monotonic()
             held.interrupt()
@@ -222,11 +224,12 @@ class TaskRunner:
         try:
             self._operations.save(held)
         except SwarmError as error:
-            # The wish comes again with the next complete set; the task's own next step meets the full disk.
+            # The next complete assignment set repeats the desired state, and the task's next operation handles the full
+            # disk.
             _log.warning("task record not written", task=held.id, error=error.message)
 
     def _recover(self) -> None:
-        """Hold what the journal has; whether its processes still run is told by the executors' inventories."""
+        """Load tasks from the journal. The executors' inventories later show which processes still run."""
         now_s, runs = self._clock.monotonic(), self._executors
         for record in self._journal.load():
             held = recovered(record, boot_id=self._boot_id, data_addr=self._data_addr, now_s=now_s, runs=runs)
@@ -240,7 +243,7 @@ class TaskRunner:
                 self._operations.adopt(held)
 
     def inventory(self, executor: Executor, found: Mapping[str, Found]) -> None:
-        """An executor tells all the processes it has: settles what is unknown, ends what nobody assigned."""
+        """Reconcile tasks with an executor's full list of processes, and stop processes that belong to no task."""
         for held in list(self._held.values()):
             if self._operations.executor(held) is executor and not held.status.state.is_stopped:
                 self._match(held, found.get(held.id))
@@ -257,21 +260,21 @@ class TaskRunner:
             with contained("sweep away what tasks have left behind"):
                 await executor.sweep(self._is_known)
         except SwarmError as error:
-            # The next inventory comes back to it.
+            # Retried after the next inventory.
             _log.warning("left-overs of tasks", error=error.message)
 
     def _is_known(self, task_id: str) -> bool:
         return task_id in self._held or task_id in self._strays or self.is_kept(task_id)
 
     def _match(self, held: Held, found: Found | None) -> None:
-        """Settle what is held of a task with what its executor has; None: it has nothing of it."""
+        """Update a task from its inventory entry. `found` is None if the executor has no process for it."""
         if found is not None and found.ended is not None:
             self._note_exit(held, found.ended)
         elif found is not None:
             if held.process in (Process.UNKNOWN, Process.ABSENT):
                 held.process = Process.RUNNING
                 held.start_time = found.started.start_time
-                if not held.status.pid:  # its start was under way, or has failed only as far as its host could say
+                if not held.status.pid:  # the start was in progress, or only appeared to fail
                     state = max(held.status.state, TaskState.STARTING)
                     self._operations.publish(held, state=state, pid=found.started.pid)
                 self.vitals.watch(held)
@@ -282,7 +285,7 @@ class TaskRunner:
             held.process = Process.ABSENT
 
     def exited(self, task_id: str, ended: Exit) -> None:
-        """A process has ended."""
+        """Handle the exit of a task's process."""
         self._strays.exited(task_id)
         held = self._held.get(task_id)
         if held is not None and not held.status.state.is_stopped:
@@ -290,7 +293,7 @@ class TaskRunner:
             self._poke(held)
 
     def delayed(self, task_id: str, reason: str) -> None:
-        """A task's preparation goes on, but something of it has to be tried again; or no more, without a reason."""
+        """Record that part of a task's preparation is being retried. An empty `reason` means it has recovered."""
         if held := self._held.get(task_id):
             self._operations.delayed(held, reason)
             if held.failing_since_s is not None:
@@ -316,7 +319,7 @@ class TaskRunner:
         self.on_service(task, before, after)
 
     def _poke(self, held: Held) -> None:
-        """Have the task take its next steps, unless it is at it or the runner is not running yet."""
+        """Start the task's next operations, unless they are already in progress or the runner has not started."""
         if not held.driving and self._group is not None:
             if self._next(held).operation is Operation.WAIT:
                 return
@@ -324,7 +327,7 @@ class TaskRunner:
             self._group.create_task(self._drive(held))
 
     def _next(self, held: Held) -> Step:
-        """Return the next step, having set the timer if it is to wait."""
+        """Return the task's next step, and set its timer if that step is a wait."""
         if held.timer is not None:
             held.timer.cancel()
             held.timer = None
@@ -375,7 +378,7 @@ class TaskRunner:
 
     def _after(self, operation: Operation, held: Held) -> None:
         if operation is Operation.START and held.process is Process.RUNNING:
-            self.vitals.ask_no_more(held)  # an inventory may have told of it before its start was answered
+            self.vitals.ask_no_more(held)  # an inventory may have started monitors already
             self.vitals.watch(held)
         elif operation is Operation.RELEASE and held.assignment.local:
             self.on_released(held.id)
@@ -390,24 +393,24 @@ class TaskRunner:
 
 
 def _nobody_listens(_task_id: str, _status: TaskStatus) -> None:
-    """What `on_local` does until somebody sets it."""
+    """Do nothing; the default `on_local` callback."""
 
 
 def _nobody_looks(_task: Assignment, _before: TaskStatus, _after: TaskStatus | None) -> None:
-    """What `on_service` does until somebody sets it: a service's task has another status, or is gone."""
+    """Do nothing; the default `on_service` callback for status changes and removals of service tasks."""
 
 
 def _nobody_waits(_task_id: str) -> None:
-    """What `on_released` does until somebody sets it: a local task may be put again, or is gone."""
+    """Do nothing; the default `on_released` callback for local tasks that were cleaned up or removed."""
 
 
 def _nobody_keeps(_task_id: str) -> bool:
-    """What `is_kept` answers until somebody keeps containers that do not run."""
+    """Return False; the default `is_kept` callback, used when no stopped containers are kept."""
     return False
 
 
 class _Ear:
-    """What one executor tells the runner."""
+    """Forwards one executor's events to the `TaskRunner`."""
 
     def __init__(self, runner: TaskRunner, executor: Executor) -> None:
         self._runner = runner

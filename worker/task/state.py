@@ -1,4 +1,4 @@
-"""The life of a task on its node, as a table: from what is known and wanted to the one next operation. Pure."""
+"""The task state machine: a pure table from observed and desired state to the next operation."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ KILL_AGAIN_AFTER_S: Final = 5.0
 
 
 class Process(enum.IntEnum):
-    """What is known of a task's process. UNKNOWN: this worker has just started and has not been told yet."""
+    """The state of a task's process. UNKNOWN lasts from worker start until the executor reports its inventory."""
 
     UNKNOWN = enum.auto()
     ABSENT = enum.auto()
@@ -25,7 +25,7 @@ class Process(enum.IntEnum):
 
 
 class Want(enum.IntEnum):
-    """What is to become of a task, from the manager's wish and the task's own health."""
+    """The goal for a task, derived from its desired state and its health."""
 
     RUN = enum.auto()
     HOLD = enum.auto()  # prepared, not started
@@ -34,30 +34,30 @@ class Want(enum.IntEnum):
 
 
 class Stage(enum.IntEnum):
-    """Where a task is, as far as the next operation depends on it."""
+    """The lifecycle stage of a task, which together with its goal determines the next operation."""
 
     UNKNOWN = enum.auto()
     ASSIGNED = enum.auto()
     ACCEPTED = enum.auto()
     READY = enum.auto()
     STARTING = enum.auto()
-    UNPROVEN = enum.auto()  # the process runs, its health check has not passed yet
-    PROVEN = enum.auto()  # the process runs and is well, the state does not say so yet
+    UNPROVEN = enum.auto()  # running, but the health check has not passed yet
+    PROVEN = enum.auto()  # running and healthy, but not yet reported as RUNNING
     RUNNING = enum.auto()
     EXITED = enum.auto()
-    ENDED = enum.auto()  # a final state, with files and ports still held
+    ENDED = enum.auto()  # in a final state, but still holding files and ports
     RELEASED = enum.auto()
 
 
 class Operation(enum.IntEnum):
-    """What a step does."""
+    """The action that a `Step` performs on a task."""
 
     WAIT = enum.auto()
     ACCEPT = enum.auto()
     PREPARE = enum.auto()
     START = enum.auto()
     RUN = enum.auto()
-    STOP = enum.auto()  # decided further by `stop_step`
+    STOP = enum.auto()  # refined by `stop_step`
     SIGNAL = enum.auto()
     KILL = enum.auto()
     FINISH = enum.auto()
@@ -66,11 +66,11 @@ class Operation(enum.IntEnum):
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """All that the next operation depends on. Times are monotonic seconds.
+    """The inputs of the task state machine. Times are monotonic seconds.
 
-    `healthy` is true once the health check has passed or where there is none. `drained`: no connection can reach the
-    task any more. `drain_until_s` bounds that wait. `signalled_s` and `killed_s` are None until it was done.
-    `retry_at_s` holds the next operation back after a temporary error.
+    `healthy` is true once the health check has passed, or if there is none. `drained` means that no connection can
+    reach the task any more, and `drain_until_s` is the deadline for draining. `signalled_s` and `killed_s` are None
+    until the signal is sent. `retry_at_s` delays the next operation after a temporary error.
     """
 
     state: TaskState
@@ -90,7 +90,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Step(msgspec.Struct, frozen=True, gc=False):
-    """The next operation; for WAIT, the monotonic time at which to look again if nothing else happens."""
+    """The next operation. For WAIT, `until_s` is the monotonic time at which to re-evaluate the task."""
 
     operation: Operation
     until_s: float = NEVER
@@ -143,7 +143,7 @@ def step(facts: Facts, now_s: float) -> Step:
 
 
 def want_of(facts: Facts) -> Want:
-    """Return what is to become of the task. A job's desired COMPLETE is a wish to run."""
+    """Return the task's goal. A job's desired state COMPLETE means that it should run."""
     if facts.removed or facts.desired >= TaskState.SHUTDOWN:
         return Want.STOP
     if facts.failing:
@@ -152,7 +152,7 @@ def want_of(facts: Facts) -> Want:
 
 
 def stage_of(facts: Facts) -> Stage:
-    """Return where the task is. A process that is found running counts as started, whatever the state says."""
+    """Return the task's stage. A running process counts as started even if the reported state lags behind."""
     if facts.state.is_stopped:
         return Stage.RELEASED if facts.released else Stage.ENDED
     if facts.process is Process.UNKNOWN:
@@ -171,9 +171,9 @@ def stage_of(facts: Facts) -> Stage:
 
 
 def stop_step(facts: Facts, now_s: float) -> Step:
-    """Return the next step in stopping a process: wait for its connections, signal, grace period, SIGKILL.
+    """Return the next step in stopping a process: drain connections, signal, wait the grace period, SIGKILL.
 
-    SIGKILL is repeated: a process may have been put into the group between the kill and its death.
+    SIGKILL is repeated because a process may join the group between the kill and its exit.
     """
     if facts.signalled_s is None:
         waits = want_of(facts) is Want.STOP and not facts.failing and not facts.drained

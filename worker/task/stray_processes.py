@@ -1,4 +1,4 @@
-"""Ends processes that belong to no task that this node knows."""
+"""Cleanup of orphaned processes that belong to no known task."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ _log = structlog.get_logger()
 
 
 class Strays:
-    """The tasks that are being ended so, by id."""
+    """Stops orphaned processes and tracks their task IDs while doing so."""
 
     def __init__(self, grace_s: float) -> None:
         """
         Args:
-            grace_s: how long a process may take to end.
+            grace_s: how long to wait for a process to exit after each signal.
         """
         self._grace_s = grace_s
         self._gone: dict[str, asyncio.Event] = {}
@@ -31,12 +31,12 @@ class Strays:
         return task_id in self._gone
 
     def exited(self, task_id: str) -> None:
-        """A process has ended; it may be nobody's here."""
+        """Record a process exit. IDs that are not orphans are ignored."""
         if task_id in self._gone:
             self._gone[task_id].set()
 
     def end(self, executor: Executor, task_id: str, *, ended: bool) -> Coroutine[Any, Any, None]:
-        """Return what ends a process, unless it has `ended`, and deletes its traces; it is known from now on."""
+        """Register an orphan now, and return a coroutine that stops it (unless `ended`) and removes it."""
         self._gone[task_id] = asyncio.Event()
         return self._end(executor, task_id, self._gone[task_id], ended=ended)
 
@@ -55,7 +55,7 @@ class Strays:
             with contained(f"remove stray task {task_id}"):
                 await executor.remove(task_id)
         except SwarmError as error:
-            # The next inventory, after the reconnection, finds it again.
+            # The next inventory, after reconnecting, finds it again.
             _log.warning("cannot end a stray process", task=task_id, error=error.message)
         finally:
             del self._gone[task_id]
