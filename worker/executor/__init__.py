@@ -1,5 +1,5 @@
-"""How a task is made real: processes (through the task host), containers, and simulated ones for scale.
+"""Executors that run tasks: as processes (through the task host), as containers, or simulated for scale tests.
 
-Owns `tasks/<id>/` below the state directory (work directory, FIFOs, logs), the host ports and the tasks' cgroups.
-Knows nothing of task states: `swarmpy.worker.task` decides, an executor does.
+This package owns `tasks/<id>/` in the state directory (working directory, FIFOs, logs), the host ports and the tasks'
+cgroups. Executors know nothing about task states; `swarmpy.worker.task` makes those decisions.
 """

@@ -1,4 +1,4 @@
-"""Which cgroup hierarchy holds which controller: version 1, 2 or both side by side. Pure."""
+"""Pure helpers for cgroup v1, v2 and hybrid setups: locating controllers and computing limit settings."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _SMALLEST_QUOTA_US: Final = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Hierarchy:
-    """Where a controller is mounted, and which version of the interface it has there (1 or 2)."""
+    """The mount point and cgroup version (1 or 2) of a controller."""
 
     mount: Path
     version: int
@@ -28,7 +28,7 @@ class Hierarchy:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One file of a group and what to write; `optional` ones may be missing on this kernel."""
+    """A value to write to a cgroup file. An `optional` file may be missing on this kernel."""
 
     controller: str
     file: str
@@ -40,9 +40,9 @@ def hierarchies(mountinfo: str, v2_controllers: Callable[[Path], str]) -> dict[s
     """Return the hierarchy of each controller that swarmpy uses.
 
     Args:
-        mountinfo: text of `/proc/self/mountinfo`.
-        v2_controllers: returns the text of `cgroup.controllers` of a version 2 mount; where it raises OSError something
-            else is mounted on top, or the way there is closed to us, and the mount is passed over.
+        mountinfo: the contents of `/proc/self/mountinfo`.
+        v2_controllers: returns the contents of `cgroup.controllers` for a v2 mount. If it raises `OSError`, the mount
+            is hidden or inaccessible and is skipped.
     """
     found: dict[str, Hierarchy] = {}
     wanted = set(CONTROLLER.values())
@@ -64,7 +64,7 @@ def hierarchies(mountinfo: str, v2_controllers: Callable[[Path], str]) -> dict[s
 
 
 def mounts(mountinfo: str) -> tuple[Path, ...]:
-    """Return where cgroup hierarchies of either version are mounted, each once; text as in `hierarchies`."""
+    """Return the distinct cgroup v1 and v2 mount points in the contents of `/proc/self/mountinfo`."""
     found = []
     for line in mountinfo.splitlines():
         head, _, tail = line.partition(" - ")
@@ -75,9 +75,9 @@ def mounts(mountinfo: str) -> tuple[Path, ...]:
 
 
 def settings(limits: Resources, at: Mapping[str, Hierarchy]) -> list[Setting]:
-    """Return what to write for `limits`, in the order in which the kernel accepts it.
+    """Return the cgroup settings for `limits`, in the order that the kernel requires.
 
-    Swap is limited along with memory, for a limit that swaps is none.
+    A memory limit also limits swap; otherwise a task could exceed it by swapping.
     """
     wanted: list[Setting] = []
     if limits.memory_bytes:
@@ -108,7 +108,7 @@ def _memory(size_bytes: int, version: int) -> list[Setting]:
 
 
 def limited(limits: Resources) -> tuple[Capability, ...]:
-    """Return the capabilities that `limits` asks for."""
+    """Return the node capabilities needed to enforce `limits`."""
     asked = (
         (limits.memory_bytes, Capability.LIMIT_MEMORY),
         (limits.nano_cpus, Capability.LIMIT_CPU),
@@ -118,7 +118,7 @@ def limited(limits: Resources) -> tuple[Capability, ...]:
 
 
 def oom_kills(text: str) -> int:
-    """Return the count in `memory.oom_control` (version 1) or `memory.events` (version 2)."""
+    """Parse the OOM kill count from `memory.oom_control` (v1) or `memory.events` (v2)."""
     for line in text.splitlines():
         key, _, value = line.partition(" ")
         if key == "oom_kill" and value.strip().isdigit():
@@ -127,5 +127,5 @@ def oom_kills(text: str) -> int:
 
 
 def groups_of(settings_wanted: Iterable[Setting]) -> tuple[str, ...]:
-    """Return the controllers that a group must be made in, each once."""
+    """Return the distinct controllers in which a cgroup must be created for these settings."""
     return tuple(dict.fromkeys(s.controller for s in settings_wanted))

@@ -1,4 +1,4 @@
-"""The folder of each task, `tasks/<id>/`: its work directory, FIFOs and logs."""
+"""Per-task directories, `tasks/<id>/`, which hold a task's working directory, FIFOs and logs."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ _log = structlog.get_logger()
 
 
 class TaskDirectories:
-    """All folders below one `tasks` directory. Blocking: use a thread for `remove` where it may be large."""
+    """Manages the directories under `tasks/`. Calls block, so run `remove` in a thread for large directories."""
 
     def __init__(self, root: Path) -> None:
         """
         Args:
-            root: made if missing; its mode lets other users pass through, for tasks may run as such.
+            root: created if missing. Other users can traverse it, since tasks may run as them.
         """
         self.root = root
         root.mkdir(parents=True, exist_ok=True, mode=0o711)
@@ -34,13 +34,13 @@ class TaskDirectories:
         return self.root / task_id / "work"
 
     def make(self, task_id: str, owner: tuple[int, int] | None) -> Path:
-        """Make a task's folder and work directory; return the latter.
+        """Create a task's directory and its working directory, and return the latter.
 
         Args:
-            owner: uid and gid that the work directory is given to; None leaves it ours.
+            owner: uid and gid for the working directory; None keeps the worker's.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the disk is full or cannot be written.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full or not writable.
         """
         work = self.work(task_id)
         try:
@@ -53,26 +53,26 @@ class TaskDirectories:
         return work
 
     def remove(self, task_id: str) -> None:
-        """Delete a task's folder and all in it; what cannot be deleted is said and left."""
+        """Delete a task's directory recursively. Entries that cannot be deleted are logged and left."""
         shutil.rmtree(self.task(task_id), onerror=_say)
 
     def set_aside(self, task_id: str) -> str:
-        """Give a task's folder a name that is no task's, and return that, to be removed.
+        """Rename a task's directory for later removal, and return the new name.
 
-        It takes no time, so no task of this id can begin to use the folder between a look and its removal.
+        The rename is instant, so a new task with this ID cannot start using the directory while it is being deleted.
         """
         aside = f"{_ASIDE}{task_id}" if not task_id.startswith(_ASIDE) else task_id
-        with contextlib.suppress(OSError):  # it has gone, or an earlier one of that name is still being removed
+        with contextlib.suppress(OSError):  # already gone, or an earlier one is still being deleted
             self.task(task_id).rename(self.task(aside))
         return aside
 
     def present(self) -> list[str]:
-        """Return the ids of all tasks that have a folder, and the names of folders set aside."""
+        """Return the IDs of all tasks that have a directory, and the names of directories awaiting removal."""
         return [p.name for p in self.root.iterdir()]
 
 
 def disk_error(path: Path, error: OSError) -> SwarmError:
-    """Return the error of a file or directory that cannot be made."""
+    """Return the error for a file or directory that cannot be written."""
     return SwarmError(
         Code.RESOURCE_EXHAUSTED, f"cannot write {path}: {error.strerror or error}; free space or mend the disk"
     )

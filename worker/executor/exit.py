@@ -1,4 +1,4 @@
-"""How the program of a task ended, and signals by name and number. Pure."""
+"""Process exit information, and conversion between signal names and numbers."""
 
 from __future__ import annotations
 
@@ -11,11 +11,13 @@ from swarmpy.signals import name_of, number_of
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """How a process ended. `exit_code` below zero is `-signal`, None if nobody knows it. Of a container it is 128 + n
-    for signal n, as Docker has it, with `by_signal` set: a program may exit with such a code by itself, too.
+    """The exit of a task's process.
 
-    `at` is wall seconds. `oom_limit_bytes` above zero: the kernel killed in the task's group at that limit.
-    `problem` is the sentence where the exit code is lost. `last_output` is the last line on standard error.
+    `exit_code` is `-n` for signal n, or None if unknown, in which case `problem` explains why. For containers it is 128
+    + n as in Docker, with `by_signal` set, although a program can also exit with such a code itself.
+
+    `at` is wall time in seconds. A non-zero `oom_limit_bytes` is the memory limit at which an OOM kill occurred in the
+    task's cgroup. `last_output` is the last line on standard error.
     """
 
     exit_code: int | None
@@ -32,10 +34,10 @@ def signal_name(number: int) -> str:
 
 
 def signal_number(text: str) -> int:
-    """Return the number of a stop signal written as `SIGTERM`, `TERM`, `SIGRTMIN+3` or `15`; empty means SIGTERM.
+    """Parse a stop signal such as `SIGTERM`, `TERM`, `SIGRTMIN+3` or `15`. An empty string means SIGTERM.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, there is no such signal.
+        SwarmError: INVALID_ARGUMENT if there is no such signal.
     """
     if not text:
         return signal.SIGTERM

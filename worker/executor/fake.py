@@ -1,4 +1,4 @@
-"""Tasks without processes, for simulations of thousands of workers: they run as soon as they are started."""
+"""A fake executor that starts no processes, for simulating thousands of workers."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ _PORTS = 12000
 
 
 class FakeExecutor:
-    """An executor of any runtime that keeps one set entry a task and never waits.
+    """An in-memory executor for any runtime, whose operations complete immediately.
 
-    A signal ends a task at once, with that signal's exit code. `exit(task_id, code)` ends one from outside.
+    Any signal ends a task at once with that signal's exit code. Call `exit(task_id, code)` to simulate an exit.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
         """
         Args:
-            now: wall seconds, for the stamps of exits.
+            now: returns the wall time in seconds, for exit timestamps.
         """
         self._now = now
         self._pids = itertools.count(1)
@@ -74,13 +74,13 @@ class FakeExecutor:
         return ProbeResult(True)
 
     def adopt(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
-        """Nothing of a simulated task outlives its worker."""
+        """Do nothing; simulated tasks do not outlive their worker."""
 
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
-        """A simulated task holds nothing."""
+        """Do nothing; simulated tasks hold no resources."""
 
     async def remove(self, task_id: str) -> None:
         self._running.discard(task_id)
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """A simulated task leaves nothing behind."""
+        """Do nothing; simulated tasks leave no files."""

@@ -1,4 +1,4 @@
-"""The connection to the task host, kept: exits and inventories come out of it, requests go into it."""
+"""The worker's persistent connection to the task host, which sends requests and receives inventories and exits."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _log = structlog.get_logger()
 
 
 class TaskHost(Protocol):
-    """What is needed of a connection to the task host (`swarmpy.worker.taskhost.client.TaskHostClient`)."""
+    """A connection to the task host, implemented by `swarmpy.worker.taskhost.client.TaskHostClient`."""
 
     closed: asyncio.Event
 
@@ -44,12 +44,12 @@ Connect = Callable[[Callable[[TaskExit], None]], Awaitable[TaskHost]]
 
 
 class HostLink:
-    """One connection at a time, made again with back-off when it ends."""
+    """Maintains one connection to the task host, reconnecting with backoff."""
 
     def __init__(self, connect: Connect, clock: Clock, rng: random.Random) -> None:
         """
         Args:
-            connect: opens a connection whose exits go to the given function; raises SwarmError UNAVAILABLE.
+            connect: opens a connection that reports exits to the given callback, or raises `SwarmError` UNAVAILABLE.
         """
         self._connect = connect
         self._clock = clock
@@ -58,28 +58,28 @@ class HostLink:
 
     @property
     def host(self) -> TaskHost:
-        """The present connection.
+        """The current connection.
 
         Raises:
-            SwarmError: UNAVAILABLE, there is none; it is being made.
+            SwarmError: UNAVAILABLE while reconnecting.
         """
         if self._host is None or self._host.closed.is_set():
             raise SwarmError(Code.UNAVAILABLE, "the task host is not connected; swarmpyd is starting it")
         return self._host
 
     async def hold(self, task_id: str) -> None:
-        """Have the task host keep what a container says while no worker reads it.
+        """Ask the task host to hold a container's output FIFOs open, so that output survives a worker restart.
 
-        Without one at the moment nothing is missed: the next holds all FIFOs that it finds.
+        It is harmless if the task host is down, because a new one holds all FIFOs that it finds.
         """
         await self._tell(lambda host: host.hold(task_id))
 
     async def let_go(self, task_id: str) -> None:
-        """A container's output has been read to the end."""
+        """Ask the task host to release a container's FIFOs, after its output has been read to the end."""
         await self._tell(lambda host: host.forget(task_id))
 
     async def _tell(self, tell: Callable[[TaskHost], Awaitable[None]]) -> None:
-        """Tell the task host something that no container is to wait for or fail over."""
+        """Send a best-effort request with a short timeout, so that it cannot block or fail a container."""
         try:
             async with asyncio.timeout(_HOLD_WITHIN_S):
                 await tell(self.host)
@@ -87,10 +87,10 @@ class HostLink:
             _log.info("the task host was not told of a container's output", reason=str(error))
 
     async def run(self, listener: Listener, describe: Callable[[str, TaskExit], Exit]) -> None:
-        """Keep connected until cancelled.
+        """Stay connected until cancelled.
 
         Args:
-            describe: makes of a task's exit what people are to know of it.
+            describe: converts the task host's exit event to an `Exit` with details for users.
         """
         failures = 0
         while True:
@@ -123,7 +123,7 @@ def _found(row: TaskRow, describe: Callable[[str, TaskExit], Exit]) -> Found:
 
 
 def plain_exit(ended: TaskExit) -> Exit:
-    """Return a task host's exit in the runner's words."""
+    """Convert the task host's exit event to an `Exit`."""
     if ended.status is None or ended.lost:
         return Exit(None, ended.at_s, problem=LOST)
     return Exit(os.waitstatus_to_exitcode(ended.status), ended.at_s)

@@ -1,4 +1,4 @@
-"""The cgroups of this node's tasks: made with their limits, asked about out-of-memory kills, and removed."""
+"""Cgroups for this node's tasks: creation with limits, OOM kill detection and removal."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ _TOP: Final = "swarmpy"
 _REMOVE_WITHIN_S: Final = 5.0
 _OOM_FILE: Final = {1: "memory.oom_control", 2: "memory.events"}
 _NO_LIMIT_BYTES: Final = 1 << 60
-"""Version 1 has no word for "no limit", only a number that no machine has the memory for."""
+"""Cgroup v1 represents "no limit" as a huge number; values from here up are treated as unlimited."""
 
 _LIMIT_FILE: Final = {1: "memory.limit_in_bytes", 2: "memory.max"}
 _log = structlog.get_logger()
 
 
 class Cgroups:
-    """Groups `swarmpy/<node key>/<task id>` in each controller's hierarchy.
+    """Manages the cgroups `swarmpy/<node key>/<task id>` in each controller's hierarchy.
 
-    Those of containers bear the ids by which Docker's tools know them, unless an earlier release has started them.
+    A container's cgroup is named after its Docker-style ID, unless an older release started it.
     """
 
     def __init__(
@@ -42,13 +42,13 @@ class Cgroups:
     ) -> None:
         """
         Args:
-            at: where each controller is.
-            node_key: tells this node's groups from those of other nodes on the machine.
-            others: mounts of further hierarchies, in which a container's runtime makes groups of the same name.
+            at: the hierarchy of each controller.
+            node_key: distinguishes this node's cgroups from those of other nodes on the machine.
+            others: additional hierarchy mounts in which the container runtime creates cgroups of the same name.
         """
         self._at = at
         mounts = dict.fromkeys((*(h.mount for h in at.values()), *others))
-        # Other programs mount their own, below directories that may be closed to us.
+        # Other programs may mount hierarchies under directories that we cannot access.
         self._mounts = tuple(mount for mount in mounts if os.access(mount, os.X_OK, effective_ids=True))
         self._key = node_key
         self._clock = clock
@@ -57,7 +57,7 @@ class Cgroups:
 
     @property
     def capabilities(self) -> tuple[Capability, ...]:
-        """Which limits this node can enforce; `missing` says why the others not."""
+        """The limits that this node can enforce. `missing` gives the reason for each of the others."""
         return tuple(c for c in CONTROLLER if c not in self.missing)
 
     @property
@@ -66,11 +66,11 @@ class Cgroups:
         return tuple(mount / _TOP / self._key for mount in self._mounts)
 
     def path(self, task_id: str) -> str:
-        """Return the path of a container's group below each hierarchy's mount."""
+        """Return a container's cgroup path, relative to the hierarchy's mount point."""
         return f"/{_TOP}/{self._key}/{_names(task_id)[0]}"
 
     def _probe(self) -> None:
-        """Find out by doing: make this node's groups and see whether a task's group can be made in them."""
+        """Detect usable controllers by creating this node's cgroups and a test cgroup inside them."""
         for capability, controller in CONTROLLER.items():
             hierarchy = self._at.get(controller)
             if hierarchy is None:
@@ -94,10 +94,10 @@ class Cgroups:
                 (group / "cgroup.subtree_control").write_text(f"+{controller}")
 
     def create(self, task_id: str, limits: Resources) -> None:
-        """Make the task's groups with their limits; nothing is made for no limits.
+        """Create the task's cgroups and set its limits. A task without limits gets no cgroup.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, this node cannot enforce one of the limits.
+            SwarmError: FAILED_PRECONDITION if this node cannot enforce one of the limits.
         """
         for capability in limited(limits):
             if capability in self.missing:
@@ -114,14 +114,14 @@ class Cgroups:
             raise precondition(f"cannot set the limits of task {task_id}: {error}") from error
 
     def procs_files(self, task_id: str, limits: Resources) -> tuple[str, ...]:
-        """Return the files into which the task's process is to be written before it runs."""
+        """Return the `cgroup.procs` files that the task's PID must be written to before it runs."""
         controllers = groups_of(settings(limits, self._at)) if limited(limits) else ()
         return tuple(
             dict.fromkeys(str(self._group(controller, task_id) / "cgroup.procs") for controller in controllers)
         )
 
     def oom_limit(self, task_id: str) -> int:
-        """Return the limit in bytes at which the kernel killed in the task's group; 0 if it did not."""
+        """Return the task's memory limit in bytes if its cgroup had an OOM kill, otherwise 0."""
         hierarchy = self._at.get("memory")
         if hierarchy is None:
             return 0
@@ -132,14 +132,14 @@ class Cgroups:
                 limit = int((group / _LIMIT_FILE[hierarchy.version]).read_text())
                 return limit if limit < _NO_LIMIT_BYTES else 0
         except (OSError, ValueError):
-            return 0  # a task without a memory limit has no such group, or "max" for a limit
+            return 0  # without a memory limit, the cgroup is missing or its limit is "max"
         return 0
 
     async def remove(self, task_id: str) -> None:
-        """End what is left in the task's groups and remove them.
+        """Kill any processes left in the task's cgroups and remove the cgroups.
 
         Raises:
-            SwarmError: UNAVAILABLE, a group stays busy.
+            SwarmError: UNAVAILABLE if a cgroup stays busy.
         """
         for directory in self.directories:
             for name in _names(task_id):
@@ -161,7 +161,7 @@ class Cgroups:
             raise SwarmError(Code.UNAVAILABLE, f"cannot remove the cgroup {group}: {error}") from error
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Remove the groups of tasks that are not held: a former worker died before it could."""
+        """Remove the cgroups of unknown tasks, left behind by a worker that crashed."""
         for base in self.directories:
             names = [p.name for p in base.iterdir() if p.is_dir()] if base.is_dir() else []
             for name in names:
@@ -172,7 +172,7 @@ class Cgroups:
                         _log.warning("left-over cgroup", group=str(base / name), error=error.message)
 
     def close(self) -> None:
-        """Remove this node's own group where it is empty; tasks that go on keep it."""
+        """Remove this node's parent cgroups, unless running tasks still use them."""
         for directory in self.directories:
             with contextlib.suppress(OSError):
                 directory.rmdir()
@@ -183,18 +183,18 @@ class Cgroups:
 
 
 def _names(task_id: str) -> tuple[str, ...]:
-    """Return what a task's group may be called: of a container, and of a process or by an earlier release.
+    """Return a task's possible cgroup names: the Docker-style ID, and the task ID (processes and older releases).
 
-    Only what `to_own` leads back to the same id: by that a sweep tells whose a group is.
+    `to_own` must map each name back to the task ID, because `sweep` finds a cgroup's owner that way.
     """
     name = to_docker(task_id) if len(task_id) == ID_LENGTH else task_id
     return tuple(dict.fromkeys((name, task_id)))
 
 
 def _kill_and_remove(group: Path) -> None:
-    """Kill what has left the task's process group, for a cgroup cannot be left, and remove the cgroup.
+    """Kill all processes in a cgroup, including those that escaped the task's process group, and remove it.
 
-    The task may have made others in it, which go first. Each may be gone already: whoever made it removes it, too.
+    Child cgroups created by the task are removed first. Any of them may already have been removed by its creator.
     """
     places = [Path(place) for place, _, _ in os.walk(group, topdown=False)]
     for place in places:

@@ -1,4 +1,4 @@
-"""What log drivers tell of a task with its lines."""
+"""The task metadata that log drivers attach to log lines."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ if TYPE_CHECKING:
 
 
 def log_source(task: Assignment, image: Image | None = None, created_at: float = 0.0) -> LogSource:
-    """Return a task's log source. A container has the id that `docker ps` shows, as with Docker's drivers.
+    """Return a task's metadata for log drivers. As in Docker, a container has the ID that `docker ps` shows.
 
     Args:
-        image: what a container is made from; None for a plain process.
-        created_at: when it was prepared, in wall seconds.
+        image: the container's image, or None for a plain process.
+        created_at: when the task was prepared, as wall time in seconds.
     """
     container = task.version.task.container
     inherited = image.config if image is not None else None
     command: Sequence[str] = (*container.command, *container.args)
     if inherited is not None:
-        with contextlib.suppress(SwarmError):  # nothing to run, which is told by who starts it
+        with contextlib.suppress(SwarmError):  # a missing command is reported at start
             command = argv(container, inherited)
     pairs = (*(inherited.env if inherited is not None else ()), *container.env)
     labels = dict(inherited.labels) if inherited is not None else {}

@@ -1,6 +1,6 @@
-"""What the task host is to start for a task: argv, environment, directory, user, limits.
+"""Launch parameters for a process task: argv, environment, working directory, user and limits.
 
-Reads the node (users, directories, programs) and changes nothing.
+This module reads the node's users, directories and programs, but changes nothing.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from swarmpy.worker.templates import expand
 DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 ANYWHERE: Final = "0.0.0.0"
 _UNLIMITED: Final = -1
-# What needs namespaces of its own: a process that was started without it would not be what was asked for.
+# Options that need a container. They are rejected rather than silently ignored.
 _NEEDS_CONTAINER: Final = (
     ("mounts", "--mount"),
     ("tty", "--tty"),
@@ -37,7 +37,7 @@ _NEEDS_CONTAINER: Final = (
     ("cap_drop", "--cap-drop"),
     ("sysctls", "--sysctl"),
 )
-# These are files of its own, which it has together with a network of its own.
+# Options that need a private hosts file or resolv.conf, which only a process with its own network has.
 _NEEDS_NETWORK: Final = (
     ("hosts", "--host"),
     ("dns", "--dns"),
@@ -48,7 +48,7 @@ _NEEDS_NETWORK: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ProcessPlan:
-    """What to start. `argv[0]` is an absolute path; `ulimits` maps names to (soft, hard), -1 unlimited."""
+    """The launch parameters of a process. `argv[0]` is absolute; `ulimits` has (soft, hard) pairs, -1 for unlimited."""
 
     argv: tuple[str, ...]
     env: Mapping[str, str]
@@ -67,15 +67,15 @@ def plan_process(
     *,
     may_switch: bool,
 ) -> ProcessPlan:
-    """Return how a process task is started.
+    """Return the launch parameters for a process task.
 
     Args:
-        work_directory: where it runs unless its spec names a directory.
-        files: where its secrets and configs are, if it has any.
+        work_directory: the working directory if the spec sets none.
+        files: the directory with its secrets and configs, if it has any.
         may_switch: whether this node can start processes as another user.
 
     Raises:
-        SwarmError: the spec cannot be met on this node; the sentence says what is missing.
+        SwarmError: this node cannot satisfy the spec.
     """
     container = assignment.version.task.container
     for field, flag in _NEEDS_CONTAINER:
@@ -108,10 +108,10 @@ def plan_process(
 def environment(
     assignment: Assignment, host_ports: tuple[HostPort, ...], node: NodeFacts, *, home: str, files: Path
 ) -> dict[str, str]:
-    """Return the task's whole environment: ours, then the spec's; nothing is inherited."""
+    """Return the task's full environment: swarmpy's variables, overridden by the spec's. Nothing is inherited."""
     env = {"PATH": DEFAULT_PATH, "HOME": home, **identity_variables(assignment, node)}
     if has_own_network(assignment):
-        # The address to listen on, by whatever name a program looks for it.
+        # Set every variable that a program might use as its listen address.
         env["SWARMPY_NODE_ADDR"] = ANYWHERE
         env["SWARMPY_DNS"] = f"{TASK_NAME_SERVER}:53"
         env.update(port_variables(target_ports(host_ports), ANYWHERE))
@@ -126,18 +126,18 @@ def environment(
 
 
 def has_own_network(assignment: Assignment) -> bool:
-    """Whether a process is in a network namespace of its own: it is, if its spec names any network but the node's."""
+    """Return whether a process gets its own network namespace, which it does on any network other than `host`."""
     targets = {joined.target for joined in assignment.version.task.networks}
     return bool(targets - {network.HOST})
 
 
 def target_ports(ports: Iterable[HostPort | ServicePort]) -> tuple[HostPort, ...]:
-    """Return where a task listens that has its target ports to itself, whatever leads to them: each once."""
+    """Return the distinct target ports as `HostPort`s, for a task that listens directly on its target ports."""
     return tuple(dict.fromkeys(HostPort(target=p.target, port=p.target, transport=p.transport) for p in ports))
 
 
 def identity_variables(assignment: Assignment, node: NodeFacts) -> dict[str, str]:
-    """Return what every task is told of itself, whatever runs it."""
+    """Return the environment variables that identify a task, its service, its node and its generic resources."""
     reserved = assignment.version.task.reservations.generic
     return {
         "SWARMPY_TASK_ID": assignment.id,
@@ -156,19 +156,20 @@ def identity_variables(assignment: Assignment, node: NodeFacts) -> dict[str, str
 
 
 def spec_variables(assignment: Assignment, node: NodeFacts) -> list[tuple[str, str]]:
-    """Return the spec's variables with their placeholders filled in.
+    """Return the spec's environment variables with placeholders expanded.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, an unknown placeholder.
+        SwarmError: INVALID_ARGUMENT for an unknown placeholder.
     """
     pairs = (pair.partition("=") for pair in assignment.version.task.container.env)
     return [(name, expand(value, assignment, node)) for name, separator, value in pairs if separator]
 
 
 def port_variables(host_ports: tuple[HostPort, ...], data_addr: str) -> dict[str, str]:
-    """Return HOST, PORT (the first TCP port, else the first) and PORT_<target> for each target.
+    """Return the environment variables HOST, PORT and PORT_<target> that tell a process where to listen.
 
-    HOST is what to bind. A target that is published on an address of its own has HOST_<target>, too.
+    PORT is the first TCP port, or else the first port. A target published on a specific address also gets
+    HOST_<target>.
     """
     if not host_ports:
         return {}
@@ -179,10 +180,10 @@ def port_variables(host_ports: tuple[HostPort, ...], data_addr: str) -> dict[str
 
 
 def find_command(name: str, search_path: str, cwd: Path) -> str:
-    """Return the absolute path of a program, found as a shell does.
+    """Return the absolute path of a program, searching `search_path` as a shell does.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, there is none, or it is not executable.
+        SwarmError: INVALID_ARGUMENT if it is missing or not executable.
     """
     if "/" in name:
         path = cwd / name
@@ -206,10 +207,10 @@ def _executable(path: Path, name: str) -> str:
 
 
 def ulimits(wanted: tuple[Ulimit, ...]) -> dict[str, tuple[int, int]]:
-    """Return limits by name (`nofile`), checked against those that the kernel has.
+    """Validate ulimits and return them as (soft, hard) pairs by name, such as `nofile`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, an unknown name or a soft limit above the hard one.
+        SwarmError: INVALID_ARGUMENT for an unknown name or a soft limit above the hard limit.
     """
     checked = {}
     for limit in wanted:

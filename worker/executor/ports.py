@@ -1,8 +1,8 @@
-"""Host ports: free ones for the tasks of this node, distinct among all workers on the machine.
+"""Host port allocation for this node's tasks, without conflicts between workers on the same machine.
 
-Ports are taken in blocks. A block belongs to the worker that holds an abstract UNIX socket named after it, which the
-kernel frees with the process, so that two workers never hand out the same port between the look and the task's bind.
-Within a block the cursor goes round: a port that was just freed may still be in some balancer's list for a moment.
+Ports are claimed in blocks. A worker owns a block by binding an abstract UNIX socket named after it, which the kernel
+frees when the process exits. Two workers therefore never hand out the same port between the check and the task's bind.
+Ports are allocated round-robin, because a load balancer may still route to a port that was just freed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from swarmpy.model.endpoints import EVERY_ADDRESS, HELD_PORT, HostPort, PublishM
 from swarmpy.model.states import word
 
 PORTS: Final = range(20000, 30000)
-"""From 30000 on the cluster gives ports to services, on the same address."""
+"""Ports from 30000 up are reserved for the cluster's published service ports."""
 
 BLOCK: Final = 100
 QUARANTINE_S: Final = 10.0
@@ -30,7 +30,7 @@ _KIND: Final = {Transport.TCP: socket.SOCK_STREAM, Transport.UDP: socket.SOCK_DG
 
 
 class PortPool:
-    """The host ports of one worker's tasks. `close()` gives the blocks back."""
+    """Allocates host ports to one worker's tasks. `close()` releases its blocks."""
 
     def __init__(
         self,
@@ -45,11 +45,12 @@ class PortPool:
         """
         Args:
             address: the node's data address, where tasks are reached.
-            published_on: where ports published in mode host are that name no address; empty for the data address.
-            ephemeral: the kernel's own ports (`ip_local_port_range`), which connections take at any time.
-            namespace: prefix of the sockets that stand for blocks.
+            published_on: the default address for host-mode ports; empty means the data address.
+            ephemeral: the kernel's ephemeral port range (`ip_local_port_range`), which the pool avoids.
+            namespace: the name prefix of the sockets that claim blocks.
 
-        `chosen` are ports that users gave to containers of their own, kept by who does that. Nothing listens there.
+        The `chosen` attribute holds ports that users picked for standalone containers, and is maintained by `Bindings`.
+        No socket listens on those ports.
         """
         self._address = address
         self._published_on = published_on or address
@@ -65,14 +66,14 @@ class PortPool:
         self._freed_s: dict[int, float] = {}
 
     def pick(self, ports: Iterable[ServicePort]) -> tuple[HostPort, ...]:
-        """Return a free host port for each port, and hold it; one target has one number on TCP and UDP.
+        """Allocate a host port for each service port. A target gets the same number for TCP and UDP.
 
-        A port published in mode host keeps its number, and says its address. All others have none: they are for the
-        cluster's nodes, which reach them at the data address.
+        A host-mode port keeps its published number and has an address. Other ports have no address: only cluster nodes
+        use them, at the data address.
 
         Raises:
-            SwarmError: UNAVAILABLE, another task still has a port published in mode host; FAILED_PRECONDITION, it
-                cannot be had; RESOURCE_EXHAUSTED, none is left.
+            SwarmError: UNAVAILABLE if another task still holds a host-mode port; FAILED_PRECONDITION if such a port
+                cannot be bound; RESOURCE_EXHAUSTED if no port is free.
         """
         picked: list[HostPort] = []
         try:
@@ -84,15 +85,15 @@ class PortPool:
         return tuple(picked)
 
     def hold(self, ports: Iterable[HostPort]) -> None:
-        """Keep ports that a former worker gave to tasks which still run."""
+        """Mark ports as allocated, such as those that a previous worker gave to running tasks."""
         self._held.update(map(_place, ports))
 
     def holds(self, number: int) -> bool:
-        """Whether a task has this number."""
+        """Return whether this port number is allocated to a task."""
         return any(number == held for _, _, held in self._held)
 
     def release(self, ports: Iterable[HostPort]) -> None:
-        """Give ports back; they are not handed out again for a while."""
+        """Release ports. They are not handed out again for `QUARANTINE_S`."""
         now_s = self._clock.monotonic()
         for port in ports:
             if _place(port) in self._held:
@@ -126,7 +127,7 @@ class PortPool:
         return taken
 
     def _addresses(self, port: ServicePort) -> tuple[str, ...]:
-        """Return where a port may be, the best place first; another program may have it on some address only."""
+        """Return the addresses to try for a port, best first. Another program may have bound it on only some."""
         if port.mode is not PublishMode.HOST:
             return ("",)
         first = port.address or self._published_on
@@ -184,14 +185,14 @@ class PortPool:
                 return
 
     def _claim_block(self) -> bool:
-        """Take a block that no other worker on this machine has."""
+        """Claim a block that no other worker on this machine owns. Return False if none is left."""
         while self._unclaimed:
             block = self._unclaimed.popleft()
             claim = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             try:
                 claim.bind(f"\0{self._namespace}/ports/{block.start}")
             except OSError:
-                claim.close()  # another worker's
+                claim.close()  # owned by another worker
                 continue
             self._claims.append(claim)
             self._ports.extendleft(reversed(block))
@@ -199,7 +200,7 @@ class PortPool:
         return False
 
     def _is_free(self, number: int, places: Iterable[tuple[Transport, str]]) -> bool:
-        """Try to bind all that the task may use: its address, and the wildcard."""
+        """Return whether the port can be bound on every address that the task may use."""
         try:
             for transport, address in places:
                 self._probe(number, transport, address)
@@ -208,7 +209,7 @@ class PortPool:
         return True
 
     def _probe(self, number: int, transport: Transport, address: str, *, again: bool = False) -> None:
-        """Bind a port and let go of it; with `again` also where connections of a former listener are ending."""
+        """Test-bind a port. With `again`, use SO_REUSEADDR to ignore a previous listener's closing connections."""
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         with socket.socket(family, _KIND[transport]) as probe:
             if again and transport is Transport.TCP:
@@ -217,9 +218,9 @@ class PortPool:
 
 
 def _of_one_number(ports: Iterable[ServicePort]) -> Iterator[list[ServicePort]]:
-    """Yield the ports in groups that are to have one number: each a target, with each transport once.
+    """Yield groups of ports that should share a host port number: one target, with each transport at most once.
 
-    One that any number does for is alone where another port of the task asks for its group's: it would take that away.
+    A dynamic port is split off if another port of the task explicitly needs the group's number on that transport.
     """
     groups: dict[tuple[int, int], list[ServicePort]] = {}
     seen: Counter[tuple[int, Transport]] = Counter()
@@ -237,7 +238,7 @@ def _of_one_number(ports: Iterable[ServicePort]) -> Iterator[list[ServicePort]]:
 
 
 def _fixed(port: ServicePort) -> int:
-    """Return the number that the port must have, 0 for any."""
+    """Return the port's required host port number, or 0 if any will do."""
     return port.published if port.mode is PublishMode.HOST else 0
 
 
@@ -262,7 +263,7 @@ def _blocks() -> list[range]:
 
 
 def ephemeral_range(text: str) -> range:
-    """Return the ports in the text of `/proc/sys/net/ipv4/ip_local_port_range`; none if it makes no sense."""
+    """Parse the contents of `/proc/sys/net/ipv4/ip_local_port_range`. Return an empty range if malformed."""
     with contextlib.suppress(ValueError):
         first, last = (int(word) for word in text.split())
         return range(first, last + 1)

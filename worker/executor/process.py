@@ -41,14 +41,14 @@ from swarmpy.worker.taskhost.client import ExecRequest, StartRequest, TaskExit
 
 MOST_BRIEF_PROBES: Final = 32
 BRIEF_S: Final = 1.0
-"""A check's command that runs longer waits for something: others may compute meanwhile."""
+"""A check command that runs longer than this is assumed to be blocked, and frees its concurrency slot."""
 
 _LONGEST_OUTPUT_BYTES: Final = 4096
 _log = structlog.get_logger()
 
 
 class ProcessExecutor:
-    """The executor of runtime PROCESS. See `swarmpy.worker.executor.protocol.Executor` for what its methods promise."""
+    """The executor for the PROCESS runtime. `swarmpy.worker.executor.protocol.Executor` documents its methods."""
 
     def __init__(
         self,
@@ -65,9 +65,9 @@ class ProcessExecutor:
     ) -> None:
         """
         Args:
-            node: returns what tasks may know of the node, as of now.
+            node: returns the current node details that are exposed to tasks.
             may_switch: whether the task host can start processes as other users.
-            networks: joins tasks to networks; None where that cannot be done.
+            networks: attaches tasks to networks; None if this node does not support that.
         """
         self._link = link
         self._directories = directories
@@ -92,7 +92,7 @@ class ProcessExecutor:
         return replace(plain_exit(ended), oom_limit_bytes=self._cgroups.oom_limit(task_id), last_output=said)
 
     async def prepare(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
-        process = self._plan(assignment, held)  # refuses before anything is made
+        process = self._plan(assignment, held)  # validate before creating anything
         identity = process.identity
         owner = (identity.uid, identity.gid or 0) if identity.uid is not None else None
         self._directories.make(assignment.id, owner)
@@ -107,12 +107,12 @@ class ProcessExecutor:
                 await self._attach(assignment, ports)
             except BaseException:
                 if not held:
-                    self._ports.release(ports)  # nobody else knows of them yet
+                    self._ports.release(ports)  # the caller does not know these ports yet
                 raise
         return ports
 
     async def _attach(self, assignment: Assignment, ports: tuple[HostPort, ...]) -> None:
-        """Join the task's networks and write its name files."""
+        """Attach the task to its networks and write its hostname, hosts and resolv.conf files."""
         if self._networks is None:
             raise not_supported("a process on networks on this node, which does not run as root")
         attachment = await self._networks.attach(assignment, ports)
@@ -174,9 +174,9 @@ class ProcessExecutor:
         return replace(result, ports=await self._own_ports(assignment.id, host_ports))
 
     async def _own_ports(self, task_id: str, given: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
-        """Return a task's host ports if its program listens on target ports, whatever it is told by PORT; else nothing.
+        """Return corrected host ports if the program ignores `PORT` and listens on its target ports, otherwise ().
 
-        One that is published in mode host has its port by the user's wish.
+        Host-mode ports are never changed, because the user chose them.
         """
         targets = {p.target for p in given if p.transport is Transport.TCP and not p.address and p.port != p.target}
         heard = listeners(targets) if targets else {}
@@ -193,10 +193,10 @@ class ProcessExecutor:
     async def _probe_command(
         self, assignment: Assignment, host_ports: tuple[HostPort, ...], check: Check
     ) -> ProbeResult:
-        """Run the check's command as the task itself would run: its environment, directory, user and limits.
+        """Run a check command with the task's environment, working directory, user and cgroups.
 
         Raises:
-            SwarmError: UNAVAILABLE, the task host is away or runs too many already: that says nothing of the task.
+            SwarmError: UNAVAILABLE if the task host is down or overloaded. This is not a failed check.
         """
         try:
             process = self._plan(assignment, host_ports)
@@ -232,7 +232,7 @@ class ProcessExecutor:
             self._directories.make(assignment.id, None)
             self._open_log(assignment, runs=True)
         except SwarmError as error:
-            # The task goes on without a log, as it would have on a full disk.
+            # The task keeps running without a log, as it would on a full disk.
             _log.error("log of a task cannot be taken up", task=assignment.id, error=str(error))
 
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
@@ -244,7 +244,7 @@ class ProcessExecutor:
         self._files.take_back(assignment.id)
         await self._cgroups.remove(assignment.id)
         await self._link.host.forget(assignment.id)
-        self._ports.release(host_ports)  # last: another task may have them by the time that the rest is tried again
+        self._ports.release(host_ports)  # last, so that a retry cannot free ports that another task now has
 
     async def remove(self, task_id: str) -> None:
         self._logs.finish(task_id)
@@ -256,7 +256,7 @@ class ProcessExecutor:
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
         for task_id in self._directories.present():
-            if not is_held(task_id):  # asked late: tasks are assigned meanwhile
+            if not is_held(task_id):  # checked per task, since new ones may be assigned meanwhile
                 await over_tree(self._directories.remove, self._directories.set_aside(task_id))
         self._files.sweep(is_held)
         await self._cgroups.sweep(is_held)
@@ -271,10 +271,10 @@ class ProcessExecutor:
         return ContainerFiles(self._directories.task(task_id))
 
     def _attachment(self, assignment: Assignment) -> Attachment | None:
-        """Return the task's place in the networks; None on the network of the node.
+        """Return the task's network attachment, or None if it uses the host network.
 
         Raises:
-            SwarmError: CORRUPT, it is not known any more: without it the task would be on the node's network.
+            SwarmError: CORRUPT if the attachment file is unreadable. The task must not fall back to the host network.
         """
         if not has_own_network(assignment):
             return None
@@ -285,7 +285,9 @@ class ProcessExecutor:
         return attachment
 
     def _apart(self, assignment: Assignment) -> dict[str, Any]:
-        """Return what has a program run in the task's namespace, with its name files in place of the machine's."""
+        """Return the request fields that run a program in the task's network namespace with its
+        hosts and resolv.conf.
+        """
         attachment = self._attachment(assignment)
         if attachment is None:
             return {}
@@ -312,10 +314,10 @@ class ProcessExecutor:
 
 
 async def started_before(host: TaskHost, task_id: str) -> Started:
-    """Return what a former attempt, whose answer was lost or late, has started.
+    """Return the process started by an earlier attempt whose response was lost or late.
 
     Raises:
-        SwarmError: UNAVAILABLE, it is still being started: on a busy machine that may take its time.
+        SwarmError: UNAVAILABLE if it is still starting, which can take long on a busy machine.
     """
     for row in await host.tasks():
         if row.id == task_id:

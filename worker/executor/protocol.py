@@ -1,4 +1,4 @@
-"""What the task runner needs of whatever runs tasks."""
+"""The interface between the task runner and the executors."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarmpy.worker.health.probe import ProbeResult
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    """A process that runs. `start_time` (clock ticks since boot) tells it from a later one with its pid."""
+    """A started process. `start_time` (clock ticks since boot) guards against PID reuse."""
 
     pid: int
     start_time: int
@@ -23,67 +23,67 @@ class Started:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A process that an executor knows of when it is asked: running, or exited and not yet forgotten."""
+    """An entry in an executor's inventory: a process that is running, or has exited and is not yet released."""
 
     started: Started
     ended: Exit | None = None
 
 
 class Listener(Protocol):
-    """Who is told what happens to an executor's processes. Never blocks, never raises."""
+    """Receives an executor's process events. Its methods must not block or raise."""
 
     def inventory(self, found: Mapping[str, Found]) -> None:
-        """All processes there are, by task id: said after each (re)connection, before any `exited`."""
+        """Report all processes by task ID. Called after each (re)connection, before any `exited`."""
 
     def exited(self, task_id: str, ended: Exit) -> None:
-        """A process has ended; may be said more than once."""
+        """Report a process exit. The same exit may be reported more than once."""
 
     def delayed(self, task_id: str, reason: str) -> None:
-        """A preparation that is under way tries something again, for this reason; or gets on, if it is empty."""
+        """Report that a running preparation is retrying for `reason`, or has recovered if `reason` is empty."""
 
 
 class Executor(Protocol):
-    """Runs tasks of one kind. Every call may be repeated after an interruption and then does what is missing.
+    """Runs the tasks of one runtime. Every method is idempotent and can be repeated after an interruption.
 
-    Calls raise SwarmError; `retryable` ones are tried again later, others end the task.
+    Methods raise `SwarmError`. Retryable errors are retried later; others end the task.
     """
 
     async def run(self, listener: Listener) -> None:
-        """Keep in touch with the processes and tell `listener` about them, until cancelled."""
+        """Monitor the processes and report their events to `listener`, until cancelled."""
 
     async def prepare(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
-        """Make all that the task needs but its process; return its host ports (`held` again if there are any).
+        """Create everything the task needs except its process. Return its host ports, reusing `held` if given.
 
-        It is cancelled when the task is not wanted any more, and `release` takes back what has been made.
+        The call is cancelled if the task is withdrawn; `release` then cleans up.
         """
 
     async def start(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> Started:
         """Start the process of a prepared task."""
 
     def stop_signal(self, assignment: Assignment) -> int:
-        """Return the number of the signal that asks the task to end: the spec's, else its image's, else SIGTERM."""
+        """Return the task's stop signal: the spec's, else the image's, else SIGTERM."""
 
     async def signal(self, task_id: str, number: int) -> bool:
-        """Send a signal to all processes of the task, in a container to its first; return whether any was there."""
+        """Signal all of a process task's processes, or a container's init process. Return whether any existed."""
 
     def health_plan(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> HealthPlan:
-        """Return which checks the task gets; an empty plan makes it ready as soon as it runs."""
+        """Return the task's health and readiness checks. With an empty plan, it is ready as soon as it runs."""
 
     async def probe(self, assignment: Assignment, host_ports: tuple[HostPort, ...], check: Check) -> ProbeResult:
-        """Run one check once; takes `check.timeout_s` at most, if who runs it is there.
+        """Run a check once. It takes at most `check.timeout_s` while the task host or containerd is reachable.
 
         Raises:
-            SwarmError: UNAVAILABLE, nobody could be asked, which says nothing of the task; others are its failure.
+            SwarmError: UNAVAILABLE means that the check could not be attempted; other errors count as a failed check.
         """
 
     def adopt(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
-        """Take up a task that a former worker had prepared: its ports and logs."""
+        """Adopt the ports and logs of a task that a previous worker prepared."""
 
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
-        """Give back all that an ended task holds, but its logs and work directory."""
+        """Release all resources of a stopped task except its logs and working directory."""
 
     async def remove(self, task_id: str) -> None:
-        """Delete the rest of an ended task: work directory and logs."""
+        """Delete what remains of a stopped task: its working directory and logs."""
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Delete what tasks that are not held have left behind; called after each inventory. Never raises."""
+        """Delete the leftovers of tasks for which `is_held` is false. Called after each inventory; never raises."""

@@ -1,4 +1,4 @@
-"""Who a process task runs as: `user`, `uid`, `user:group` and their like, looked up on this node."""
+"""Lookup of a process task's user (`user`, `uid`, `user:group` and so on) in this node's accounts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarmpy.errors import invalid, precondition
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Numbers for the kernel, and the home directory; `uid` None keeps the worker's own identity."""
+    """The uid, gids and home directory of a process. If `uid` is None, it runs as the worker's user."""
 
     uid: int | None
     gid: int | None
@@ -22,14 +22,14 @@ class Identity:
 
 
 def look_up(user: str, groups: Iterable[str], *, may_switch: bool) -> Identity:
-    """Return whom `user` (`name|uid[:group|gid]`, empty: the worker's own) and `groups` stand for.
+    """Resolve `user` (`name|uid[:group|gid]`, empty for the worker's user) and supplementary `groups`.
 
     Args:
         may_switch: whether this node can start processes as another user.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, there is no such user or group; FAILED_PRECONDITION, switching is needed
-            and not possible.
+        SwarmError: INVALID_ARGUMENT for an unknown user or group; FAILED_PRECONDITION if switching users is needed but
+            not possible.
     """
     extra = tuple(_gid(g) for g in groups)
     if not user and not extra:
@@ -50,7 +50,7 @@ def look_up(user: str, groups: Iterable[str], *, may_switch: bool) -> Identity:
 
 
 def _entry(name: str) -> pwd.struct_passwd | None:
-    """Return the user's row; None for a number without one, which is a valid user too."""
+    """Return the user's passwd entry, or None for a numeric uid without one, which is also valid."""
     try:
         return pwd.getpwuid(int(name)) if name.isdigit() else pwd.getpwnam(name)
     except KeyError:

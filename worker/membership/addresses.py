@@ -1,4 +1,4 @@
-"""Where a node's manager is to listen and to be reached, as its user says."""
+"""Resolution of the listen, advertise and data path addresses that the user gives for a node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FIND_WITHIN_S: Final = 5.0
 
 @dataclass(frozen=True)
 class Addresses:
-    """What `init` and `join` are told about addresses; empty takes the node's own."""
+    """The address options of `init` and `join`. An empty value defaults to the node's own address."""
 
     advertise: str = ""
     listen: str = ""
@@ -28,7 +28,7 @@ class Addresses:
 
 
 def control_addresses(addresses: Addresses, place: Place) -> tuple[Address, Address]:
-    """Return where the manager is reached and where it listens; each takes from the other what it is not given."""
+    """Return the manager's advertise and listen addresses. The port of one is the default for the other."""
     if not addresses.listen:
         advertise = parse_address(addresses.advertise or place.addr, "the advertised address")
         return advertise, Address(place.addr, advertise.port)
@@ -37,7 +37,7 @@ def control_addresses(addresses: Addresses, place: Place) -> tuple[Address, Addr
 
 
 def check_data_path(addresses: Addresses, place: Place) -> None:
-    """Raise FAILED_PRECONDITION for another data address than swarmpyd was started with."""
+    """Raise FAILED_PRECONDITION if the data path address differs from the one swarmpyd was started with."""
     if addresses.data_path and addresses.data_path != place.data_addr:
         raise precondition(
             f"the data path address is the one that swarmpyd was started with ({place.data_addr}): "
@@ -46,7 +46,7 @@ def check_data_path(addresses: Addresses, place: Place) -> None:
 
 
 def readdressed(identity: Identity, addresses: Addresses, place: Place) -> Identity:
-    """Return the identity of an only manager, with other addresses if some are given."""
+    """Return the identity as that of the cluster's only manager, with new addresses if any are given."""
     if addresses.advertise or addresses.listen:
         advertise, listen = control_addresses(addresses, place)
         identity = msgspec.structs.replace(identity, advertise_addr=str(advertise), listen_addr=str(listen))
@@ -54,12 +54,12 @@ def readdressed(identity: Identity, addresses: Addresses, place: Place) -> Ident
 
 
 async def located(addresses: Addresses) -> Addresses:
-    """Return the addresses with those of interfaces in place of their names: `eth0` is what Docker's users write.
+    """Replace interface names such as `eth0` with their addresses, as Docker does.
 
-    A manager that is reached at an address of this machine listens there, unless it is told otherwise.
+    If the advertise address belongs to this machine, it is also the default listen address.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a name is neither an interface nor a host that this machine can find.
+        SwarmError: INVALID_ARGUMENT if a name is neither an interface nor a resolvable host.
     """
     advertise = await _located("advertise_addr", addresses.advertise)
     is_here = bool(advertise) and interfaces.has(parse_address(advertise, "advertise_addr").host)

@@ -1,8 +1,8 @@
-"""Asks for certificates in a short process of its own, `python -m swarmpy.worker.membership.certificate_process`.
+"""Certificate requests in a short-lived subprocess, `python -m swarmpy.worker.membership.certificate_process`.
 
-The cryptography library takes 13 MB for as long as a process lives, and a worker needs it for a few milliseconds in
-months. The task host starts the process, since a process with gRPC in it must not fork. The request is in its
-environment and the outcome is its output: they hold keys and a token, which must not come to the disk.
+The cryptography library takes 13 MB for the life of a process, but a worker needs it for a few milliseconds every few
+months. The task host starts the subprocess because a process that uses gRPC must not fork. The request is passed in an
+environment variable and the result on standard output, since both contain secrets that must not be written to disk.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ VARIABLE: Final = "SWARMPY_CERTIFICATE_REQUEST"
 
 
 class CertificateRequest(Model, frozen=True):
-    """Either a wish to be admitted (`address`, `token` and what follows) or an identity to be renewed.
+    """A request to join (`address` through `request_id`) or to renew an identity (`renew`).
 
-    `own_manager` is the local socket of the node's manager, empty where it has none.
+    `own_manager` is the local socket of the node's manager, or empty if it has none.
     """
 
     address: str = ""
@@ -53,7 +53,7 @@ class CertificateRequest(Model, frozen=True):
 
 
 class Outcome(Model, frozen=True):
-    """What came of it: one of the first two, or an error's code, sentence and retryability."""
+    """The subprocess's result: an admission, a renewed identity, or an error's code, message and retryability."""
 
     admission: Admission | None = None
     identity: Identity | None = None
@@ -63,7 +63,7 @@ class Outcome(Model, frozen=True):
 
 
 class CertificateProcess:
-    """Asks for this node's certificates, through its task host."""
+    """Requests this node's certificates in a subprocess started by the task host."""
 
     def __init__(self, place: Place) -> None:
         self._place = place
@@ -71,7 +71,7 @@ class CertificateProcess:
     async def admission(
         self, door: Address, token: str, *, hostname: str, availability: Availability, request_id: str
     ) -> Admission:
-        """Do `request_admission` elsewhere; raises what it raises."""
+        """Run `request_admission` in the subprocess and re-raise its errors."""
         request = CertificateRequest(
             address=door.host,
             port=door.port,
@@ -85,7 +85,7 @@ class CertificateProcess:
         return outcome.admission
 
     async def renewal(self, identity: Identity) -> Identity:
-        """Do `request_renewal` elsewhere; raises what it raises."""
+        """Run `request_renewal` in the subprocess and re-raise its errors."""
         own_manager = str(self._place.control_socket) if identity.role is NodeRole.MANAGER else ""
         outcome = await self._send(CertificateRequest(renew=identity, own_manager=own_manager))
         assert outcome.identity is not None, "an outcome without an error holds what was asked for"
@@ -103,7 +103,7 @@ class CertificateProcess:
         return outcome
 
     async def _run(self, env: Mapping[str, str]) -> str:
-        """Return the last line of the process's output."""
+        """Run the subprocess and return the last line of its output."""
         host = await TaskHostClient.connect(task_host_socket(self._place.state_dir), lambda _exit: None)
         try:
             request = ExecRequest(
@@ -122,7 +122,7 @@ class CertificateProcess:
 
 
 async def run(request: CertificateRequest) -> Outcome:
-    """Do a request; a refusal is an outcome too."""
+    """Execute a request. A `SwarmError` is returned in the result instead of being raised."""
     try:
         if request.renew is not None:
             own_manager = Path(request.own_manager) if request.own_manager else None
@@ -144,7 +144,7 @@ def main() -> None:
     request = msgspec.msgpack.decode(base64.b64decode(packed), type=CertificateRequest)
     mend_timeouts()
     outcome = asyncio.run(run(request))
-    # Standard error goes the same way, and threads of gRPC's write there until the end: the last line has to be ours.
+    # The result must be the last line. Silence stderr, which shares the pipe and which gRPC threads may still write to.
     sys.stderr.flush()
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
     sys.stdout.write(f"\n{base64.b64encode(msgspec.msgpack.encode(outcome)).decode()}\n")

@@ -1,4 +1,4 @@
-"""Founding a cluster: the identity of its first manager, and the rows that the manager is to store."""
+"""Cluster creation: the first manager's identity and the initial rows of its store."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from swarmpy.security.unlock_key import new_unlock_key
 
 @dataclass(frozen=True)
 class Founding:
-    """All that a new cluster begins with."""
+    """The first manager's identity and the initial state of a new cluster."""
 
     identity: Identity
     seed: ClusterSeed
@@ -37,8 +37,8 @@ def found_cluster(
     node_addr: str,
     feature_level: int = features.LEVEL,
 ) -> Founding:
-    """Make a new cluster's root, its tokens, and its first manager; nothing is stored yet."""
-    # Loaded here only: it takes 12 MB that a running node does not need.
+    """Generate a new cluster's root CA, join tokens and first manager identity, without storing anything."""
+    # Imported lazily: it takes 12 MB that a running node does not need.
     from swarmpy.security.x509 import issue, new_csr_pem, new_key_pem, new_root
 
     now_s = clock.now()
@@ -93,8 +93,8 @@ def restored_identity(
     listen_addr: str,
     node_addr: str,
 ) -> Identity:
-    """Make a new node's identity, as a manager of a cluster that is brought back, signed by the cluster's own root."""
-    # Loaded here only, as above.
+    """Generate a manager identity for a cluster that is being restored, signed by that cluster's root CA."""
+    # Imported lazily to save memory.
     from swarmpy.security.issuer import issuer_of
     from swarmpy.security.x509 import new_csr_pem, new_key_pem
 

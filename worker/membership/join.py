@@ -1,4 +1,4 @@
-"""The joiner's side of the bootstrap: from a token to an identity, checked at each step."""
+"""The client side of the join protocol, which exchanges a join token for a verified identity."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _OUT_OF_TIME: Final = frozenset({9, 10})  # OpenSSL's X509_V_ERR_CERT_NOT_YET_VA
 
 
 class Admission(Model, frozen=True):
-    """What the cluster gave us: who we are now, and the proof."""
+    """The result of a successful join: the node's ID, role, key and certificates."""
 
     cluster_id: str
     node_id: str
@@ -47,18 +47,19 @@ async def request_admission(
     request_id: str,
     deadline_s: float = CALL_DEADLINE_S,
 ) -> Admission:
-    """Join the cluster whose manager admits nodes at `address`.
+    """Join the cluster through the manager's bootstrap endpoint at `address`.
 
-    The token's digest is checked against the root before the secret is said, and the second connection is
+    The root CA is checked against the token's digest before the token's secret is sent. The second connection is
     verified with that root.
 
     Args:
-        deadline_s: for each of the two calls, seconds.
+        deadline_s: the timeout for each of the two calls.
+
     Raises:
-        SwarmError: INVALID_ARGUMENT for a malformed token, PERMISSION_DENIED for a wrong one, UNAVAILABLE where
-            nobody answers, FAILED_PRECONDITION where what answers is no manager of that cluster.
+        SwarmError: INVALID_ARGUMENT for a malformed token; PERMISSION_DENIED for a wrong one; UNAVAILABLE if there is
+            no response; FAILED_PRECONDITION if the server is not a manager of that cluster.
     """
-    # Loaded here only: it takes 12 MB that a running node does not need.
+    # Imported lazily: it takes 12 MB that a running node does not need.
     from swarmpy.security.x509 import check_issued, new_csr_pem, new_key_pem, validity
 
     token = parse_token(token_text)
@@ -92,8 +93,8 @@ async def request_admission(
 
 
 async def _root_of(address: Address, token: JoinToken, deadline_s: float) -> tuple[str, bytes]:
-    """Return the id of the cluster that the token is for, and its root certificate."""
-    # Loaded here only, as above.
+    """Fetch the cluster's ID and root certificate, and check the root against the token's digest."""
+    # Imported lazily to save memory.
     from swarmpy.security.x509 import cluster_of_root
 
     request = pb.BootstrapRequest(get_root=pb.GetRootRequest())
@@ -104,13 +105,13 @@ async def _root_of(address: Address, token: JoinToken, deadline_s: float) -> tup
             f"the token is not for the cluster at {address}, or is from before its root certificate was replaced: "
             "print the present one there with `swarmpy swarm join-token worker`",
         )
-    # Who lies about the id is found out by the certificate. A root that a user gave the cluster does not name it.
+    # A user-supplied root does not contain the cluster ID, so prefer the server's. A false ID fails TLS verification.
     is_told = found.cluster_id.isascii() and found.cluster_id.isalnum()
     return (found.cluster_id if is_told else cluster_of_root(found.root_pem)), found.root_pem
 
 
 def tls_refusal(address: Address, error: ssl.SSLError, now: float) -> SwarmError:
-    """Say why there is no TLS connection to what answers at a manager's address."""
+    """Return the error for a failed TLS handshake with a manager's address."""
     if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OUT_OF_TIME:
         clock = datetime.fromtimestamp(now, UTC).strftime("%Y-%m-%d %H:%M")
         return precondition(
@@ -133,7 +134,7 @@ async def _call(
         async with asyncio.timeout(deadline_s):
             response = await _exchange(address, context, server_name, request)
     except TimeoutError as error:
-        # Not retried for the caller: who mistyped an address is not to wait for a minute.
+        # Not retryable, so that a user who mistyped the address does not wait for a minute.
         raise SwarmError(
             Code.UNAVAILABLE,
             f"{address} did not answer within {deadline_s:g} s: is it a swarm manager?",
@@ -172,14 +173,14 @@ async def _exchange(
 
 
 def _reason(error: OSError) -> str:
-    """Return the system's words for it: asyncio puts its own into `strerror`."""
+    """Return the system's error text for the errno, because asyncio overwrites `strerror`."""
     if error.errno is None or error.errno <= 0:
-        return error.strerror or str(error) or "it hung up"  # a name that cannot be resolved
+        return error.strerror or str(error) or "it hung up"  # for example, a DNS failure
     return os.strerror(error.errno).lower()
 
 
 def _unverified() -> ssl.SSLContext:
-    """Return a context for the one call whose answer is checked by the token instead."""
+    """Return a non-verifying TLS context for fetching the root CA, which is checked against the token instead."""
     context = client_context(verify=False)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     return context

@@ -1,4 +1,4 @@
-"""Has this node's manager process run while its certificate says that it is a manager, and at no other time."""
+"""Runs this node's manager process exactly while its certificate has the manager role."""
 
 from __future__ import annotations
 
@@ -18,21 +18,23 @@ RETRY_S: Final = 1.0
 
 
 class ManagerControl(Protocol):
-    """This node's manager process."""
+    """Controls this node's manager process."""
 
     async def run(self) -> None:
-        """Have it run, without waiting for it; one that runs is left alone."""
+        """Start the manager if it is not running, without waiting for it."""
 
     async def forget(self) -> None:
-        """Stop it and remove all that it has stored, if there is anything."""
+        """Stop the manager and delete any state that it has stored."""
 
 
 class ManagerDuty:
-    """Begins with a look: the last word to swarmpyd may have been lost with the worker that was to say it.
+    """Starts or stops the manager process to match the node's role.
+
+    It also reconciles at start-up, because the previous worker may have died before it notified swarmpyd.
 
     Args:
-        role: returns what the certificate says.
-        lock: held while it acts; shared with whatever else starts and stops the manager.
+        role: returns the role in the node's certificate.
+        lock: held while reconciling; shared with all other code that starts or stops the manager.
     """
 
     def __init__(self, manager: ManagerControl, role: Callable[[], NodeRole], clock: Clock, lock: asyncio.Lock) -> None:
@@ -41,16 +43,16 @@ class ManagerDuty:
         self._anew = False
 
     def look(self) -> None:
-        """Look again: the certificate is another one."""
+        """Trigger a reconcile pass after the certificate has changed."""
         self._changed.set()
 
     def begin_anew(self) -> None:
-        """Have the manager forget what it has stored, and join the others as another member."""
+        """Make the manager discard its stored state and rejoin as a new Raft member."""
         self._anew = True
         self._changed.set()
 
     async def run(self) -> None:
-        """See to it until cancelled; what fails is tried again."""
+        """Reconcile on every change until cancelled, retrying failures."""
         while True:
             self._changed.clear()
             try:

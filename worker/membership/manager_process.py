@@ -1,4 +1,4 @@
-"""This node's manager process, as the worker has it started, watched and stopped by swarmpyd."""
+"""Control of this node's manager process: the worker starts, monitors and stops it through swarmpyd."""
 
 from __future__ import annotations
 
@@ -28,21 +28,21 @@ from swarmpy.worker.membership.renewal import in_turn
 log = structlog.get_logger()
 
 START_DEADLINE_S: Final = 45.0
-"""How long a start may take without getting on."""
-LONGEST_START_S: Final = 300.0  # less than users wait for the answer
+"""How long a start may take without making progress."""
+LONGEST_START_S: Final = 300.0  # shorter than the client's timeout
 UNREACHED_S: Final = 20.0
-"""How long one that has joined is given until another manager connects to it, which takes a moment."""
+"""How long a newly joined manager waits to be contacted by another manager."""
 STOP_DEADLINE_S: Final = 15.0
 LEAVE_DEADLINE_S: Final = 20.0
 LEAVE_WITHIN_S: Final = 30.0
-"""How long all managers together may take to let one go; who waits for the answer has a minute for the tasks, too."""
+"""Total timeout for leaving the Raft group. The client's timeout must also cover a minute for stopping tasks."""
 LOOK_S: Final = 0.02
-CONSENSUS_DEADLINE_S: Final = 5.0  # it may wait for the leader before it answers
+CONSENSUS_DEADLINE_S: Final = 5.0  # the manager may wait for a leader before responding
 
 
 @dataclass(frozen=True, slots=True)
 class _Stage:
-    """How far a start is: for how long the process has had a core until it `answers`, or what is in the way."""
+    """Start-up progress of the manager: its CPU time so far, whether it responds, or what is blocking it."""
 
     worked_ns: int
     answers: bool = False
@@ -52,7 +52,7 @@ class _Stage:
 def _worked_ns(pid: int) -> int:
     try:
         return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0])
-    except OSError:  # it has just ended
+    except OSError:  # the process has just exited
         return 0
 
 
@@ -62,24 +62,24 @@ class ManagerProcess:
     def __init__(self, place: Place, clock: Clock, worked: Callable[[int], int] = _worked_ns) -> None:
         """
         Args:
-            worked: returns for how long a process has had a core.
+            worked: returns the CPU time of a process, in nanoseconds.
         """
         self._place, self._clock, self._worked = place, clock, worked
         self._unheard_since_s: float | None = None
 
     @property
     def directory(self) -> Path:
-        """Where the manager keeps everything that it has."""
+        """The manager's state directory."""
         return self._place.state_dir / "manager"
 
     async def start(self, reached_at: str = "") -> None:
-        """Have it run; returns once it serves. A busy machine may take minutes for that, as long as it gets on.
+        """Start the manager and wait until it serves. A busy machine gets minutes, as long as there is progress.
 
         Args:
-            reached_at: `host:port` at which the other managers are to reach it; empty if there are none.
+            reached_at: the `host:port` advertised to the other managers; empty if there are none.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it refused to run (its own sentence); UNAVAILABLE, it does not serve yet.
+            SwarmError: FAILED_PRECONDITION with the manager's message if it refused to run; UNAVAILABLE on timeout.
         """
         await self._call("set_role", manager=True)
         began_s, stage = self._clock.monotonic(), _Stage(0)
@@ -94,7 +94,7 @@ class ManagerProcess:
                 raise SwarmError(Code.UNAVAILABLE, f"{sentence}; {hint}", retryable=False)
 
     async def _has_begun(self, reached_at: str) -> bool:
-        """Return whether it serves. UNAVAILABLE: it could, and the others do not reach it."""
+        """Return whether the manager is serving. Raise UNAVAILABLE if it is up but the others cannot reach it."""
         if await self.serves():
             return True
         answer, now_s = await self._answer(), self._clock.monotonic()
@@ -107,7 +107,7 @@ class ManagerProcess:
         return False
 
     async def _stage(self) -> _Stage:
-        """Return how far a start is."""
+        """Return the manager's start-up progress."""
         process = (await self._call("status"))["processes"]["manager"]
         if process["pid"] is None or process["restarts"]:
             return _Stage(0, hindrance="it has ended, and is started again")
@@ -116,7 +116,7 @@ class ManagerProcess:
         return _Stage(self._worked(process["pid"]))
 
     async def answers(self) -> None:
-        """Return once it answers commands, with a quorum or without; after a while in vain, too."""
+        """Wait until the manager responds, with or without a quorum. Return silently on timeout."""
 
         async def is_so() -> bool:
             return await self.member_id() is not None
@@ -124,15 +124,15 @@ class ManagerProcess:
         await self._within(START_DEADLINE_S, is_so)
 
     async def run(self) -> None:
-        """Have it run, without waiting for it."""
+        """Start the manager without waiting for it."""
         await self._call("set_role", manager=True)
 
     async def restart(self) -> None:
-        """Have it started again: it takes up what has changed on disk, such as its certificate."""
+        """Restart the manager, so that it reloads changed files such as its certificate."""
         await self._call("restart", process="manager")
 
     async def stop(self) -> None:
-        """Have it stopped; returns once it is gone. UNAVAILABLE: it is not gone in time."""
+        """Stop the manager and wait for it to exit. Raise UNAVAILABLE on timeout."""
         await self._call("set_role", manager=False)
         if not await self._within(STOP_DEADLINE_S, self._is_gone):
             raise SwarmError(
@@ -140,15 +140,15 @@ class ManagerProcess:
             )
 
     async def forget(self) -> None:
-        """Stop it and remove all that it has stored: this node is no manager any more."""
+        """Stop the manager and delete all its stored state."""
         await self.stop()
         await asyncio.to_thread(shutil.rmtree, self.directory, ignore_errors=True)
 
     async def be_let_go(self, identity: Identity, request_id: Callable[[], str]) -> None:
-        """Ask the other managers to go on without this one.
+        """Ask the other managers to remove this one from the Raft group.
 
         Raises:
-            SwarmError: they cannot, or nobody answers.
+            SwarmError: they refused, or none responded.
         """
         request = membership_pb2.LeaveManagersRequest(request_id=request_id())
         failure = precondition("this node knows no manager")
@@ -169,7 +169,7 @@ class ManagerProcess:
         raise failure
 
     async def has_died(self) -> bool:
-        """Return whether it has ended since it was first started, by itself or for good."""
+        """Return whether the manager has exited since it was first started, even if it was restarted."""
         process = (await self._call("status"))["processes"]["manager"]
         return process["pid"] is None or bool(process["restarts"])
 
@@ -177,9 +177,9 @@ class ManagerProcess:
         return (await self._call("status"))["processes"]["manager"]["pid"] is None
 
     async def _within(self, limit_s: float, is_so: Callable[[], Awaitable[bool]]) -> bool:
-        """Look until something is so, for `limit_s` at most; return whether it is.
+        """Poll a condition for up to `limit_s` and return whether it became true.
 
-        The longer it takes the rarer are the looks, which cost a busy machine what it lacks.
+        The poll interval grows with the wait, to avoid adding load to a busy machine.
         """
         began_s = self._clock.monotonic()
         while not await is_so():
@@ -197,7 +197,7 @@ class ManagerProcess:
             client.close()
 
     async def member_id(self) -> int | None:
-        """Return which member of the managers' group it is; None while it does not answer."""
+        """Return the manager's Raft member ID, or None if it does not respond."""
         async with unix_channel(self._place.control_socket) as channel:
             try:
                 stub = control_pb2_grpc.ControlStub(channel)
@@ -207,14 +207,14 @@ class ManagerProcess:
         return int(answer.member_id)
 
     async def serves(self) -> bool:
-        """Return whether it serves. FAILED_PRECONDITION: it refused to run (its own sentence)."""
+        """Return whether the manager is serving. Raise FAILED_PRECONDITION with its message if it refused to run."""
         if reason := refusal.reason(self._place.state_dir / "run", "manager"):
             raise precondition(reason)
         answer = await self._answer()
         return answer is not None and answer.serving
 
     async def _answer(self) -> pb.HealthResponse | None:
-        """Return what it says of itself; None while it says nothing."""
+        """Return the manager's health response, or None if it does not respond."""
         if not self._place.control_socket.exists():
             return None
         async with unix_channel(self._place.control_socket) as channel:

@@ -1,4 +1,4 @@
-"""What a worker is while its node is in a cluster: tasks, session, data plane, renewal."""
+"""The worker components that run while the node is in a cluster: session, data plane link and certificate renewal."""
 
 from __future__ import annotations
 
@@ -51,16 +51,16 @@ DATA_PLANE_SOCKET = "dataplane.sock"
 EMPTYING_DEADLINE_S = 60.0
 EMPTYING_LOOK_S = 0.05
 WITHDRAWAL_S = 3.0
-"""How long a node that goes down leaves it to the managers to withdraw its tasks."""
+"""How long a node that is shutting down waits for the managers to withdraw its tasks."""
 GOING_DOWN: Final[Mapping[str, Any]] = MappingProxyType(
     {"desired_state": TaskState.SHUTDOWN, "desired_reason": "the node goes down"}
 )
 GOODBYE_S = 2.0
-"""How long a node that leaves tries to tell its manager so before it stops its tasks all the same."""
+"""How long a leaving node tries to notify its manager before it continues anyway."""
 
 
 class Member:
-    """The parts of a worker, put together for one identity. Used once: leaving and joining makes a new one."""
+    """The cluster-facing components of a worker for one identity. Leaving and rejoining creates a new instance."""
 
     def __init__(
         self,
@@ -76,11 +76,11 @@ class Member:
     ) -> None:
         """
         Args:
-            engine: runs the tasks; it was there before and stays when the node leaves the cluster.
-            on_identity: keeps a changed identity: a renewed certificate, another list of managers.
-            on_renewed: called after that for a renewed certificate, with the identity before and the one after.
-            role_watch: told what the cluster says of this node.
-            keys: locks what this node's manager has on disk.
+            engine: runs the tasks; it outlives cluster membership.
+            on_identity: persists the identity after a certificate renewal or a change in the manager list.
+            on_renewed: called after `on_identity` for a renewal, with the old and the new identity.
+            role_watch: receives role updates from the leader.
+            keys: encrypts the manager's keys on disk (autolock).
         """
         self._place = place
         self._clock = clock
@@ -143,13 +143,13 @@ class Member:
         )
 
     async def run(self) -> None:
-        """Be a member until cancelled; the tasks go on when the worker goes."""
+        """Run the components until cancelled. Tasks keep running after the worker exits."""
         address = Address(metrics_host(self._place.addr), METRICS_PORT_WORKER)
-        self.runner.drain(0, ())  # revisions of another cluster mean nothing in this one
+        self.runner.drain(0, ())  # discard revisions from a previous cluster
         with self._engine.naming(self._name_server):
             async with serve_metrics(self._figures, address, self._count), asyncio.TaskGroup() as group:
                 group.create_task(self.endpoints.run())
-                if not self.identity.is_locked:  # else another member takes this one's place once it is unlocked
+                if not self.identity.is_locked:  # unlocking replaces this instance with a new one
                     group.create_task(self.session.run(self))
                     group.create_task(self._renewal.run())
                     group.create_task(self._role_watch.run())
@@ -172,8 +172,8 @@ class Member:
         self._counters = await self.endpoints.counters()
 
     def _managers(self) -> ManagerCalls:
-        """Return whom the node's containers ask about networks."""
-        # Loaded on nodes that run containers only.
+        """Return the client that standalone containers use for network requests to the managers."""
+        # Imported only on nodes that run containers.
         from swarmpy.worker.containers.attachments import ManagerCalls
 
         return ManagerCalls(self._engine.connection, os.urandom)
@@ -183,24 +183,24 @@ class Member:
             self._engine.api.joining.say_again()
 
     def dial(self, address: str, ping_s: float) -> grpc.aio.Channel:
-        """Return a channel to the manager at `address`, with the present certificate."""
+        """Return a channel to the manager at `address`, using the current certificate."""
         return manager_channel(self.identity, address, ping_s)
 
     def _dial_blocking(self, address: str) -> grpc.Channel:
         return blocking_manager_channel(self.identity, address)
 
     async def describe(self) -> NodeDescription:
-        """Return what the node says of itself: one that leaves can run nothing any more."""
+        """Return the node description. A leaving node advertises no capability to run tasks."""
         description = await self._engine.describe()
         self._told_subnets = frozenset(description.subnets)
         if not self._leaving:
             return description
-        # What others have connections to is drained while it stops, so its data plane still counts.
+        # Keep the data plane capability, because connections are still drained while tasks stop.
         kept = tuple(each for each in description.capabilities if each == Capability.DATA_PLANE)
         return msgspec.structs.replace(description, capabilities=kept)
 
     async def _follow_routes(self) -> None:
-        """Have the managers hear of networks that the machine has come to reach, before they give one to tasks."""
+        """Report newly routed subnets to the managers, so that they do not allocate them to task networks."""
         async for _ in routes.changes(self._clock):
             new = frozenset(self._engine.reached_subnets()) - self._told_subnets
             if new and self.session.connected_to:
@@ -212,17 +212,17 @@ class Member:
         await report_local_volumes(volumes, self._engine.events, self._clock, self.session.report_volumes)
 
     async def _follow_drivers(self, drivers: VolumeDrivers) -> None:
-        """Have the managers hear of volume drivers that have come or gone: tasks may wait for one."""
+        """Report volume driver changes to the managers, since tasks may be waiting for a driver."""
         async for names in drivers.changes():
             self.session.describe_anew(f"the node's volume drivers are {', '.join(('local', *names))} now")
 
     @property
     def problem(self) -> str:
-        """Why there is no session with a manager, as a sentence; empty if there is one, or none was tried for yet."""
+        """A message that explains why there is no session; empty if there is one or none was attempted yet."""
         if self.session.connected_to or self.session.last_error is None:
             return ""
         if self.session.removal.is_said:
-            return node_removed().message  # whoever was asked last may not lead, and not know
+            return node_removed().message  # the last error may come from a follower that does not know
         if self.identity.role is NodeRole.WORKER and not self.identity.is_valid_at(self._clock.now()):
             return (
                 "this node's certificate is not valid at the time that it is here: set the clock, or if that is right "
@@ -231,10 +231,10 @@ class Member:
         return self.session.last_error.message
 
     async def empty(self) -> None:
-        """Stop all tasks and forget them, as the node is to leave its cluster. If that fails it takes tasks again.
+        """Stop and remove all service tasks before leaving the cluster. On failure, the node accepts tasks again.
 
         Raises:
-            TimeoutError: a task is still there after a minute.
+            TimeoutError: a task still remains after a minute.
         """
         try:
             await self.stop_tasks(EMPTYING_DEADLINE_S)
@@ -248,10 +248,11 @@ class Member:
             raise
 
     async def stop_tasks(self, within_s: float) -> tuple[str, ...]:
-        """Have all tasks of services stop, as the node goes down; return the names of those that had not in time.
+        """Stop all service tasks for a node shutdown, and return the names of those that did not stop in time.
 
-        Managers that answer withdraw them first, so that no connection is cut, and start others elsewhere once these
-        have stopped. Where none does, the node stops them by itself. Either way each has its own signal and grace.
+        If a manager is reachable, it withdraws the tasks first so that no connection is dropped, and reschedules them
+        once they have stopped. Otherwise the node stops them itself. Each task gets its own stop signal and grace
+        period.
         """
         until_s = self._clock.monotonic() + within_s
         await self._take_no_more()
@@ -267,15 +268,15 @@ class Member:
         return [task for task_id, task in self.runner.assignments.items() if self.runner.is_live(task_id)]
 
     async def say_goodbye(self) -> None:
-        """Have the managers know that this node leaves, if they can be reached; it is of no use afterwards."""
+        """Notify the managers, if reachable, that this node is leaving. The instance is unusable afterwards."""
         if self._engine.api is not None:
             await self._engine.api.joining.leave()
         self.session.leave()
         await self._wait_for_goodbye(lambda: not self.session.connected_to)
-        self.runner.reports.end()  # else the files of tasks would stay until the node is in another cluster
+        self.runner.reports.end()  # otherwise task files remain until the node joins another cluster
 
     async def _take_no_more(self) -> None:
-        """Have the manager know that this node takes no tasks, or it would replace each stopped one right here."""
+        """Notify the manager that this node accepts no tasks, so that it does not schedule replacements here."""
         self._leaving = True
         before = self.session.sessions
         self.session.describe_anew("the node takes no more tasks")
@@ -291,7 +292,7 @@ class Member:
         return f"{hello.dns_address}:{hello.dns_port}" if hello is not None and hello.dns_port else ""
 
     def _name_server_of(self, task_id: str) -> NameServer | None:
-        """Return whom a task asks for names: its own name server, or else the node's; None if there is none."""
+        """Return the task's own DNS server, falling back to the node's, or None if there is neither."""
         namespace = self._engine.names.namespace_of(task_id)
         if namespace is not None:
             return NameServer(TASK_NAME_SERVER, DNS_PORT, namespace)
@@ -302,7 +303,7 @@ class Member:
         self._keep_identity(msgspec.structs.replace(self.identity, managers=tuple(managers)))
 
     def _take_role(self, told: ToldRole) -> None:
-        """Have a certificate that says what the cluster says of this node, and a manager that is the member it is."""
+        """Handle a role update: renew the certificate if its role differs, and check the manager's Raft membership."""
         self._role = told.role
         self._role_watch.tell(told)
         self._renewal.look()
@@ -312,14 +313,14 @@ class Member:
         return self.identity.role is not self._role or not is_of_the_root
 
     def _take_security(self, wanted: WantedSecurity) -> None:
-        """Have the certificate and the lock that the cluster wants this node to have."""
+        """Handle a security update: apply the unlock key, and renew the certificate if required."""
         self._wanted = wanted
         self._follow_security()
         if not wanted.is_met_by(self.identity):
             self._renewal.look(wanted.within_s)
 
     def _follow_security(self) -> None:
-        """Lock the keys on disk as the cluster wants it, and say what the node has."""
+        """Apply the cluster's autolock setting to the keys on disk, and report the node's security state."""
         if self._wanted is None:
             return
         is_manager = self.identity.role is NodeRole.MANAGER
@@ -350,6 +351,6 @@ class Member:
 
 
 async def connect_data_plane(place: Place, node_id: str, cluster_id: str) -> DataPlaneClient:
-    """Return a connection to this node's data plane. Another cluster's id makes it forget what it serves."""
+    """Connect to this node's data plane. It discards its state if `cluster_id` differs from the previous one."""
     path = place.state_dir / "run" / DATA_PLANE_SOCKET
     return await DataPlaneClient.connect(path, node_id=node_id, cluster_id=cluster_id)

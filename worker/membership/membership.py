@@ -1,4 +1,4 @@
-"""Coming into a cluster and leaving it: init, join, leave, one at a time."""
+"""Membership changes, run one at a time: init, join, leave, unlock and recovery."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ MakeMember = Callable[
 
 
 class Membership:
-    """This node's place in a cluster, if it has one. `member` runs while it has."""
+    """This node's cluster membership. `member` is set and running while the node is in a cluster."""
 
     def __init__(
         self,
@@ -53,8 +53,8 @@ class Membership:
     ) -> None:
         """
         Args:
-            make_member: puts the parts of a member together, given what the parameters of `Member` say.
-            certificates: None sends them through this node's task host.
+            make_member: creates a `Member`; see its constructor for the parameters.
+            certificates: makes certificate requests; by default through this node's task host.
         """
         self._place = place
         self._clock = clock
@@ -75,12 +75,12 @@ class Membership:
         return self._identity
 
     async def recall_key(self) -> None:
-        """Go on as before if this node is locked, but was unlocked since swarmpyd was started."""
+        """Unlock a locked identity if the node was already unlocked since swarmpyd started."""
         if self._identity is not None and self._identity.is_locked:
             self._identity = await self._keys.recall(self._identity)
 
     async def run(self) -> None:
-        """Be a member of whatever cluster this node is in, until cancelled."""
+        """Run a `Member` whenever this node is in a cluster, until cancelled."""
         while True:
             self._changed.clear()
             if self._identity is None:
@@ -89,7 +89,7 @@ class Membership:
             await self._belong(self._identity)
 
     async def _belong(self, identity: Identity) -> None:
-        """Be a member of a cluster until this node is in another one, or in none."""
+        """Run a `Member` for this identity until the membership changes."""
         duty = ManagerDuty(self._manager, self._role, self._clock, self._lock)
         role_watch = RoleWatch(self._clock, self._manager.member_id, duty.begin_anew)
 
@@ -109,11 +109,11 @@ class Membership:
             self.member = None
 
     async def init(self, spec: ClusterSpec, availability: Availability, addresses: Addresses) -> tuple[Identity, str]:
-        """Found a cluster with this node as its manager; return the identity and the worker token.
+        """Create a cluster with this node as its manager. Return the identity and the worker join token.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION where the node is in a cluster or the manager is refused; UNAVAILABLE where
-                that does not serve in time. Unless it is still coming up, the node is as it was before.
+            SwarmError: FAILED_PRECONDITION if the node is in a cluster or the manager refuses to run; UNAVAILABLE if
+                the manager does not serve in time. The change is rolled back unless the manager is still starting.
         """
         problems = validate_cluster_spec(spec)
         if problems:
@@ -153,20 +153,20 @@ class Membership:
         availability: Availability,
         request_id: str,
     ) -> Identity:
-        """Join the cluster of the manager at `remote`, in the role that the token gives; return the identity.
+        """Join the cluster of the manager at `remote` in the token's role, and return the new identity.
 
         Raises:
-            SwarmError: as `join.request_admission`; FAILED_PRECONDITION where the node is in a cluster already,
-                or its manager is refused; UNAVAILABLE where that has joined and does not serve in time.
+            SwarmError: as for `join.request_admission`; FAILED_PRECONDITION if the node is already in a cluster or its
+                manager refuses to run; UNAVAILABLE if its manager joined but does not serve in time.
         """
         async with self._lock:
             self._must_be_free()
             manager = parse_address(remote, "the manager's address")
             door = parse_address(join_addr, "the join address", CONTROL_PORT + 1) if join_addr else None
-            # Whatever can be wrong on our side is found before the cluster takes us in.
+            # Validate local settings before the cluster admits the node.
             check_data_path(addresses, self._place)
             advertise, listen = control_addresses(addresses, self._place)
-            # Left by an `init` that the worker was killed over: a manager that finds it founds that cluster.
+            # An interrupted `init` may have left a seed file, from which the manager would create a new cluster.
             (self._manager.directory / SEED_FILE).unlink(missing_ok=True)
             admission = await self._certificates.admission(
                 door or bootstrap_address(manager),
@@ -191,23 +191,23 @@ class Membership:
                 issuer=admission.issuer,
             )
             self._keys.save(identity)
-            # Its manager may have a vote at any moment from now on: without this identity the others would lose that.
+            # Finish even if cancelled: the manager may become a voter at any moment, and its vote must not be lost.
             await finish(self._enter(identity))
             return identity
 
     async def _enter(self, identity: Identity, *, is_first: bool = False) -> None:
-        """Be in the cluster that has admitted this node. A manager that is refused leaves it as it was before.
+        """Activate a new identity and start the manager if it has that role. Roll back if the manager refuses to run.
 
         Args:
-            is_first: there are no others: a manager that dies leaves nothing behind.
+            is_first: this is the cluster's only node, so also roll back if the manager dies.
         """
         try:
             if identity.role is NodeRole.MANAGER:
-                await self._keys.tell()  # it cannot begin without
+                await self._keys.tell()  # the manager needs the node key to start
                 await self._manager.start("" if is_first else identity.advertise_addr)
         except SwarmError as error:
             if error.code is Code.UNAVAILABLE and not (is_first and await self._manager.has_died()):
-                # It is a member of the cluster, and comes up by itself once the machine or the others let it.
+                # The node stays a member. Its manager comes up once the machine or the other managers allow it.
                 self._become(identity)
                 raise
             await self._forget_cluster()
@@ -215,10 +215,10 @@ class Membership:
         self._become(identity)
 
     async def unlock(self, unlock_key: str) -> None:
-        """Open the keys of this node's manager, and have it go on.
+        """Decrypt the keys of this node's manager and wait for it to respond.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the node is in no cluster or not locked; and as `NodeLock.unlock`.
+            SwarmError: FAILED_PRECONDITION if the node is not in a cluster or not locked; see also `NodeLock.unlock`.
         """
         async with self._lock:
             if self._identity is None:
@@ -229,11 +229,11 @@ class Membership:
         await self._manager.answers()
 
     async def leave(self, *, force: bool) -> None:
-        """Leave the cluster: stop all tasks, forget identity and endpoints.
+        """Leave the cluster: stop all service tasks, then erase the identity and the endpoints.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION where the node is in no cluster, is a manager and not forced, or one that
-                the others cannot do without; or a task does not stop. Then the node stays in the cluster.
+            SwarmError: FAILED_PRECONDITION if the node is not in a cluster, is a manager and `force` is not set, is
+                needed for quorum, or has a task that does not stop. Its membership is then unchanged.
         """
         async with self._lock:
             identity = self._identity
@@ -251,7 +251,7 @@ class Membership:
             await finish(self._depart(identity))
 
     async def _depart(self, identity: Identity) -> None:
-        """Forget the cluster, once no task is left."""
+        """Erase the node's cluster state, after all tasks are gone."""
         try:
             if self.member is not None:
                 await self.member.say_goodbye()
@@ -260,11 +260,11 @@ class Membership:
             await self._keys.forget()
             self._identity = None
         finally:
-            self._changed.set()  # a manager that did not end keeps the node in: it is a member anew
+            self._changed.set()  # if the manager did not stop, this restarts the `Member`
         await self._forget_endpoints()
 
     async def _resign(self, identity: Identity, *, force: bool) -> None:
-        """Have the other managers go on without this one, if there are others and the user insists."""
+        """Remove this manager from the Raft group if there are others. Raise unless `force` is set."""
         others = [address for address in identity.managers if address != identity.advertise_addr]
         if not others:
             if not force:
@@ -282,15 +282,15 @@ class Membership:
             await self._manager.be_let_go(identity, lambda: new_id(self._random_bytes))
         except SwarmError as error:
             if error.code is Code.FAILED_PRECONDITION:
-                raise  # without this one they would have no quorum
+                raise  # the others would lose quorum
             log.warning("left_without_being_let_go", reason=error.message)
 
     async def force_new_cluster(self, addresses: Addresses) -> tuple[Identity, tuple[str, ...]]:
-        """Go on with this node as the only manager; return its identity, and what is kept and what is not.
+        """Make this node the only manager. Return its identity and messages on what was and was not kept.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION where the node is no manager or one leads, or the state cannot be read:
-                then everything is as it was before.
+            SwarmError: FAILED_PRECONDITION if the node is not a manager, the cluster has a leader, or the state cannot
+                be read. Nothing is changed then.
         """
         async with self._lock:
             before = self._identity
@@ -314,11 +314,11 @@ class Membership:
             return identity, ((warning,) if warning else ()) + kept
 
     async def restore(self, chunks: AsyncIterator[bytes], addresses: Addresses) -> tuple[Identity, tuple[str, ...]]:
-        """Bring a cluster back from a snapshot file, with this node as its only manager; returns as the above.
+        """Restore a cluster from a snapshot with this node as its only manager. Returns as `force_new_cluster` does.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION where the node is in a cluster or the file is none that can be used;
-                CORRUPT, RESOURCE_EXHAUSTED. Then the node is as it was before.
+            SwarmError: FAILED_PRECONDITION if the node is in a cluster or the file is unusable; CORRUPT;
+                RESOURCE_EXHAUSTED. Nothing is changed then.
         """
         async with self._lock:
             self._must_be_free()
@@ -350,7 +350,7 @@ class Membership:
             self.member.identity = identity
 
     async def _forget_cluster(self) -> None:
-        """Undo what was written of a cluster that this node did not come to be in."""
+        """Roll back the files written by a failed init, join or restore."""
         await self._manager.forget()
         await self._keys.forget()
 
@@ -366,7 +366,7 @@ class Membership:
 
     def _keep(self, identity: Identity) -> None:
         if self._identity is None or self._identity.node_id != identity.node_id:
-            return  # a late word from the membership that this node has left
+            return  # a late update from a previous membership
         self._identity = identity
         self._keys.save(identity)
 

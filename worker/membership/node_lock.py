@@ -1,4 +1,4 @@
-"""Keeps this node's identity on disk, and locks it there while the cluster has its managers locked."""
+"""Storage of this node's identity, encrypted at rest while the cluster has autolock enabled."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from swarmpy.security.unlock_key import unlock_key_id
 log = structlog.get_logger()
 
 TELL_AGAIN_S: Final = 30.0
-"""A swarmpyd that was killed has forgotten the node's key."""
+"""Interval for resending the node key, which swarmpyd loses if it is killed."""
 
 
 class NodeLock:
-    """Owns the identity's file and that of the node key. Their order: the node key, the identity, the manager's keys.
+    """Owns the identity file and the node key file.
 
-    So whatever is sealed has its key beside it, wherever a crash cuts this off; a node key that nothing was sealed with
-    yet is replaced.
+    The write order is node key, identity, manager keys. Encrypted data therefore always has its key on disk after a
+    crash. A node key that has not encrypted anything yet is replaced.
     """
 
     def __init__(self, state_dir: Path, clock: Clock) -> None:
@@ -39,11 +39,11 @@ class NodeLock:
 
     @property
     def unlock_key(self) -> str:
-        """The id of the unlock key that locks this node; empty if none does."""
+        """The ID of the unlock key that locks this node, or an empty string."""
         return self._stored.unlock_key if self._stored is not None else ""
 
     def load(self, addr: str) -> Identity | None:
-        """Return this node's identity, moved to the address `addr`; a locked one if only the unlock key opens it."""
+        """Load this node's identity, updated to address `addr`. It is returned locked if it needs the unlock key."""
         found = identities.load(self._state_dir)
         if found is None:
             return None
@@ -59,23 +59,23 @@ class NodeLock:
             try:
                 self.save(identity)
             except SwarmError as error:
-                log.warning("address_not_kept", reason=error.message)  # the next start finds out the same
+                log.warning("address_not_kept", reason=error.message)  # the next start updates it again
         return identity
 
     def save(self, identity: Identity) -> None:
-        """Store the identity, its key sealed if the node is locked. SwarmError: the disk refuses."""
+        """Store the identity, with its key encrypted if autolock is on. Raise `SwarmError` on a disk error."""
         identities.save(self._state_dir, identity, self._key)
         self._node_id = identity.node_id
         self._to_tell.set()
 
     def seal(self, purpose: str, data: bytes) -> bytes:
-        """Return what goes to the disk for this node's manager to read: sealed if the node is locked."""
+        """Encrypt data that is written to disk for this node's manager. Without a node key, return it unchanged."""
         return seal(self._key, purpose, data, os.urandom) if self._key else data
 
     def lock_by(self, unlock_key: str) -> bool:
-        """Have an unlock key lock what is saved from now on, in place of the one before; empty: none does.
+        """Protect the node key with a new unlock key; an empty one disables locking.
 
-        Return whether what was saved before has to be saved again.
+        Return whether previously saved data must be saved again.
         """
         if unlock_key_id(unlock_key) == self.unlock_key:
             return False
@@ -87,15 +87,16 @@ class NodeLock:
         return is_first
 
     async def recall(self, identity: Identity) -> Identity:
-        """Return a locked identity opened, if swarmpyd has kept the node's key since it was unlocked."""
+        """Decrypt a locked identity if swarmpyd still has the node key from an earlier unlock."""
         self._key = await node_key.find(self._state_dir, identity.node_id)
         return self._open(identity) if self._key else identity
 
     async def unlock(self, identity: Identity, unlock_key: str) -> Identity:
-        """Return a locked identity opened by the unlock key; this node's other processes get to know the node's key.
+        """Decrypt a locked identity with the unlock key, and share the node key with the node's other processes.
 
         Raises:
-            SwarmError: PERMISSION_DENIED, another key locks this node; INVALID_ARGUMENT, it is none; UNAVAILABLE.
+            SwarmError: PERMISSION_DENIED for a wrong key; INVALID_ARGUMENT for a malformed one; UNAVAILABLE if swarmpyd
+                does not respond.
         """
         if self._stored is None:
             raise precondition(
@@ -115,7 +116,7 @@ class NodeLock:
         return opened
 
     async def run(self) -> None:
-        """See to it that swarmpyd has the node's key, for processes that are started anew, until cancelled."""
+        """Keep sending the node key to swarmpyd, so that restarted processes can get it, until cancelled."""
         while True:
             self._to_tell.clear()
             try:
@@ -125,12 +126,12 @@ class NodeLock:
             await wait_at_most(self._clock, TELL_AGAIN_S, self._to_tell.wait())
 
     async def tell(self) -> None:
-        """Have swarmpyd keep the node's key, if there is one. UNAVAILABLE: it does not answer."""
+        """Send the node key, if any, to swarmpyd. Raise UNAVAILABLE if it does not respond."""
         if self._key and self._node_id:
             await node_key.keep(self._state_dir, self._node_id, self._key)
 
     async def forget(self) -> None:
-        """Forget the cluster: the identity, what its manager stored, and the node's key."""
+        """Erase the identity, the manager's stored state and the node key."""
         identities.erase(self._state_dir)
         node_key.path_of(self._state_dir).unlink(missing_ok=True)
         if self._key:

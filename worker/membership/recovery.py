@@ -1,6 +1,6 @@
-"""Beginning anew with this node as the only manager: without a quorum, or from a snapshot file.
+"""Disaster recovery with this node as the only manager, after quorum loss or from a snapshot file.
 
-The manager does it, at a start, by an order that is left for it; `swarmpy.manager.recovery` says how.
+The worker writes an order file that the manager executes at its next start; see `swarmpy.manager.recovery`.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ from swarmpy.worker.membership.manager_process import ManagerProcess
 log = structlog.get_logger()
 
 DEADLINE_S: Final = 100.0
-"""A state of a million tasks is read and written again in well under a minute."""
+"""Recovery timeout. Rewriting a state with a million tasks takes well under a minute."""
 ASK_WITHIN_S: Final = 5.0
 LOOK_S: Final = 0.05
 
 
 class Recovery:
-    """Has this node's manager begin anew."""
+    """Drives this node's manager through a forced new cluster or a snapshot restore."""
 
     def __init__(self, place: Place, manager: ManagerProcess, clock: Clock, random_bytes: RandomBytes) -> None:
         self._place, self._manager, self._clock, self._random_bytes = place, manager, clock, random_bytes
 
     async def why_nobody_leads(self) -> str:
-        """Return a warning if it is not sure that no manager leads; empty if this node's manager says so.
+        """Check that the cluster has no leader. Return a warning if that cannot be confirmed, else an empty string.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, a manager leads.
+            SwarmError: FAILED_PRECONDITION if there is a leader.
         """
         try:
             async with asyncio.timeout(ASK_WITHIN_S):
@@ -64,10 +64,10 @@ class Recovery:
         )
 
     async def force(self) -> tuple[str, ...]:
-        """Have the manager go on alone with what it has; return what it keeps, in sentences.
+        """Restart the manager as a single-member cluster with its current state. Return messages on what was kept.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it cannot; UNAVAILABLE, it did not come up in time.
+            SwarmError: FAILED_PRECONDITION if the manager refuses; UNAVAILABLE if it does not come up in time.
         """
         order = RecoveryOrder(id=new_id(self._random_bytes), kind=RecoveryKind.FORCE)
         self._leave(order)
@@ -75,14 +75,14 @@ class Recovery:
             await self._manager.restart()
             return await self._outcome(order)
         finally:
-            # It must not be carried out at some later start, when there may be a quorum again.
+            # The order must not run at a later start, when there may be a quorum again.
             self._order_path.unlink(missing_ok=True)
 
     async def receive(self, chunks: AsyncIterator[bytes]) -> Header:
-        """Keep a snapshot file for the manager; return what it is of.
+        """Store and verify an uploaded snapshot file for the manager, and return its header.
 
         Raises:
-            SwarmError: CORRUPT, FAILED_PRECONDITION, RESOURCE_EXHAUSTED: it is not sound, or cannot be kept.
+            SwarmError: CORRUPT, FAILED_PRECONDITION or RESOURCE_EXHAUSTED if it is unusable or cannot be stored.
         """
         self._manager.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with Draft(self._manager.directory / STATE_FILE) as draft:
@@ -92,10 +92,10 @@ class Recovery:
         return verified.header
 
     async def restore(self) -> tuple[str, ...]:
-        """Have the manager begin with the file that was received; return what it keeps, in sentences.
+        """Start the manager from the received snapshot. Return messages on what was kept.
 
         Raises:
-            SwarmError: as `force`.
+            SwarmError: as for `force`.
         """
         order = RecoveryOrder(id=new_id(self._random_bytes), kind=RecoveryKind.RESTORE, hostname=self._place.hostname)
         self._leave(order)
@@ -110,12 +110,12 @@ class Recovery:
         write_atomic(self._order_path, msgspec.msgpack.encode(order))
 
     async def _outcome(self, order: RecoveryOrder) -> tuple[str, ...]:
-        """Wait until the order is carried out and the manager serves."""
+        """Wait until the order has been executed and the manager is serving."""
         path = self._manager.directory / "raft" / REPORT_FILE
         try:
             async with asyncio.timeout(DEADLINE_S):
                 while True:
-                    # Asked first: a manager that serves before the report is there is the one before.
+                    # Read the report first: a manager that serves before the report exists is still the old process.
                     report = _read_report(path)
                     if await self._manager.serves() and report is not None and report.order_id == order.id:
                         return report.kept

@@ -1,4 +1,4 @@
-"""Keeps the node's certificate young: renewed at a random point between 50 and 80 % of its life."""
+"""Renewal of the node's certificate at a random point between 50 and 80% of its lifetime."""
 
 from __future__ import annotations
 
@@ -25,30 +25,30 @@ from swarmpy.security.identity import Identity
 log = structlog.get_logger()
 
 LOOK_AT_LEAST_EVERY_S: Final = 60.0
-"""The machine's clock may be set at any time, most likely soon after it has started."""
+"""Recheck this often because the wall clock can jump, especially soon after boot."""
 RETRY_S: Final = 60.0
 RETRY_OVERDUE_S: Final = 0.5
 RETRY_OVERDUE_MOST_S: Final = 8.0
-"""The first pause after a renewal in vain that was overdue, and the longest: each takes a process."""
+"""Initial and maximum backoff after an urgent renewal fails. Each attempt starts a process."""
 CALL_DEADLINE_S: Final = 10.0
 
 
 def renewal_at(identity: Identity, share: float) -> float:
-    """Return the wall time at which to renew; `share` is 0..1 within the window of 50 to 80 % of the life."""
+    """Return the wall time at which to renew. `share` (0 to 1) picks a point between 50 and 80% of the lifetime."""
     life_s = identity.expires_at - identity.issued_at
     return identity.issued_at + life_s * (0.5 + 0.3 * share)
 
 
 def in_turn(identity: Identity) -> list[str]:
-    """Return the managers (host:port) in the order in which they are asked.
+    """Return the manager addresses (host:port) in the order to try them.
 
-    The node's own is the last: one that was let go has nobody to ask itself, and takes long to say so.
+    The node's own manager comes last: if it was removed from Raft, it cannot reach a leader and is slow to fail.
     """
     return sorted(identity.managers, key=lambda address: address == identity.advertise_addr)
 
 
 class Renewal:
-    """Sees to a new certificate when it is time."""
+    """Renews the node's certificate when it is due."""
 
     def __init__(
         self,
@@ -61,9 +61,9 @@ class Renewal:
     ) -> None:
         """
         Args:
-            renew: asks a manager for a new certificate (`request_renewal`, wherever it runs); raises SwarmError.
-            keep: takes the identity over once it has one.
-            is_overdue: whether the present certificate says something of this node that is not so any more.
+            renew: requests a new certificate from a manager (see `request_renewal`); raises `SwarmError`.
+            keep: stores the renewed identity.
+            is_overdue: returns whether the certificate is out of date, for example after a role change.
         """
         self._clock = clock
         self._rng = rng
@@ -76,12 +76,14 @@ class Renewal:
         self._within_s = 0.0
 
     def look(self, within_s: float = 0.0) -> None:
-        """Look whether a renewal is due: at once, or at a random moment of so many seconds, as other nodes do, too."""
+        """Check whether a renewal is due, after a random delay of up to `within_s` that spreads the
+        load of all nodes.
+        """
         self._within_s = within_s
         self._look.set()
 
     async def run(self) -> None:
-        """Renew in time until cancelled; a failure is logged and tried again within a minute."""
+        """Renew the certificate whenever due, until cancelled. Failures are logged and retried within a minute."""
         failures = 0
         while True:
             self._look.clear()
@@ -103,7 +105,7 @@ class Renewal:
             else:
                 failures = 0
                 log.info("certificate_renewed", expires_at=self._identity().expires_at)
-            # Whatever lives so short that it is due again at once is not renewed in a tight loop.
+            # Always pause, so that a very short-lived certificate is not renewed in a tight loop.
             overdue_s = min(RETRY_OVERDUE_S * 2 ** min(max(failures - 1, 0), 16), RETRY_OVERDUE_MOST_S)
             await self._clock.sleep(overdue_s)
             if not overdue:
@@ -111,18 +113,18 @@ class Renewal:
 
 
 async def request_renewal(identity: Identity, clock: Clock, own_manager: Path | None = None) -> Identity:
-    """Return the identity with a new key and certificate, from the first manager that gives one that is valid now.
+    """Return the identity with a new key and certificate from the first manager that issues a currently valid one.
 
-    It trusts the root that this manager names, which may be another one than before.
+    The new identity trusts the root CA that this manager returns, which may have been rotated.
 
     Args:
-        own_manager: the local socket of this node's manager, if it has one. It is asked if the present certificate is
-            not valid, since no manager lets the node in with that, and goes by what it has stored.
+        own_manager: the local socket of this node's manager, if any. It is the fallback when the current certificate is
+            not valid, because no manager accepts that over TLS. It decides from its stored state.
 
     Raises:
-        SwarmError: what the last manager that was asked answered.
+        SwarmError: the error from the last manager tried.
     """
-    # Loaded here only: it takes 12 MB that a running node does not need.
+    # Imported lazily: it takes 12 MB that a running node does not need.
     from swarmpy.security.x509 import check_issued, new_csr_pem, new_key_pem, validity
 
     key_pem = new_key_pem()
@@ -158,7 +160,7 @@ async def request_renewal(identity: Identity, clock: Clock, own_manager: Path | 
             continue
         if renewed.is_valid_at(clock.now()):
             return renewed
-        # In place of a good one it would lock the node out from all managers whose clocks are right.
+        # Using this certificate would lock the node out of all managers whose clocks are correct.
         failure = precondition(
             f"the certificate that {address} gives is not valid at the time that it is here: "
             "set the clocks of both machines"

@@ -1,5 +1,5 @@
-"""Runs tasks as containers: image and snapshot, network, files and record at prepare, shim and runc at start.
+"""The container executor. Prepare creates the image snapshot, network, files and record; start runs the shim and runc.
 
-Owns `tasks/<id>/container/` and, in the node's namespace of containerd, the container records and tasks. Meets images
-and networks through protocols (`parts`), so that it works the same on fakes.
+This package owns `tasks/<id>/container/`, and the container records and tasks in the node's containerd namespace. It
+uses images and networks through the protocols in `parts`, so it can be tested with fakes.
 """

@@ -1,4 +1,4 @@
-"""Finds out what this node's kernel and programs can do for containers."""
+"""Detection of the container features that this node's kernel and installed programs support."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from swarmpy.model.seccomp import UNCONFINED
 from swarmpy.worker.oci.capabilities import of_bits
 from swarmpy.worker.oci.facts import Abilities
 
-# Static ones first: a linked one needs the image to have its library.
+# Prefer static binaries: a dynamically linked one needs its libraries in the image.
 _INITS: Final = ("docker-init", "tini-static", "tini")
 _PACKAGE: Final = "tini"
 
 
 def find_abilities(arch: str, *, proc: Path = Path("/proc"), sys: Path = Path("/sys")) -> Abilities:
-    """Ask the machine.
+    """Detect this machine's container features.
 
     Args:
-        arch: as in `uname -m`, `arm64` for aarch64.
+        arch: as in `uname -m`, but `arm64` for aarch64.
     """
     status = (proc / "self/status").read_text()
     bounding = re.search(r"^CapBnd:\s*([0-9a-f]+)$", status, re.MULTILINE)
@@ -40,7 +40,7 @@ def find_abilities(arch: str, *, proc: Path = Path("/proc"), sys: Path = Path("/
         kernel=platform.release(),
         open_files=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         init=next((path for name in _INITS if (path := shutil.which(name))), ""),
-        # How often each CPU was too hot: containers could tell by it what others on the machine do.
+        # Hide thermal throttle counters, a side channel that reveals other activity on the machine.
         hidden=tuple(sorted(map(str, sys.glob("devices/system/cpu/cpu[0-9]*/thermal_throttle")))),
     )
 
@@ -52,10 +52,10 @@ def _limits_swap(cgroup: Path, *, unified: bool) -> bool:
 
 
 def init_program(abilities: Abilities) -> str:
-    """Return the path of the init process.
+    """Return the path of the init binary for `--init`.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, none is installed.
+        SwarmError: FAILED_PRECONDITION if none is installed.
     """
     if not abilities.init:
         raise precondition(
@@ -66,10 +66,10 @@ def init_program(abilities: Abilities) -> str:
 
 
 def check_apparmor(profile: str, *, sys: Path = Path("/sys")) -> None:
-    """Refuse an AppArmor profile that this node does not have; none, and `unconfined`, are everywhere.
+    """Check that an AppArmor profile is loaded on this node. An empty profile and `unconfined` always pass.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION.
+        SwarmError: FAILED_PRECONDITION if AppArmor is disabled or the profile is missing.
     """
     if profile in ("", UNCONFINED):
         return

@@ -1,4 +1,4 @@
-"""Puts together all that runs containers on a node. Nothing here talks to containerd before it is asked something."""
+"""Wiring of a node's container components. They contact containerd only on first use."""
 
 from __future__ import annotations
 
@@ -57,12 +57,12 @@ START_S: Final = 10.0
 
 
 class NodeImages:
-    """The images of this node, opened when they are needed first: by then containerd runs and its driver is chosen."""
+    """This node's image store, opened on first use, when containerd is up and a storage driver can be chosen."""
 
     def __init__(self, client: Containerd, state_dir: Path, driver: str, *, clock: Clock, rng: random.Random) -> None:
         """
         Args:
-            driver: the storage driver that was asked for, empty for what works.
+            driver: the configured storage driver, or empty to detect one.
         """
         self._client = client
         self._state_dir = state_dir
@@ -73,19 +73,19 @@ class NodeImages:
         self._opening = asyncio.Lock()
 
     async def open(self) -> Images:
-        """Return the images. Raises what `room` does."""
+        """Return the image store. Raises the same errors as `room`."""
         return (await self.room()).images
 
     async def room(self) -> ImageRoom:
-        """Return all that looks after images.
+        """Return the image components, initializing them on first use.
 
         Raises:
-            SwarmError: UNAVAILABLE, containerd is away; FAILED_PRECONDITION, its storage driver is not this node's;
-                INVALID_ARGUMENT, what node.toml says of registries.
+            SwarmError: UNAVAILABLE if containerd is down; FAILED_PRECONDITION for a storage driver mismatch;
+                INVALID_ARGUMENT for invalid registry settings in node.toml.
         """
         async with self._opening:
             if self._room is None:
-                await self._client.wait_until_serving(START_S)  # it is started beside the worker
+                await self._client.wait_until_serving(START_S)  # it starts concurrently with the worker
                 await self._client.namespaces.ensure(self._client.namespace)
                 driver = await choose_driver(self._client, self._state_dir, self._driver)
                 registry = node_settings(self._state_dir)
@@ -94,7 +94,7 @@ class NodeImages:
 
     @property
     def snapshotter(self) -> str:
-        """The storage driver; known once an image or a snapshot has been asked for."""
+        """The storage driver. Available only after an image or a snapshot has been requested."""
         assert self._room is not None, "a record is made after its snapshot"
         return self._room.images.snapshotter
 
@@ -105,7 +105,7 @@ class NodeImages:
         return await tasks.ensure(reference, task_id=task_id, version_id=version_id, auth=auth, watch=watch)
 
     async def snapshot(self, key: str, image: Image) -> Root:
-        """Return a container's root. Its layer is named where Docker's tools look for that."""
+        """Return a container's root snapshot, and write its layer name where Docker tools expect it."""
         root = await (await self.open()).snapshot(key, image)
         file = layer_file(self._state_dir, self.snapshotter, key)
         if not file.exists():
@@ -132,7 +132,7 @@ _log: Final = structlog.get_logger()
 
 
 class Containers:
-    """The container side of a node: its client of containerd, images, volumes and executor."""
+    """A node's container components: the containerd client, images, volumes and the executor."""
 
     def __init__(
         self,
@@ -155,11 +155,11 @@ class Containers:
     ) -> None:
         """
         Args:
-            driver: was asked for, empty for what works.
-            node: returns what tasks may know of the node, as of now.
-            tasks: returns the containers that this node is to have, of services and of users.
-            processes: do what takes long with a container's files.
-            file: what the node's administrator says.
+            driver: the configured storage driver, or empty to detect one.
+            node: returns the current node details that are exposed to tasks.
+            tasks: returns this node's service tasks and standalone containers.
+            processes: runs slow operations on a container's files.
+            file: the node's config file.
         """
         self.client = Containerd.connect(socket, namespace_of(state_dir))
         self.images = NodeImages(self.client, state_dir, driver, clock=clock, rng=rng)
@@ -234,7 +234,7 @@ class Containers:
         )
 
     def filled(self, task: Assignment) -> Assignment:
-        """Return a service's task as its container has it."""
+        """Return a service task with its placeholders expanded."""
         return filled(task, self._node())
 
     @property
@@ -243,11 +243,11 @@ class Containers:
         return self.volume_mounts.volumes
 
     async def close(self) -> None:
-        """Close the connection; the containers go on."""
+        """Close the containerd connection. Containers keep running."""
         await self.client.close()
 
     async def described(self, description: NodeDescription) -> NodeDescription:
-        """Return a node's description with its volume drivers, and what containerd says of itself at once."""
+        """Add the volume drivers to a node description, and containerd's version and storage driver if it responds."""
         drivers = (f"{VOLUME_DRIVER_PREFIX}{name}" for name in await self.volume_drivers.tell())
         description = msgspec.structs.replace(description, capabilities=(*description.capabilities, *drivers))
         try:

@@ -1,4 +1,4 @@
-"""The ports of this machine that lead to containers which users started: on chosen addresses, or free ones."""
+"""Host port reservations for standalone containers, on user-chosen or dynamically allocated ports."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ _KIND: Final = {Transport.TCP: socket.SOCK_STREAM, Transport.UDP: socket.SOCK_DG
 
 
 class Bindings:
-    """Which bindings are taken on this node; free numbers come from the pool of the services' tasks."""
+    """Tracks the port bindings in use on this node. Dynamic ports come from the same `PortPool` as service tasks."""
 
     def __init__(self, pool: PortPool) -> None:
         self._pool = pool
         self._taken = pool.chosen
 
     def take(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
-        """Return the port of each binding, in their order, and hold it; those in `held` if there are any.
+        """Reserve and return a host port for each binding, in order, reusing `held` if given.
 
-        On the node's own network there are none: the container listens where it likes.
+        A container on the host network gets none, because it binds ports itself.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, a port is taken; RESOURCE_EXHAUSTED, none is left.
+            SwarmError: FAILED_PRECONDITION if a port is in use; RESOURCE_EXHAUSTED if none is free.
         """
         if any(network.excludes_others(joined.target) for joined in assignment.version.task.networks):
             return ()
@@ -46,7 +46,7 @@ class Bindings:
         return tuple(taken)
 
     def hold(self, assignment: Assignment, ports: tuple[HostPort, ...]) -> None:
-        """Keep what a former worker gave to a container that still runs."""
+        """Reserve the ports that a previous worker gave to a running container."""
         for binding, port in zip(assignment.bindings, ports, strict=False):
             if binding.port:
                 self._taken.add(_place(binding, port.port))
@@ -82,11 +82,11 @@ def _place(binding: PortBinding, number: int) -> tuple[Transport, str, int]:
 
 
 def _probe(binding: PortBinding, number: int) -> bool:
-    """Tell whether the port can be bound: a program of this machine may listen there."""
+    """Return whether the port can be bound, that is, no other program on this machine uses it."""
     transport, address, _ = _place(binding, number)
     with socket.socket(socket.AF_INET, _KIND[transport]) as probe:
         if transport is Transport.TCP:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections that have ended are none
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore closed connections
         try:
             probe.bind((address, number))
         except OSError as error:

@@ -1,4 +1,4 @@
-"""Copies a tree with owners, modes, times, links and attributes, for volumes that begin as a directory of the image."""
+"""Tree copy that preserves owners, modes, times, links and xattrs, used to populate volumes from an image."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _ENTRY: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
 
 
 class Marks(NamedTuple):
-    """What a directory or file has beside what is in it."""
+    """The metadata of a file or directory: owner, mode, extended attributes and timestamps."""
 
     uid: int
     gid: int
@@ -32,7 +32,7 @@ class Marks(NamedTuple):
         return cls(about.st_uid, about.st_gid, mode, attributes, (about.st_atime_ns, about.st_mtime_ns))
 
     def give(self, entry: int) -> None:
-        """Give them to another open entry, in the order in which each keeps the others."""
+        """Apply the metadata to an open file, in an order in which no step resets an earlier one."""
         os.fchown(entry, self.uid, self.gid)
         os.fchmod(entry, self.mode)
         for name, value in self.attributes.items():
@@ -52,13 +52,13 @@ class Marks(NamedTuple):
 
 
 def copy_into(source: str, target: int) -> None:
-    """Copy what is in the directory `source` into the directory open as `target`; of a missing one there is nothing.
+    """Copy the contents of directory `source`, if it exists, into the directory descriptor `target`.
 
-    Devices and FIFOs are left out: a volume holds data.
+    Devices and FIFOs are skipped.
 
     Raises:
-        SwarmError: RESOURCE_EXHAUSTED, there is no space.
-        OSError: it cannot be copied for another reason.
+        SwarmError: RESOURCE_EXHAUSTED if the disk is full.
+        OSError: the copy failed for another reason.
     """
     try:
         descriptor = os.open(source, _DIRECTORY)
@@ -76,7 +76,7 @@ def copy_into(source: str, target: int) -> None:
 
 
 class _Copy:
-    """One copy: remembers files of several names, so that they stay one file."""
+    """The state of one tree copy. It tracks inodes to preserve hard links."""
 
     def __init__(self) -> None:
         self._root: int | None = None
@@ -107,7 +107,7 @@ class _Copy:
             self._both(source, target, name, "", os.O_WRONLY | os.O_CREAT | os.O_EXCL)
 
     def _both(self, source: int, target: int, name: str, below: str, how: int) -> None:
-        """Open an entry on both sides and copy it; `below` is a directory's path, empty for a file."""
+        """Open an entry on both sides and copy it. `below` is its relative path if it is a directory, else empty."""
         old = os.open(name, _ENTRY, dir_fd=source)
         try:
             new = os.open(name, how | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=target)

@@ -1,4 +1,4 @@
-"""Looks up the devices of this node that a container is given."""
+"""Lookup of the host devices that are passed to a container."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from swarmpy.errors import precondition
 from swarmpy.model.spec import DeviceMapping, Isolation
 from swarmpy.worker.oci.facts import Device
 
-# File systems of their own in each container, and the console, which is the container's terminal.
+# Entries of /dev that each container has its own version of, including its console.
 _OWN: Final = frozenset({"console", "fd", "mqueue", "ptmx", "pts", "shm"})
 _ALL_ACCESS: Final = "rwm"
 
 
 def find_devices(isolation: Isolation) -> tuple[Device, ...]:
-    """Return the devices that a container asks for, a privileged one all that the node has, each path once.
+    """Return a container's requested devices, one per path. A privileged container gets all host devices.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, the node has no such device.
+        SwarmError: FAILED_PRECONDITION if a device does not exist on this node.
     """
     found = {device.path: device for device in _all()} if isolation.privileged else {}
     for mapping in isolation.devices:
@@ -36,7 +36,7 @@ def _all() -> Iterator[Device]:
 
 
 def _mapped(mapping: DeviceMapping) -> list[Device]:
-    """Return a device, or those of a directory, which may be reached by a link."""
+    """Return the device or directory of devices that a mapping refers to. Its source may be a symlink."""
     source, target = Path(os.path.realpath(mapping.source)), mapping.target or mapping.source
     if not source.exists():
         raise precondition(f"this node has no device {mapping.source}")
@@ -47,7 +47,7 @@ def _mapped(mapping: DeviceMapping) -> list[Device]:
 
 
 def _below(path: Path, target: str, access: str) -> Iterator[Device]:
-    """Yield the device at `path`, or all below it; what goes away meanwhile, and links, are passed over."""
+    """Yield the device at `path`, or all devices below it, skipping symlinks and entries that disappear."""
     try:
         about = path.lstat()
         inner = sorted(path.iterdir()) if stat.S_ISDIR(about.st_mode) else []

@@ -1,4 +1,4 @@
-"""Takes back what a container held, in the order in which an interruption leaves nothing unnamed behind."""
+"""Container teardown, ordered so that an interruption leaves no untracked resources."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _log = structlog.get_logger()
 
 
 class Ending:
-    """Releases and removes containers. A step that was interrupted is done again; of nothing it is done already."""
+    """Releases and removes containers. Every step is idempotent and can be repeated after an interruption."""
 
     def __init__(
         self,
@@ -58,15 +58,15 @@ class Ending:
         self._alone: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def release(self, task_id: str) -> None:
-        """Take back processes, network, log readers and mounts of a container that has ended; its files stay.
+        """Release a stopped container's processes, network, log readers and mounts. Its files remain.
 
         Raises:
-            SwarmError: UNAVAILABLE, something is busy or containerd is away; to be called again.
+            SwarmError: UNAVAILABLE if a resource is busy or containerd is down; retry later.
         """
         async with self._ending.take():
             self._logs.flow(task_id)
             await self._end_task(task_id)
-            self._logs.finish(task_id)  # after the task: the shim has passed on all that was said by then
+            self._logs.finish(task_id)  # only now has the shim flushed all output
             await self._networks.detach(task_id)
             await self._cgroups.remove(task_id)
         await self._outputs.let_go(task_id)
@@ -74,27 +74,27 @@ class Ending:
         self._files.take_back(task_id)
 
     async def remove(self, task_id: str) -> None:
-        """Delete everything of a container.
+        """Release a container and delete its record, snapshot, anonymous volumes and directory.
 
         Raises:
-            SwarmError: UNAVAILABLE, something is busy or containerd is away; to be called again.
+            SwarmError: UNAVAILABLE if a resource is busy or containerd is down; retry later.
         """
         await self.release(task_id)
         await unless_gone(self._client.containers.delete(task_id))
         await self._images.drop(task_id)
         await self._volumes.remove_of(task_id)
-        # The directory goes last: as long as it is there, the task is found by a sweep.
+        # Delete the directory last: while it exists, a sweep finds the task.
         await over_tree(self._directories.remove, task_id)
 
     def alone(self, task_id: str) -> asyncio.Lock:
-        """Return the lock under which a task is prepared or swept away: a task may come while its left-overs go."""
+        """Return the per-task lock that keeps a task from being prepared while its leftovers are swept."""
         lock = self._alone.get(task_id)
         if lock is None:
             lock = self._alone[task_id] = asyncio.Lock()
         return lock
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Delete what tasks that are not held have left; what cannot be deleted now is said, and met again later."""
+        """Delete the leftovers of unknown tasks. Failures are logged and retried by the next sweep."""
         try:
             left = await self._present()
         except SwarmError as error:
@@ -103,7 +103,7 @@ class Ending:
         for task_id in sorted(left):
             try:
                 async with self.alone(task_id):
-                    if not is_held(task_id):  # asked late: tasks are assigned meanwhile
+                    if not is_held(task_id):  # checked per task, since new ones may be assigned meanwhile
                         await self.remove(task_id)
             except (SwarmError, OSError) as error:
                 _log.warning("left-over container", task=task_id, error=str(error))
@@ -111,16 +111,16 @@ class Ending:
         await self._cgroups.sweep(is_held)
         await self._volume_mounts.sweep(is_held)
         self._files.sweep(is_held)
-        await over_tree(self._volumes.local.sweep)  # which may take long
+        await over_tree(self._volumes.local.sweep)  # can be slow
 
     async def _present(self) -> set[str]:
-        """Return the ids of all tasks that containerd or the volumes have something of."""
+        """Return the IDs of all tasks that have a containerd record, process, snapshot or volume."""
         records = {container.id for container in await self._client.containers.list()}
         processes = {process.container_id for process in await self._client.tasks.list()}
         return records | processes | await self._volumes.owners() | set(await self._images.snapshots())
 
     async def _end_task(self, task_id: str) -> None:
-        """Have containerd forget the task, with its shim, mounts and groups; kill first what still runs."""
+        """Delete the containerd task with its shim, mounts and cgroups, killing it first if it still runs."""
         try:
             await self._client.tasks.delete(task_id)
         except SwarmError as error:
@@ -141,7 +141,7 @@ class Ending:
 
 
 async def unless_gone(call: Awaitable[object]) -> None:
-    """Await what ends or deletes something; of what is not there it is done already."""
+    """Await a call and ignore a NOT_FOUND error."""
     try:
         await call
     except SwarmError as error:

@@ -46,7 +46,7 @@ from swarmpy.worker.logs.store import LogStore, TaskLog
 from swarmpy.worker.oci.command import argv
 
 STARTS_A_CORE: Final = 4
-"""Starts at once, for each core: each is a shim and two runs of runc, which mostly compute, and sometimes wait."""
+"""Concurrent container starts per CPU core. Each runs a shim and runc twice, and is mostly CPU-bound."""
 BRIEF_S: Final = 5.0
 
 _SIGNALLED: Final = 128
@@ -55,7 +55,7 @@ _log = structlog.get_logger()
 
 
 class ContainerExecutor:
-    """The executor of runtime CONTAINER. See `executor.protocol.Executor` for what its methods promise."""
+    """The executor for the CONTAINER runtime. `executor.protocol.Executor` documents its methods."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class ContainerExecutor:
     ) -> None:
         """
         Args:
-            data_addr: where containers on the node's own network are reached.
+            data_addr: the address of containers on the host network.
         """
         self._client = client
         self._images = images
@@ -98,7 +98,7 @@ class ContainerExecutor:
         self.window_sizes: dict[str, tuple[int, int]] = {}
         self._starting = BriefTurns(STARTS_A_CORE * (os.cpu_count() or 1), BRIEF_S)
         self._configs: dict[str, ImageConfig] = {}
-        self._roots: dict[str, tuple[Mount, ...]] = {}  # of containers that are prepared, and not started
+        self._roots: dict[str, tuple[Mount, ...]] = {}  # of prepared containers that have not started
         self._signalled: set[str] = set()
         self._listener: Listener | None = None
 
@@ -112,7 +112,7 @@ class ContainerExecutor:
 
     async def _describe(self, task_id: str, exited: Exited) -> Exit:
         if exited.status and task_id not in self._signalled:
-            # The shim tells of the exit before it has passed on the last words, which the sentence ends with.
+            # The shim reports the exit before it flushes the last output, which the error message quotes.
             await self._clock.sleep(_LATE_OUTPUT_S)
         log = self._logs.get(task_id)
         return Exit(
@@ -149,7 +149,7 @@ class ContainerExecutor:
             await self._preparation.record(assignment, image, spec)
         except BaseException:
             if not held:
-                self._release_ports(assignment, ports)  # nobody else knows of them yet
+                self._release_ports(assignment, ports)  # the caller does not know these ports yet
             raise
         return ports
 
@@ -160,10 +160,10 @@ class ContainerExecutor:
             self._ports.release(ports)
 
     async def create(self, assignment: Assignment) -> Image:
-        """Create what a local container has before it starts: image, snapshot, volumes and record. Return the image.
+        """Create a standalone container's snapshot, volumes and record without starting it. Return its image.
 
         Raises:
-            SwarmError: as `prepare` does.
+            SwarmError: as for `prepare`.
         """
         self._preparation.check(assignment.version.task.container)
         async with self._ending.alone(assignment.id):
@@ -174,12 +174,12 @@ class ContainerExecutor:
         return image
 
     async def _image(self, assignment: Assignment) -> Image:
-        """Return the task's image, written down; one that may run again keeps the one that it began with."""
+        """Return the task's image and save its config. A standalone container keeps its original image."""
         files = self._files(assignment.id)
         image = files.image() if assignment.local else None
         if image is None:
             image = await self._preparation.image(assignment, partial(self._tell_pull, assignment.id))
-            argv(assignment.version.task.container, image.config)  # refuses before anything is made
+            argv(assignment.version.task.container, image.config)  # validate before creating anything
             self._directories.make(assignment.id, None)
             files.make()
             files.keep_image(image, durable=assignment.local)
@@ -191,7 +191,7 @@ class ContainerExecutor:
             self._listener.delayed(task_id, event.trouble)
 
     def _take_ports(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
-        """Return the task's host ports. On the node's own network the container listens on its target ports itself."""
+        """Allocate the task's host ports. On the host network, these are its target ports."""
         if assignment.local:
             return self._bindings.take(assignment, held)
         if held:
@@ -227,18 +227,18 @@ class ContainerExecutor:
             return started
 
     async def _run(self, task_id: str, pid: int) -> Started:
-        """Run the program of a task that has been created, whose first process waits for that."""
+        """Start the program of a created containerd task, whose init process is waiting."""
         started = Started(pid, start_time(pid))
         self._watch.note(task_id, pid)  # before it can exit
         size = self.window_sizes.pop(task_id, None)
         if size is not None:
             await self._client.tasks.resize(task_id, *size)
         await self._client.tasks.start(task_id)
-        self._watch.note(task_id, pid)  # an inventory may be on its way that was made before the program ran
+        self._watch.note(task_id, pid)  # again, for an in-flight inventory that predates the start
         return started
 
     async def _go_on(self, task_id: str) -> Started:
-        """A former attempt, whose answer was lost, had made the task: go on from there, unless that is taken back."""
+        """Resume a start whose containerd task was created by an earlier attempt, unless it is being rolled back."""
         self._unfinished.suspect(task_id)
         try:
             return await self._taken_up(task_id)
@@ -247,7 +247,7 @@ class ContainerExecutor:
 
     async def _taken_up(self, task_id: str) -> Started:
         process = await self._client.tasks.get(task_id)
-        if process.status is ProcessStatus.UNKNOWN:  # nor is its pid known, by which its exit is told from others
+        if process.status is ProcessStatus.UNKNOWN:  # its PID, needed to match its exit, is unknown too
             raise SwarmError(Code.UNAVAILABLE, "the container does not say yet what it does: its shim is busy")
         self._watch.note(task_id, process.pid)
         if process.status is ProcessStatus.CREATED:
@@ -269,7 +269,7 @@ class ContainerExecutor:
         return delivered
 
     async def _thaw(self, task_id: str) -> None:
-        """Have a frozen process take its death."""
+        """Resume a paused container so that SIGKILL takes effect."""
         process = await self._client.tasks.get(task_id)
         if process.status is ProcessStatus.PAUSED:
             await self._client.tasks.resume(task_id)
@@ -279,7 +279,7 @@ class ContainerExecutor:
         config = self.image_config(assignment.id)
         default = None if config is None else config.healthcheck
         made = plan(container, target_ports(host_ports), image=default, any_port=True)
-        return HealthPlan(made.health) if assignment.local else made  # nobody waits for its readiness
+        return HealthPlan(made.health) if assignment.local else made  # standalone containers have no readiness
 
     async def probe(self, assignment: Assignment, host_ports: tuple[HostPort, ...], check: Check) -> ProbeResult:
         files = self._files(assignment.id)
@@ -294,7 +294,7 @@ class ContainerExecutor:
             self._bindings.hold(assignment, host_ports)
         else:
             self._ports.hold(host_ports)
-        self._unfinished.suspect(assignment.id)  # the former worker may have been killed over its start
+        self._unfinished.suspect(assignment.id)  # the previous worker may have died during the start
         self._take_up_log(assignment)
 
     def _take_up_log(self, assignment: Assignment) -> None:
@@ -302,7 +302,7 @@ class ContainerExecutor:
             self._directories.make(assignment.id, None)
             self._open_log(assignment, runs=True)
         except SwarmError as error:
-            # The task goes on without a log, as it would have on a full disk.
+            # The task keeps running without a log, as it would on a full disk.
             _log.error("log of a container cannot be taken up", task=assignment.id, error=str(error))
 
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
@@ -318,10 +318,10 @@ class ContainerExecutor:
         self._forget(task_id)
 
     def image_config(self, task_id: str) -> ImageConfig | None:
-        """Return the config of the image that the task was prepared with; None before that.
+        """Return the config of the task's image, or None if the task has not been prepared.
 
         Raises:
-            SwarmError: CORRUPT, the file that has it is damaged.
+            SwarmError: CORRUPT if the saved config is damaged.
         """
         if task_id not in self._configs:
             config = self._files(task_id).image_config()
@@ -356,11 +356,11 @@ class ContainerExecutor:
 
 
 def on_host_network(assignment: Assignment) -> bool:
-    """Whether the task has no network namespace of its own."""
+    """Return whether the task uses the host's network namespace."""
     return any(attachment.target == network.HOST for attachment in assignment.version.task.networks)
 
 
 def start_time(pid: int) -> int:
-    """Return a process's start time in clock ticks since boot; 0 if it has gone."""
+    """Return a process's start time in clock ticks since boot, or 0 if it no longer exists."""
     stat = proc.read_stat(pid)
     return stat.start_time if stat is not None else 0

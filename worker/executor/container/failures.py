@@ -1,4 +1,4 @@
-"""What runc or crun says of a container that it cannot start, in words for people. Pure."""
+"""Translation of runc and crun start errors into readable messages."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ _NO_INTERPRETER: Final = "command {name!r} cannot be run: its interpreter or loa
 _WRONG_FORMAT: Final = "command {name!r} is for another platform than this node's, or no program"
 _NO_SUCH_SET: Final = "this node does not have all processors or memory nodes of the set {name}, or not for containers"
 _SENTENCES: Final = (
-    # of runc
+    # runc
     (r'failed to write \\?"(?P<name>[^"\\]+)\\?": write \S+/cpuset\.(?:cpus|mems): ', _NO_SUCH_SET),
     (rf"{_RUNC}executable file not found in \$PATH", _NOT_IN_PATH),
     (rf"{_RUNC}stat [^:]+: no such file or directory", _MISSING),
     (rf"{_RUNC}(?:permission denied|is a directory)", _NOT_EXECUTABLE),
     (r"exec (?P<name>\S+): no such file or directory", _NO_INTERPRETER),
     (r"exec (?P<name>\S+): exec format error", _WRONG_FORMAT),
-    # of crun
+    # crun
     (r"executable file `(?P<name>[^`/]+)` not found", _NOT_IN_PATH),
     (r"executable file `(?P<name>[^`]+)` not found", _MISSING),
     (r"the path `(?P<name>[^`]+)` (?:exists but it is not executable|is not a regular file)", _NOT_EXECUTABLE),
@@ -30,8 +30,8 @@ _SENTENCES: Final = (
 )
 _NO_NETWORK: Final = "invalid netns path"
 _BUNDLE: Final = r"/io\.containerd\.runtime\.v2\.task/[^/\s]+/[^/\s:]+"
-# Of the bundle and what lies in it: what is below its root is the container's own fault. An earlier start that is still
-# there has made them; one that is being taken back takes them away from under this one, at whatever it does just then.
+# Errors about the bundle directory or its direct entries; errors below its rootfs are the container's own. An earlier
+# start has either created these files already, or its rollback is deleting them during this start.
 _UNDER_WAY: Final = re.compile(
     rf"{_BUNDLE}(?:/[^/\s:]+)?: (?:file exists|no such file or directory)|container with given ID already exists"
 )
@@ -39,12 +39,12 @@ _WRAPPING: Final = re.compile(r"^.*?(?:OCI runtime \w+ failed|failed to create s
 
 
 def is_unfinished(error: SwarmError) -> bool:
-    """Tell whether what is left of an earlier start is in the way of this one."""
+    """Return whether the error was caused by the leftovers of an earlier start."""
     return _UNDER_WAY.search(error.message) is not None
 
 
 def start_failure(error: SwarmError) -> SwarmError:
-    """Return the error of a start in words of its cause; one that may pass stays as it is."""
+    """Rewrite a start error so that it names the cause. Retryable errors are returned unchanged."""
     if error.retryable:
         return error
     if is_unfinished(error):
@@ -60,7 +60,7 @@ def start_failure(error: SwarmError) -> SwarmError:
 
 
 def _unwrapped(text: str) -> str:
-    """Return the innermost message: each layer puts its own words before it."""
+    """Strip the prefixes that containerd, the shim and the runtime add to an error message."""
     while (shorter := _WRAPPING.sub("", text)) != text:
         text = shorter
     return text.removesuffix(": unknown")

@@ -1,6 +1,6 @@
-"""The files of a task below `tasks/<id>/container/`: its view of names, and what the worker remembers of it.
+"""A task's files in `tasks/<id>/container/`: hostname, hosts, resolv.conf, and the worker's saved metadata.
 
-A process on networks has those of names, too.
+Process tasks that are attached to networks use the name resolution files too.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ _MODE: Final = 0o644
 _NODE_HOSTS: Final = Path("/etc/hosts")
 _IDENTITY: Final = ("name", "digest", "manifest_digest", "config_digest", "chain_id", "size_bytes")
 _MARK: Final = ".dockerenv"
-"""By such a file at their root programs tell that they run in a container: Testcontainers finds its others by that."""
+"""Programs such as Testcontainers detect that they run in a container by this file in the root directory."""
 _LOCAL_NAMES: Final = ("127.0.0.1", ("localhost",)), ("::1", ("localhost", "ip6-localhost", "ip6-loopback"))
 
 
 class ContainerFiles:
-    """The files of one task's container. Blocking, all small."""
+    """Reads and writes the files of one container. Calls block, but all files are small."""
 
     def __init__(self, task_directory: Path) -> None:
         self._task = task_directory
@@ -49,41 +49,43 @@ class ContainerFiles:
 
     @property
     def names(self) -> Path:
-        """Where hostname, hosts and resolv.conf are.
+        """The directory with hostname, hosts and resolv.conf.
 
-        Programs look for the id of the container that they are in among their mounts, behind `containers/`.
+        Its path includes `containers/<id>`, because programs find their own container ID by searching their mounts for
+        it.
         """
-        former = self.root / "hosts"  # of an earlier release: a container that runs has it mounted
+        former = self.root / "hosts"  # older releases' location; a running container may have it mounted
         return self.root if former.exists() else self.root / "containers" / to_docker(self._task.name)
 
     def make(self) -> None:
-        """
+        """Create the directory.
+
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the disk is full or cannot be written.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full or not writable.
         """
         try:
-            self.root.mkdir(mode=0o700, exist_ok=True)  # the spec has the container's environment
+            self.root.mkdir(mode=0o700, exist_ok=True)  # private: the spec contains the environment
         except OSError as error:
             raise disk_error(self.root, error) from error
 
     def keep_image(self, image: Image, *, durable: bool = False) -> None:
-        """Remember the image's config as it was when the task was prepared: the name may stand for another later.
+        """Save the image's config and identity, because its tag may later point to another image.
 
         Args:
-            durable: whether the task may run again after a crash of the machine.
+            durable: fsync the files, for a task that may run again after a machine crash.
 
         Raises:
-            SwarmError: the disk is full or cannot be written; what was kept before is still there, for the next run.
+            SwarmError: the disk is full or not writable. The previous files are left intact.
         """
         known = {name: getattr(image, name) for name in _IDENTITY}
         for name, data in (("image.json", image.raw_config), ("image.id.json", msgspec.json.encode(known))):
             write_atomic(self.root / name, data, mode=_MODE, durable=durable)
 
     def image(self) -> Image | None:
-        """Return the image as it was when the container was prepared first; None if it never was.
+        """Return the image that the container was first prepared with, or None if it was never prepared.
 
         Raises:
-            SwarmError: CORRUPT, a file is damaged.
+            SwarmError: CORRUPT if a file is damaged.
         """
         config, known = self.image_config(), self._image_identity()
         if config is None or not known:
@@ -91,7 +93,7 @@ class ContainerFiles:
         return Image(**known, config=config, raw_config=read_record(self.root / "image.json"))
 
     def image_id(self) -> str:
-        """Return the id of the image that the container was prepared from; empty if it never was."""
+        """Return the ID of the container's image, or an empty string if it was never prepared."""
         return str(self._image_identity().get("config_digest", ""))
 
     def _image_identity(self) -> dict[str, Any]:
@@ -100,10 +102,10 @@ class ContainerFiles:
         return {}
 
     def image_config(self) -> ImageConfig | None:
-        """Return what `keep_image` kept; None if the task was never prepared.
+        """Return the config saved by `keep_image`, or None if the task was never prepared.
 
         Raises:
-            SwarmError: CORRUPT, the file is damaged.
+            SwarmError: CORRUPT if the file is damaged.
         """
         path = self.root / "image.json"
         try:
@@ -118,21 +120,21 @@ class ContainerFiles:
         return 0.0
 
     def keep_attachment(self, attachment: Attachment) -> None:
-        """Remember the task's place in the networks, for probes after a restart of the worker."""
+        """Save the task's network attachment, for probes after a worker restart."""
         self._write(self.root / "attachment.json", msgspec.json.encode(asdict(attachment)))
 
     def attachment(self) -> Attachment | None:
-        """Return what `keep_attachment` kept; None if there is none that can be read."""
+        """Return the saved network attachment, or None if it is missing or unreadable."""
         with contextlib.suppress(OSError, msgspec.DecodeError):
             return msgspec.json.decode(read_record(self.root / "attachment.json"), type=Attachment)
         return None
 
     def keep_spec(self, spec: dict[str, Any]) -> None:
-        """Remember the runtime spec: commands beside the container's own run like it."""
+        """Save the OCI runtime spec, from which exec commands inherit their settings."""
         self._write(self.root / "spec.json", msgspec.json.encode(spec))
 
     def spec(self) -> dict[str, Any] | None:
-        """Return what `keep_spec` kept; None if there is none that can be read."""
+        """Return the saved OCI runtime spec, or None if it is missing or unreadable."""
         with contextlib.suppress(OSError, msgspec.DecodeError):
             return msgspec.json.decode(read_record(self.root / "spec.json"), type=dict[str, Any])
         return None
@@ -146,14 +148,14 @@ class ContainerFiles:
     def write_names(
         self, hostname: str, attachment: Attachment, hosts: Iterable[str], *, domain: str = ""
     ) -> tuple[Bind, ...]:
-        """Write hostname, hosts and resolv.conf, and return the mounts that show them to the container.
+        """Write hostname, hosts and resolv.conf, and return their bind mounts.
 
         Args:
-            domain: what follows the host name in its whole name, where that does not say it.
-            hosts: further lines of the hosts file, `name:address` as Docker has it, or `address name...`.
+            domain: appended to the hostname to form the fully qualified name.
+            hosts: extra hosts entries, as Docker's `name:address` or as `address name...`.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, a line is about the node, which the container cannot reach.
+            SwarmError: FAILED_PRECONDITION if an entry uses `host-gateway` and the container cannot reach the node.
         """
         own = ((address, _whole_and_short(hostname, domain)) for address in attachment.own)
         inherited = "" if attachment.netns else _node_hosts()
@@ -174,7 +176,7 @@ class ContainerFiles:
         return tuple(Bind(str(place / name), f"/{name}" if name == _MARK else f"/etc/{name}") for name in texts)
 
     def stdin(self) -> Path:
-        """Return the FIFO of the container's standard input, made if it is missing."""
+        """Return the FIFO for the container's standard input, creating it if necessary."""
         path = self._task / "stdin"
         try:
             if not path.exists():
@@ -184,10 +186,10 @@ class ContainerFiles:
         return path
 
     def fifos(self, exec_id: str) -> tuple[Path, Path]:
-        """Make the FIFOs of a command run beside the container's own; return standard output and error."""
+        """Create and return the stdout and stderr FIFOs of an exec command."""
         made = self.fifos_of(exec_id)
         directory = made[0].parent
-        shutil.rmtree(directory, ignore_errors=True)  # of a former worker, with a command that has ended by now
+        shutil.rmtree(directory, ignore_errors=True)  # left by a previous worker's finished command
         try:
             directory.mkdir(parents=True, mode=0o700)
             for path in made:
@@ -197,12 +199,12 @@ class ContainerFiles:
         return made
 
     def fifos_of(self, exec_id: str) -> tuple[Path, Path]:
-        """Return where the FIFOs of a command's output are."""
+        """Return the paths of an exec command's stdout and stderr FIFOs."""
         directory = self._task / "exec" / exec_id
         return directory / "stdout", directory / "stderr"
 
     def commands(self) -> list[str]:
-        """Return the ids of the commands that have FIFOs."""
+        """Return the IDs of the exec commands that have FIFOs."""
         directory = self._task / "exec"
         return [path.name for path in directory.iterdir()] if directory.is_dir() else []
 
@@ -210,9 +212,9 @@ class ContainerFiles:
         shutil.rmtree(self._task / "exec" / exec_id, ignore_errors=True)
 
     def _write(self, path: Path, data: bytes) -> None:
-        """Write a file in place: a container that runs has it mounted, so it must stay the same one.
+        """Overwrite a file in place, keeping its inode because a running container may have it bind-mounted.
 
-        It is cut to its length last: nobody finds it empty, and on a full disk it stays as it was.
+        It is truncated last, so that readers never see it empty and a full disk leaves it unchanged.
         """
         try:
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, _MODE)
@@ -252,10 +254,10 @@ def _whole_and_short(hostname: str, domain: str) -> tuple[str, ...]:
 
 
 def _host_row(entry: str, node: str) -> tuple[str, tuple[str, ...]]:
-    """Return address and names of `name:address` (an IPv6 address may hold colons) or `address name...`.
+    """Parse `name:address` (the address may be IPv6) or `address name...` into an address and its names.
 
     Args:
-        node: the address that `host-gateway` stands for.
+        node: the address to substitute for `host-gateway`.
     """
     if " " in entry.strip():
         address, *names = entry.split()

@@ -1,4 +1,4 @@
-"""Begins new volumes with what the image has in their place."""
+"""Population of empty volumes with the image's files at the mount target."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from swarmpy.worker.executor.container.rootfs import Rootfs
 from swarmpy.worker.volume.store import Volumes
 
 LOOK_S: Final = 30.0
-"""How long a task waits for a file server to say whether there is anything in a volume."""
+"""Timeout for checking whether a volume on a file server is empty."""
 
 
 class Filling:
-    """Fills the volumes of one node; one that holds anything stays as it is."""
+    """Populates this node's volumes from images. Non-empty volumes are left unchanged."""
 
     def __init__(self, volumes: Volumes, rootfs: Rootfs) -> None:
         self._volumes = volumes
@@ -29,10 +29,10 @@ class Filling:
         self._alone: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def fill(self, name: str, target: str, root: Sequence[Mount], *, again: bool) -> None:
-        """Fill a volume on the node's disk.
+        """Populate a volume on the node's local disk.
 
         Args:
-            again: fill it if it is empty, although it has been in use. Docker does so for each new container.
+            again: also populate an empty volume that was used before, as Docker does for each new container.
         """
         async with self._lock(name):
             if (place := await asyncio.to_thread(self._volumes.begin_to_fill, name, again=again)) is not None:
@@ -43,9 +43,9 @@ class Filling:
         return self._alone.setdefault(name, asyncio.Lock())
 
     async def _begin(self, place: Path, target: str, root: Sequence[Mount]) -> None:
-        """Make a directory what the image has at `target`.
+        """Copy the image's directory at `target` into `place`.
 
-        An empty one counts, too: where an image does not run as root, its owner is who may write there.
+        Even an empty directory's metadata is copied, because a non-root image needs the ownership to write there.
         """
         found = await self._rootfs.directory(root, target)
         if found is not None and found.is_empty:
@@ -54,13 +54,14 @@ class Filling:
             await self._rootfs.copy(root, target, place)
 
     async def fill_mounted(self, volume: str, place: Path, target: str, root: Sequence[Mount]) -> None:
-        """Fill a volume that other nodes may be filling, too, and that may not let this one choose owners.
+        """Populate a mounted volume, which other nodes may be populating too and which may forbid chown.
 
-        It may not even let this node look into it: many file servers take root for nobody. So that must succeed only
-        where the image has something to give; the images of most databases have an empty directory there.
+        File servers with root squashing may even deny reading it. Access is therefore required only if the image has
+        files to copy; most database images have an empty directory there.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it does not let root look, or write; UNAVAILABLE, another node fills it.
+            SwarmError: FAILED_PRECONDITION if root cannot read or write it; UNAVAILABLE if another node is populating
+                it.
         """
         async with self._lock(volume):
             await self._fill_mounted(volume, place, target, root)
@@ -87,7 +88,7 @@ class Filling:
 
 
 async def _hand_over(place: Path, marks: Marks) -> None:
-    """Give an empty volume to the image's user if it is still root's, and its file server lets this node do it."""
+    """Chown an empty, root-owned volume to the image's user, if the file server allows it."""
 
     def give() -> None:
         if marks.uid and place.stat().st_uid == 0 and next(place.iterdir(), None) is None:
@@ -98,10 +99,10 @@ async def _hand_over(place: Path, marks: Marks) -> None:
 
 
 async def _is_empty(volume: str, place: Path, target: str) -> bool:
-    """Tell whether there is nothing in a mounted volume.
+    """Return whether a mounted volume is empty.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, nobody says it in time, or not to this node's root.
+        SwarmError: FAILED_PRECONDITION if the check times out or access is denied.
     """
     try:
         return await in_thread_of_its_own(lambda: next(place.iterdir(), None) is None, LOOK_S)

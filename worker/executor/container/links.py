@@ -1,4 +1,4 @@
-"""What a container knows of others on the node's own bridge that it is linked to: names of its own, and variables."""
+"""Docker's legacy container links (`--link`) on the default bridge: hosts entries and environment variables."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.container.files import ContainerFiles
 
 _OWN: Final = frozenset({"HOME", "HOSTNAME", "PATH", "TERM"})
-"""Variables that mean something in the container that has them alone."""
+"""Environment variables that are not passed on to linked containers."""
 
 
 def linked(assignment: Assignment, files: ContainerFiles) -> tuple[str, ...]:
@@ -19,12 +19,12 @@ def linked(assignment: Assignment, files: ContainerFiles) -> tuple[str, ...]:
 
 
 def link_variables(assignment: Assignment, files: ContainerFiles) -> dict[str, str]:
-    """Return the variables of a container's links, by which programs such as GitLab's runner find the others' ports."""
+    """Return the environment variables for a container's links. GitLab Runner, for example, finds ports by them."""
     found: dict[str, str] = {}
     seen = set()
     for other, name, address in _links(assignment, files):
         if other in seen:
-            continue  # by its own name, too
+            continue  # also linked under its own name
         seen.add(other)
         image, spec = files.of(other).image_config(), files.of(other).spec() or {"process": {"env": ()}}
         found |= variables(name, address, image.exposed_ports if image else (), spec["process"]["env"])
@@ -33,7 +33,7 @@ def link_variables(assignment: Assignment, files: ContainerFiles) -> dict[str, s
 
 
 def variables(name: str, address: str, ports: Iterable[str], env: Iterable[str]) -> dict[str, str]:
-    """Return what Docker tells of a container at `address`: `DB_PORT_5432_TCP_ADDR` and the like, and its variables."""
+    """Return Docker's variables for one link, such as `DB_PORT_5432_TCP_ADDR` and `DB_ENV_<name>`."""
     word, found = _word(name), dict[str, str]()
     for number, _, kind in sorted((port.partition("/") for port in ports), key=lambda port: (len(port[0]), port)):
         kind = kind or "tcp"
@@ -49,7 +49,7 @@ def _word(name: str) -> str:
 
 
 def _links(assignment: Assignment, files: ContainerFiles) -> Iterator[tuple[str, str, str]]:
-    """Yield id, name and address of the others that have one."""
+    """Yield the ID, alias and address of each linked container that has an address."""
     for joined in assignment.version.task.networks:
         for other, _, name in (link.partition(":") for link in joined.links if joined.target == BRIDGE):
             place = files.of(other).attachment()

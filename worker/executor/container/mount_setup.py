@@ -28,13 +28,13 @@ from swarmpy.worker.volume.mounts import VolumeMounts
 from swarmpy.worker.volume.plugins.mounts import Use
 
 SOURCES_S: Final = 30.0
-"""How long a task waits for the directories that it mounts: a file server may have them."""
+"""Timeout for accessing mount sources, which may be on a file server."""
 
 _T = TypeVar("_T")
 
 
 class MountSetup:
-    """Every step can be repeated after an interruption."""
+    """Sets up containers' mounts. Every step can be repeated after an interruption."""
 
     def __init__(
         self, catalog: VolumeCatalog, mounts: VolumeMounts, rootfs: Rootfs, node: Callable[[], NodeFacts]
@@ -59,8 +59,8 @@ class MountSetup:
     async def at_rest(
         self, assignment: Assignment, image: Image, root: Sequence[Mount]
     ) -> AsyncIterator[tuple[Bind | Memory, ...]]:
-        """Yield the mounts of a container that does not run, outer ones first; their volumes are there meanwhile."""
-        visitor = new_id(os.urandom)  # not the container itself, which may be started and end meanwhile
+        """Yield a stopped container's mounts, outermost first, and keep their volumes mounted inside the context."""
+        visitor = new_id(os.urandom)  # a separate ID, since the container may start and stop meanwhile
         try:
             found = await self._resolve(assignment, image, root, visitor, is_new=False)
             yield tuple(sorted(found, key=lambda mount: depth(mount.target)))
@@ -70,10 +70,11 @@ class MountSetup:
     async def _resolve(
         self, assignment: Assignment, image: Image, root: Sequence[Mount], user: str, *, is_new: bool
     ) -> tuple[Bind | Memory, ...]:
-        """
+        """Mount the container's volumes and return all its mounts.
+
         Args:
-            user: the id for which volumes are mounted.
-            is_new: whether this creates the container, as for a service's task.
+            user: the ID that holds the volume mounts.
+            is_new: whether this creates the container, as it does for a service task.
         """
         container = assignment.version.task.container
         if not container.mounts and not image.config.volumes:

@@ -1,4 +1,4 @@
-"""The mounts that a service asks for and those that its image declares, as sources on this node."""
+"""Resolution of a container's mounts and its image's volumes to sources on this node."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _MODE: Final = re.compile(r"0?[0-7]{1,4}", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class VolumeMount:
-    """A volume that a container asks for. If it is empty it gets the image's files at `target`, unless `nocopy`."""
+    """A container's volume mount. An empty volume is populated from the image at `target`, unless `nocopy` is set."""
 
     volume: Volume
     target: str
@@ -50,10 +50,10 @@ def with_image_volumes(mounts: Iterable[Mount], image_volumes: Iterable[str]) ->
 
 
 def volume_mounts(task: Assignment, image_volumes: Sequence[str], expand: Callable[[str], str]) -> list[VolumeMount]:
-    """Return the volumes that a container and its image ask for.
+    """Return the volume mounts that a container and its image declare.
 
     Args:
-        expand: fills in templates.
+        expand: expands template placeholders.
     """
     asked = [replace_fields(mount, target=expand(mount.target)) for mount in task.version.task.container.mounts]
     found = []
@@ -75,11 +75,10 @@ def volume_mounts(task: Assignment, image_volumes: Sequence[str], expand: Callab
 
 
 def node_mounts(container: ContainerSpec, volumes: Volumes, expand: Callable[[str], str]) -> list[Bind | Memory]:
-    """Return a container's bind and tmpfs mounts. May wait for a file server.
+    """Return a container's bind and tmpfs mounts. May block on a file server.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, the source of a bind mount is missing; INVALID_ARGUMENT, an option makes no
-            sense.
+        SwarmError: FAILED_PRECONDITION if a bind source is missing; INVALID_ARGUMENT for an invalid option.
     """
     mounts: list[Bind | Memory] = []
     for mount in container.mounts:
@@ -92,18 +91,18 @@ def node_mounts(container: ContainerSpec, volumes: Volumes, expand: Callable[[st
 
 
 def with_flags(mount: Bind | Memory) -> Bind | Memory:
-    """Return a mount with the flags by which the node itself has mounted its source. May wait for a file server."""
+    """Add the flags (ro, nosuid, nodev, noexec) of a bind source's host mount. May block on a file server."""
     if isinstance(mount, Memory):
         return mount
     try:
         bits = os.statvfs(mount.source).f_flag
     except OSError:
-        return mount  # the runtime says what is wrong with it
+        return mount  # the runtime reports the error
     return replace(mount, flags=tuple(name for name, bit in _FLAGS.items() if bits & bit))
 
 
 def named_mounts(container_id: str, mounts: Iterable[Mount], image_volumes: Iterable[str]) -> tuple[Mount, ...]:
-    """Return all mounts of a container, the image's included, with the names that its anonymous volumes have."""
+    """Return all mounts of a container, including the image's volumes, with anonymous volumes named."""
     return tuple(
         replace_fields(mount, source=anonymous_name(container_id, _clean(mount.target)))
         if mount.type is MountType.VOLUME and not mount.source
@@ -117,9 +116,9 @@ def _clean(path: str) -> str:
 
 
 def _here(source: str, volumes: Volumes) -> str:
-    """Return where this node has what Docker has of itself at a source; the source where it has no such thing.
+    """Map a Docker-owned source path, such as its socket, to this node's equivalent. Return others unchanged.
 
-    A socket that the node's file puts right there counts as it is: it may give less rights than the usual one.
+    A socket that the node's config file places at that path is not remapped, because it may grant fewer permissions.
     """
     part = engine_places.engine_part(source)
     if part is None:

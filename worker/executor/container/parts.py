@@ -1,4 +1,4 @@
-"""What the container executor needs of its neighbours: images, networks, containerd's containers and tasks."""
+"""Protocols for the container executor's dependencies: images, networks and containerd."""
 
 from __future__ import annotations
 
@@ -29,26 +29,28 @@ class Images(Protocol):
 
 
 class Networks(Protocol):
-    """Joins tasks to networks and publishes their host ports. Every call may be repeated after an interruption."""
+    """Attaches tasks to networks and publishes their host ports. Every method is idempotent."""
 
     async def attach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> Attachment:
-        """Make the task's namespace with all its links, and publish its ports on the node."""
+        """Create the task's network namespace and interfaces, and publish its ports on the node."""
 
     def share(self, task_id: str) -> None:
-        """Note that another container is to be in the namespace that `attach` made for a task."""
+        """Record that another container will share this task's network namespace."""
 
     async def rewire(self, assignment: Assignment) -> Attachment | None:
-        """Give a task that runs the links that its assignment says; None where it has them."""
+        """Update a running task's interfaces to match its assignment. Return None if nothing changed."""
 
     async def detach(self, task_id: str) -> None:
-        """Take back everything that `attach` made; of an unknown task it is done already."""
+        """Undo `attach`. Do nothing for an unknown task."""
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Take back what tasks that are not held have left behind. Never raises."""
+        """Remove the network resources of tasks for which `is_held` is false. Never raises."""
 
 
 class Outputs(Protocol):
-    """Keeps what containers say while no worker reads it. See `swarmpy.worker.executor.host.HostLink`; never raises."""
+    """Preserves container output while no worker reads it. Never raises. See
+    `swarmpy.worker.executor.host.HostLink`.
+    """
 
     async def hold(self, task_id: str) -> None: ...
     async def let_go(self, task_id: str) -> None: ...

@@ -1,4 +1,4 @@
-"""Makes all that a container needs but its process: image, snapshot, volumes, network, files and record."""
+"""Container preparation: image, snapshot, volumes, network, files and containerd record."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _LABEL: Final = "swarmpy"
 
 
 class Preparation:
-    """Prepares containers. Each step finds what a former try has made."""
+    """Prepares containers. Each step is idempotent and reuses the results of earlier attempts."""
 
     def __init__(
         self,
@@ -67,9 +67,9 @@ class Preparation:
     ) -> None:
         """
         Args:
-            node: returns what tasks may know of the node, as of now.
-            permit: raises what a container is refused with that this node does not allow.
-            cgroup: returns the path of a task's control group below each hierarchy's mount.
+            node: returns the current node details that are exposed to tasks.
+            permit: raises if this node does not allow a container's isolation settings.
+            cgroup: returns a task's cgroup path, relative to the hierarchy's mount point.
         """
         self._client = client
         self._images = images
@@ -84,11 +84,11 @@ class Preparation:
         self._cgroup = cgroup
 
     def check(self, container: ContainerSpec) -> None:
-        """Refuse what needs no look at the image.
+        """Validate the parts of a container spec that do not depend on the image.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, this node does not allow it, or cannot confine it as asked;
-                INVALID_ARGUMENT, there is no such signal.
+            SwarmError: FAILED_PRECONDITION if this node forbids or cannot provide the requested isolation;
+                INVALID_ARGUMENT for an unknown stop signal.
         """
         signal_number(container.stop_signal)
         self._permit(container.isolation)
@@ -96,16 +96,16 @@ class Preparation:
         self.runtimes.find(container.isolation.runtime)
 
     def capabilities(self) -> frozenset[str]:
-        """Return all capabilities that this node can give.
+        """Return all Linux capabilities that this node can grant, for privileged mode.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it does not allow that.
+            SwarmError: FAILED_PRECONDITION if the node does not allow privileged mode.
         """
         self._permit(Isolation(privileged=True))
         return self._abilities.capabilities
 
     async def image(self, assignment: Assignment, watch: Watch) -> Image:
-        """Return the task's image, pulled if it is missing or its tag has moved; `watch` is told how that goes."""
+        """Return the task's image, pulling it if it is missing or its tag has moved. `watch` receives pull progress."""
         version = assignment.version
         given = version.pull_auth
         auth = None
@@ -118,12 +118,13 @@ class Preparation:
         )
 
     async def user(self, assignment: Assignment, image: Image, root: Root) -> User:
-        """Return whom the container runs as, by the accounts in its root file system.
+        """Resolve the container's user from the passwd and group files in its root file system.
 
-        One that ran before may have changed them, and for itself alone.
+        The image's cached accounts are used only for a new root, because a container that ran before may have changed
+        them.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, the image has no such user or group.
+            SwarmError: INVALID_ARGUMENT if there is no such user or group.
         """
         container = assignment.version.task.container
         if root.is_new:
@@ -133,14 +134,14 @@ class Preparation:
         return resolve(container.user or image.config.user, container.groups, accounts)
 
     async def files(self, assignment: Assignment) -> tuple[Bind, ...]:
-        """Return the mounts of the task's secrets and configs, which the node has then."""
+        """Write the task's secrets and configs on this node, and return their bind mounts."""
         given = await self._files.provide(assignment)
         return tuple(Bind(str(source), target, read_only=True) for target, source in given.items())
 
     async def with_modes(self, root: Sequence[Mount], mounts: tuple[Bind | Memory, ...]) -> tuple[Bind | Memory, ...]:
-        """Have each file system in memory and the image's directory below it have one mode: its own, or else that's.
+        """Give a tmpfs and its mount point the same mode: the tmpfs's if it is set, otherwise the directory's.
 
-        runc gives it the directory's mode whatever it is told, crun the one that it is told.
+        This makes the runtimes agree: runc always uses the directory's mode, while crun uses the requested one.
         """
         wanted = {one.target: one.mode for one in mounts if isinstance(one, Memory) and is_on_root(one, mounts)}
         if not wanted:
@@ -152,10 +153,10 @@ class Preparation:
         )
 
     async def devices(self, container: ContainerSpec) -> tuple[Device, ...]:
-        """Return the devices of this node that the container is given.
+        """Return the host devices to pass to the container.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the node lacks one.
+            SwarmError: FAILED_PRECONDITION if one does not exist.
         """
         isolation = container.isolation
         if not isolation.privileged and not isolation.devices:
@@ -165,17 +166,20 @@ class Preparation:
     async def attach(
         self, assignment: Assignment, files: ContainerFiles, ports: tuple[HostPort, ...]
     ) -> tuple[Attachment, dict[str, str], tuple[Bind, ...]]:
-        """Join the task's networks and write its name files; return its place, variables and the files' mounts."""
+        """Attach the task to its networks and write its hostname, hosts and resolv.conf files.
+
+        Return the attachment, the related environment variables and the files' bind mounts.
+        """
         if other := assignment.version.task.neighbour:
             self._networks.share(other)
             return self._named(assignment, files, _shared(files.of(other).attachment(), other))
         return self._named(assignment, files, await self._networks.attach(assignment, ports))
 
     async def rewire(self, assignment: Assignment, files: ContainerFiles) -> None:
-        """Give a container that runs other networks, and have its name files say so."""
+        """Update a running container's networks, and its hosts and resolv.conf files."""
         attachment = await self._networks.rewire(assignment)
         if attachment is None and linked(assignment, files):
-            attachment = files.attachment()  # the others may have other addresses
+            attachment = files.attachment()  # linked containers may have new addresses
         if attachment is not None:
             self._named(assignment, files, attachment)
 
@@ -185,8 +189,9 @@ class Preparation:
         container = assignment.version.task.container
         hostname = host_name(container.hostname, assignment, self._node())
         if container.isolation.uts is NamespaceMode.HOST or not (hostname or attachment.netns):
-            hostname = socket.gethostname()  # on the node's network, too, agents tell by it where they are
-        # Release 0.1.0 had another default, and programs such as RabbitMQ find their data by the host name.
+            hostname = socket.gethostname()  # also on the host network, where agents identify the host by it
+        # Keep an existing hostname: release 0.1.0 had another default, and programs such as RabbitMQ key their data by
+        # it.
         hostname = hostname or files.hostname() or task_host(assignment.id)
         files.keep_attachment(attachment)
         hosts = (*container.hosts, *linked(assignment, files))
@@ -195,10 +200,10 @@ class Preparation:
         return attachment, {"HOSTNAME": hostname, **link_variables(assignment, files)}, names
 
     async def joined(self, assignment: Assignment) -> dict[str, str]:
-        """Return the namespaces that a container has in common with others, by their kind.
+        """Return the paths of the PID and IPC namespaces that a container shares with others, by type.
 
         Raises:
-            SwarmError: UNAVAILABLE, another one does not run.
+            SwarmError: UNAVAILABLE if the other container is not running.
         """
         found = {}
         for kind, other in (("pid", assignment.fitting.pid_of), ("ipc", assignment.fitting.ipc_of)):
@@ -215,8 +220,8 @@ class Preparation:
         return found
 
     def limits(self, task: TaskSpec, fitting: Fitting, before: TaskSpec) -> dict[str, Any]:
-        """Return the limits of a container that runs already; its devices stay as they are."""
-        lifted = {"pids": {"limit": -1}} if before.limits.pids else {}  # some crun refuses that on cgroups version 1
+        """Return the OCI resources for updating a running container, without device rules."""
+        lifted = {"pids": {"limit": -1}} if before.limits.pids else {}  # some crun versions reject this on cgroup v1
         wanted = {**lifted, **resources(task, self._abilities, (), fitting)}
         del wanted["devices"]
         return wanted
@@ -231,7 +236,7 @@ class Preparation:
         devices: tuple[Device, ...],
         joined: Mapping[str, str],
     ) -> dict[str, Any]:
-        """Return the runtime spec."""
+        """Build the container's OCI runtime spec."""
         task = assignment.version.task
         attachment, ours, names = attached
         node = self._node()
@@ -257,7 +262,7 @@ class Preparation:
         return build_spec(task, image.config, bundle, self._abilities)
 
     async def record(self, assignment: Assignment, image: Image, spec: dict[str, Any]) -> None:
-        """Make the container's record, or give the one that is there this spec."""
+        """Create the container's containerd record, or update the spec of the existing one."""
         stop_signal = signal_number(assignment.version.task.container.stop_signal or image.config.stop_signal)
         runtime = self.runtimes.find(assignment.version.task.container.isolation.runtime)
         record = Container(
@@ -285,10 +290,10 @@ class Preparation:
 
 
 def _shared(attachment: Attachment | None, other: str) -> Attachment:
-    """Return the place of another container in the networks, for one that shares it.
+    """Return another container's network attachment, for a container that shares its network.
 
     Raises:
-        SwarmError: UNAVAILABLE, the other one does not run.
+        SwarmError: UNAVAILABLE if the other container is not running.
     """
     if attachment is None or (attachment.netns and not is_pinned(Path(attachment.netns))):
         raise _away(other)
@@ -296,7 +301,7 @@ def _shared(attachment: Attachment | None, other: str) -> Attachment:
 
 
 def _away(other: str) -> SwarmError:
-    """Return the error for a container that is to be shared with. It may be just restarting, as both are together."""
+    """Return the error for sharing a stopped container's namespace. It is retryable, since both may be restarting."""
     return SwarmError(Code.UNAVAILABLE, f"the container {short_id(other)}, with which it is to share, does not run")
 
 

@@ -1,4 +1,4 @@
-"""Commands run in a container beside its own, as health checks are: bounded in time and output."""
+"""Health check commands executed in a container, with limits on their duration and output."""
 
 from __future__ import annotations
 
@@ -34,29 +34,30 @@ _TRIES: Final = 3
 
 
 class _AwayError(SwarmError):
-    """Nobody answered over a check: containerd was away, or the container's shim."""
+    """A check got no response because containerd or the container's shim was unavailable."""
 
 
 @contextmanager
 def heard(tasks: Path) -> Iterator[None]:
-    """Have somebody at the outputs of the checks that a former worker was killed over.
+    """Hold open the output FIFOs of checks that were in progress when a previous worker was killed.
 
-    A shim that was told to start one waits there for a reader, and answers nothing about its container meanwhile.
+    A shim that is starting such a check blocks until the FIFOs have a reader, and ignores all other requests meanwhile.
 
     Args:
-        tasks: the directory that has one for each task.
+        tasks: the parent of all task directories.
     """
     with ExitStack() as stack:
         for fifo in tasks.glob(f"*/exec/{_PREFIX}*/std*"):
-            with suppress(OSError):  # its task is just being removed
+            with suppress(OSError):  # the task is being removed
                 stack.callback(os.close, os.open(fifo, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
         yield
 
 
 class Probes:
-    """Runs the commands of health checks.
+    """Runs health check commands in containers.
 
-    A bounded number is begun at once, which is what costs the machine: those that hang hold up no other containers'.
+    Only starting a command is expensive, so only starts are limited in number. Hung checks do not block other
+    containers.
     """
 
     def __init__(
@@ -64,8 +65,8 @@ class Probes:
     ) -> None:
         """
         Args:
-            end_group: kills all processes of the group that one leads.
-            greet: asks containerd itself for something, and no shim.
+            end_group: kills the process group led by the given PID.
+            greet: makes a request that containerd handles itself, without a shim.
         """
         self._tasks = tasks
         self._greet = greet
@@ -73,9 +74,9 @@ class Probes:
         self._starting = BriefTurns(MOST_STARTS, BRIEF_S)
 
     async def run(self, task_id: str, files: ContainerFiles, check: Check) -> ProbeResult:
-        """Run a check's command once, as the container's own program runs.
+        """Run a check's command once, with the same settings as the container's main process.
 
-        One over which containerd goes is run again, as that says nothing of the container.
+        It is retried if containerd becomes unavailable, since that says nothing about the container's health.
         """
         spec = await asyncio.to_thread(files.spec)
         if spec is None:
@@ -86,11 +87,11 @@ class Probes:
                 return await self._probe(task_id, files, check, process)
         try:
             return await self._probe(task_id, files, check, process)
-        except _AwayError as error:  # containerd is there each time: it is the container's shim that does not answer
+        except _AwayError as error:  # containerd came back each time, so the shim is unresponsive
             return ProbeResult(False, f"the check could not be run: {error.message}")
 
     async def _probe(self, task_id: str, files: ContainerFiles, check: Check, process: dict[str, Any]) -> ProbeResult:
-        # The same name each time: what a former worker left of it is found and ended before it runs again.
+        # Use a stable exec ID, so that a leftover from a previous worker is found and killed first.
         exec_id = f"{_PREFIX}{hashlib.sha256(repr(check.argv).encode()).hexdigest()[:16]}"
         stdout, stderr = files.fifos(exec_id)
         output = _Output()
@@ -100,12 +101,12 @@ class Probes:
             try:
                 result = await self._judge(task_id, exec_id, process, check, (str(stdout), str(stderr)))
             except _AwayError:
-                # The shim goes on with what it was told, and opens the command's pipes perhaps only now.
+                # The shim still processes the request, and may open the command's FIFOs only now.
                 await self._until_back()
                 await self._end(task_id, exec_id)
                 raise
-            # What the shim has yet to copy it copies before it forgets the command. A cancelled probe (the container
-            # has ended, or the worker ends) leaves that to the container's end or to the next probe of this name.
+            # The shim flushes remaining output before it deletes the exec process. After a cancelled probe, the
+            # container's exit or the next probe with this ID cleans up.
             await self._end(task_id, exec_id)
             said = output.text()
         finally:
@@ -139,13 +140,14 @@ class Probes:
             except SwarmError as error:
                 if error.code is not Code.ALREADY_EXISTS:
                     raise
-            # A former worker's, or the last one: a busy shim may refuse to forget what has only just ended.
+            # The ID is left from a previous worker or the last probe: a busy shim may refuse to delete it right after
+            # exit.
             await self._end(task_id, exec_id)
             await asyncio.sleep(_AGAIN_S)
         await self._tasks.start(task_id, exec_id)
 
     async def _until_back(self) -> None:
-        """Return once containerd answers."""
+        """Wait until containerd responds."""
         while True:
             try:
                 await self._greet()
@@ -156,22 +158,22 @@ class Probes:
             return
 
     async def _end(self, task_id: str, exec_id: str) -> None:
-        """Kill the command if it still runs, and have the shim forget it; one that is gone is no error."""
+        """Kill the command if it still runs and delete it from the shim. Errors are ignored."""
         try:
             if await self._kill(task_id, exec_id):
                 async with asyncio.timeout(_KILL_WITHIN_S):
                     await self._tasks.wait(task_id, exec_id)
             await self._tasks.delete_process(task_id, exec_id)
         except (SwarmError, TimeoutError):
-            # The container has ended with all that ran in it, or the next probe of this name meets it again.
+            # Either the container has exited, or the next probe with this ID retries the cleanup.
             return
 
     async def _kill(self, task_id: str, exec_id: str) -> bool:
-        """Return whether there was something to kill; a command that was made and never started cannot be signalled."""
+        """Kill the command and return whether it was signalled. One that was created but never started cannot be."""
         try:
             process = await self._tasks.get(task_id, exec_id)
             if process.status is ProcessStatus.RUNNING and process.pid:
-                self._end_group(process.pid)  # what a shell has started would go on without it
+                self._end_group(process.pid)  # also kill a shell's children
             return await self._tasks.kill(task_id, signal.SIGKILL, exec_id=exec_id)
         except SwarmError as error:
             if error.code is Code.FAILED_PRECONDITION:
@@ -180,7 +182,7 @@ class Probes:
 
 
 class _Output:
-    """What a command says, from its FIFOs, the first 4 KiB kept; the rest is read and dropped, so that it can go on."""
+    """Collects the first 4 KiB of a command's output from its FIFOs, and discards the rest so that it never blocks."""
 
     def __init__(self) -> None:
         self._kept = bytearray()
@@ -188,7 +190,7 @@ class _Output:
         self._open: list[int] = []
 
     def listen(self, fifo: Path) -> None:
-        # Open for writing too, or it would end between two writers.
+        # Open for writing too, to avoid EOF between writers.
         descriptor = os.open(fifo, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
         self._open.append(descriptor)
         self._loop.add_reader(descriptor, self._read, descriptor)

@@ -1,8 +1,8 @@
-"""Moves a thread, or a process, into the root file system of a container, and does things there.
+"""Helpers that chroot a thread or process into a container's root file system and operate on it.
 
-A file system is mounted where nobody else sees it. So a link in it leads nowhere but into it, and nothing is left
-mounted, whenever the worker is killed. That holds because there is no procfs: its links lead to the roots of other
-processes, past every chroot, and a container may be given the host's.
+The file system is mounted in a private mount namespace, so symlinks cannot escape it and no mounts leak if the worker
+is killed. This relies on procfs being absent: its links lead to the roots of other processes, bypassing any chroot, and
+a container may have the host's procfs mounted.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _OPEN_TO_ALL: Final = 0o1777
 _CLONE_NEWNS: Final = 0x00020000
 _CLONE_FS: Final = 0x00000200
 _OWN_MOUNTS: Final = Path("proc/thread-self/mountinfo")
-"""From the node's root."""
+"""Relative to the host's root directory."""
 _MOST_DATA_BYTES: Final = 4095
 _MOST_FILE_BYTES: Final = 4 * 1024 * 1024
 _T = TypeVar("_T")
@@ -36,7 +36,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Beside(NamedTuple):
-    """What a container has mounted in its root; without a `source` it is in memory, and shown empty.
+    """A mount inside a container's root. Without a `source` it is a tmpfs, which appears empty.
 
     `recursive` is as in `swarmpy.worker.oci.facts.Bind`.
     """
@@ -48,7 +48,7 @@ class Beside(NamedTuple):
 
 
 def move_in(place: Path, mounts: Sequence[Mount], beside: Sequence[Beside] = (), *, writable: bool = False) -> None:
-    """Mount a root file system on the directory `place`, for this thread alone, and live in it."""
+    """Mount a root file system at `place` in a new mount namespace for this thread, and chroot into it."""
     place.mkdir(parents=True, exist_ok=True, mode=0o700)
     _check(_libc.unshare(_CLONE_NEWNS), "unshare")
     mounting.mount("none", "/", "", mounting.MS_REC | mounting.MS_SLAVE, "")
@@ -58,37 +58,38 @@ def move_in(place: Path, mounts: Sequence[Mount], beside: Sequence[Beside] = (),
     sources = [Path(one.source or "/").resolve() for one in beside]
     os.chdir("/")
     os.chroot(root)
-    # The working directory is still the node's: relative paths lead there, absolute ones into the container.
+    # The working directory is still the host's root: relative paths resolve on the host, absolute ones in the
+    # container.
     for one, source in zip(beside, sources, strict=True):
         _mount_beside(one, source.relative_to("/"))
     os.chdir("/")
 
 
 def with_read_only_root(move: Move) -> None:
-    """Move in, and make the root file system read-only, but not what is mounted in it."""
+    """Enter a root file system and make it read-only, leaving the mounts inside it unchanged."""
     move()
     mounting.make_read_only("/", recursive=False)
 
 
 def without_mounts(move: Move) -> None:
-    """Move to a running container's mounts, and from there into its root file system alone."""
+    """Enter a running container's root file system without the mounts inside it."""
     move()
-    mounting.mount("/", "/proc", "", mounting.MS_BIND, "")  # a directory that every container has, and unused now
+    mounting.mount("/", "/proc", "", mounting.MS_BIND, "")  # /proc exists in every container and is unused here
     os.chroot("/proc")
     os.chdir("/")
 
 
 def inside(move: Move, work: Callable[..., _T], *descriptors: int) -> _T:
-    """Return what `work` returns, called where `move` leads. This is for a process that ends then.
+    """Enter a root file system with `move` and return the result of `work`. Use only in a disposable process.
 
     Raises:
-        SwarmError: INTERNAL, the root file system cannot be mounted; what `work` raises.
+        SwarmError: INTERNAL if the root file system cannot be mounted, or any error from `work`.
     """
     try:
         move()
     except OSError as error:
         raise not_mounted(error) from error
-    sys.meta_path.clear()  # a module that is loaded from now on would be the container's
+    sys.meta_path.clear()  # block imports, which would now load the container's files
     return work(*descriptors)
 
 
@@ -97,7 +98,7 @@ def not_mounted(error: OSError) -> SwarmError:
 
 
 def fill(move: Move, source: str, target: str) -> None:
-    """Copy what is in the directory `source` of a root file system into a directory of the node's."""
+    """Copy the contents of directory `source` in a root file system to the host directory `target`."""
     into = os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         inside(move, partial(copy_into, source, into))
@@ -106,10 +107,10 @@ def fill(move: Move, source: str, target: str) -> None:
 
 
 def see_as(pid: int, *, devices: bool = True) -> None:
-    """Give this thread a copy of the mounts of a container's process, and the container's root.
+    """Move this thread into a private copy of the mount namespace of container process `pid`.
 
     Args:
-        devices: whether the runtime's `/dev` is among them.
+        devices: whether to keep the runtime's `/dev` mount.
     """
     with contextlib.ExitStack() as opened:
         node = os.open("/", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -124,17 +125,17 @@ def see_as(pid: int, *, devices: bool = True) -> None:
         _check(_libc.unshare(_CLONE_NEWNS), "unshare")
         os.fchdir(node)
         _close_ways_out("/")
-        mounting.unmount_all("sysfs", _OWN_MOUNTS, at="/sys")  # no files of the container, and some cannot be read
+        mounting.unmount_all("sysfs", _OWN_MOUNTS, at="/sys")  # not the container's files, and some are unreadable
         if not devices:
             mounting.unmount_all("tmpfs", _OWN_MOUNTS, at="/dev")
     os.chdir("/")
 
 
 def _mount_beside(mount: Beside, source: Path) -> None:
-    """Mount what a container has beside its root, in which this thread lives: links in the way lead nowhere else.
+    """Recreate one of a container's mounts. This runs after chroot, so symlinks in the target cannot escape.
 
     Args:
-        source: where a bind mount's is, from the working directory.
+        source: a bind mount's source, relative to the working directory.
     """
     target = Path(mount.target).resolve()
     if mount.source is None:
@@ -154,13 +155,13 @@ def _mount_beside(mount: Beside, source: Path) -> None:
 
 
 def _close_ways_out(point: str) -> None:
-    """Rid the mounts from `point` on of procfs, for good. The working directory is the node's root."""
-    mounting.mount("none", point, "", mounting.MS_REC | mounting.MS_PRIVATE, "")  # first: none comes after it
+    """Permanently unmount procfs at and below `point`. The working directory must be the host's root."""
+    mounting.mount("none", point, "", mounting.MS_REC | mounting.MS_PRIVATE, "")  # first, so no new mount propagates in
     mounting.unmount_all("proc", _OWN_MOUNTS)
 
 
 def _mount_like_containerd(mount: Mount, place: str, *, writable: bool) -> None:
-    """Mount what a snapshotter describes in the words of containerd."""
+    """Perform a snapshotter's mount, which is given in containerd's format."""
     flags, data = mounting.split_options(mount.options)
     if not writable and not flags & mounting.MS_BIND:
         flags |= mounting.MS_RDONLY
@@ -171,9 +172,9 @@ def _mount_like_containerd(mount: Mount, place: str, *, writable: bool) -> None:
 
 
 def _shortened(data: list[str]) -> list[str]:
-    """Return an overlay's options with relative paths, having changed to the directory that its layers share.
+    """Change to the common parent of an overlay's lower layers, and return its options with relative paths.
 
-    The kernel takes one page of options, which many layers outgrow.
+    The kernel limits mount options to one page, which an image with many layers exceeds.
     """
     paths = [p for o in data if o.startswith("lowerdir=") for p in o.removeprefix("lowerdir=").split(":")]
     if not paths:
@@ -191,10 +192,10 @@ def _check(result: int, what: str) -> None:
 
 
 def settle_modes(modes: Mapping[str, int | None]) -> dict[str, int]:
-    """Change the modes of directories of the root file system that this thread lives in.
+    """Set the modes of directories in the current root file system. Return the existing mode where None is given.
 
-    Return the modes of those for which None is given. What is missing is made, open to all: the next start would take
-    the mode that a runtime has chosen for the image's.
+    Missing directories are created, by default with mode 1777. Otherwise the runtime would create them, and the next
+    start would mistake its mode for the image's.
     """
     found = {}
     for path, mode in modes.items():
@@ -203,7 +204,7 @@ def settle_modes(modes: Mapping[str, int | None]) -> dict[str, int]:
             try:
                 directory.mkdir(parents=True)
             except OSError:
-                continue  # the runtime says what is in the way
+                continue  # the runtime reports the error
             mode = _OPEN_TO_ALL if mode is None else mode
         if mode is None:
             found[path] = stat.S_IMODE(directory.stat().st_mode)
@@ -213,14 +214,14 @@ def settle_modes(modes: Mapping[str, int | None]) -> dict[str, int]:
 
 
 class Directory(NamedTuple):
-    """A directory of an image, as a volume begins with it."""
+    """The metadata of an image directory that a volume is populated from, and whether it is empty."""
 
     marks: Marks
     is_empty: bool
 
 
 def find_directory(path: str) -> Directory | None:
-    """Return what is at `path` in the root file system that this thread lives in, if it is a directory."""
+    """Describe the directory at `path` in the current root file system, or return None if there is none."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except (FileNotFoundError, NotADirectoryError):
@@ -233,12 +234,12 @@ def find_directory(path: str) -> Directory | None:
 
 
 def read_accounts() -> tuple[str, str]:
-    """Return `/etc/passwd` and `/etc/group` of the root file system that this thread lives in; empty if missing."""
+    """Return the contents of `/etc/passwd` and `/etc/group` in the current root file system, empty if missing."""
     return _text("/etc/passwd"), _text("/etc/group")
 
 
 def _text(path: str) -> str:
-    """Return a regular file's text; what an image has there instead is none."""
+    """Return a file's text, or an empty string if it is missing or not a regular file."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:

@@ -1,7 +1,6 @@
-"""Looks into the root file systems of containers: their accounts, what fills a new volume, what users copy.
+"""Access to container root file systems, for reading accounts, populating volumes and copying files.
 
-What is short is done by a thread of its own, which moves in (`root_directory`) and ends there; what may take long, or
-many files, by a process of its own.
+Short operations run in a disposable thread that enters the root (see `root_directory`). Long ones run in a subprocess.
 """
 
 from __future__ import annotations
@@ -24,17 +23,17 @@ from swarmpy.worker.oci.users import Accounts
 from swarmpy.worker.own_process import OwnProcesses
 
 MAX_KNOWN: Final = 64
-"""Images whose accounts are remembered."""
+"""Maximum number of images whose accounts are cached."""
 _T = TypeVar("_T")
 
 
 class Rootfs:
-    """Reads and fills root file systems. Where one is found is said by `of` and `of_process`."""
+    """Runs operations inside container root file systems, which are selected with `of` or `of_process`."""
 
     def __init__(self, place: Path, processes: OwnProcesses) -> None:
         """
         Args:
-            place: an empty directory, made if missing, on which file systems are mounted out of everybody's sight.
+            place: an empty directory, created if missing, used as the mount point in private mount namespaces.
         """
         self._place = place
         self._processes = processes
@@ -42,11 +41,11 @@ class Rootfs:
         self._reading: SingleFlight[Accounts] = SingleFlight(share_failures=False)
 
     def of(self, mounts: Sequence[Mount], beside: Sequence[Bind | Memory] = (), *, writable: bool = False) -> Move:
-        """Return the way into a root file system that is mounted for this.
+        """Return a function that mounts a root file system and enters it.
 
         Args:
-            beside: what the container has mounted in it, outer directories first. What is in memory when it runs is
-                empty, and cannot be written: it would be lost.
+            beside: the container's other mounts, outermost first. A tmpfs appears empty and is read-only, since writes
+                to it would be lost.
         """
         rows = tuple(
             Beside(one.target, one.source, one.read_only, one.recursive)
@@ -57,22 +56,22 @@ class Rootfs:
         return partial(root_directory.move_in, self._place, tuple(mounts), rows, writable=writable)
 
     def of_process(self, pid: int, *, devices: bool = True) -> Move:
-        """Return the way to the file systems that a container's process sees, but for procfs, and optionally /dev."""
+        """Return a function that enters a running container's mounts, without procfs and optionally without /dev."""
         return partial(root_directory.see_as, pid, devices=devices)
 
     async def accounts(self, mounts: Sequence[Mount]) -> Accounts:
-        """Return the texts of `/etc/passwd` and `/etc/group`; empty where there is no such file.
+        """Return the contents of `/etc/passwd` and `/etc/group`, empty where a file is missing.
 
         Raises:
-            SwarmError: INTERNAL, it cannot be mounted.
+            SwarmError: INTERNAL if the root file system cannot be mounted.
         """
         return Accounts(*await self.look(self.of(mounts), root_directory.read_accounts))
 
     async def image_accounts(self, chain_id: str, mounts: Sequence[Mount]) -> Accounts:
-        """The same, of a root in which nothing has run yet: they are the image's, and read once for all its containers.
+        """Like `accounts`, for an unmodified root. The result is cached for all containers of the image.
 
         Args:
-            chain_id: names the image's layers.
+            chain_id: identifies the image's layers; the cache key.
         """
         known = self._of_images.get(chain_id)
         if known is None:
@@ -83,46 +82,46 @@ class Rootfs:
         return known
 
     async def accounts_of(self, pid: int) -> Accounts:
-        """The same, as a container's process sees it.
+        """Like `accounts`, as seen by a running container's process.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the process has ended.
+            SwarmError: FAILED_PRECONDITION if the process has exited.
         """
         return Accounts(*await self.look(self.of_process(pid), root_directory.read_accounts))
 
     async def directory(self, mounts: Sequence[Mount], path: str) -> Directory | None:
-        """Return what the root file system has at `path`, if that is a directory.
+        """Describe the directory at `path` in the root file system, or return None if there is none.
 
         Raises:
-            SwarmError: INTERNAL, it cannot be mounted.
+            SwarmError: INTERNAL if the root file system cannot be mounted.
         """
         return await self.look(self.of(mounts), partial(root_directory.find_directory, path))
 
     async def copy(self, mounts: Sequence[Mount], source: str, target: Path) -> None:
-        """Copy what is in directory `source` of the root file system into `target`, with owners, modes and times.
+        """Copy the contents of directory `source` in the root file system to `target`, with owners, modes and times.
 
         Raises:
-            SwarmError: INTERNAL, it cannot be mounted or copied; RESOURCE_EXHAUSTED, the disk is full.
+            SwarmError: INTERNAL if mounting or copying fails; RESOURCE_EXHAUSTED if the disk is full.
         """
         await self._processes.run(partial(root_directory.fill, self.of(mounts), source, str(target)))
 
     async def look(self, move: Move, work: Callable[[], _T]) -> _T:
-        """Return what `work` returns, called in a thread that lives in a root file system.
+        """Run `work` in a thread chrooted into a root file system, and return its result.
 
-        It should be short. It must load no module and ask for no account: both would be the image's.
+        `work` should be short. It must not import modules or look up accounts, because both would come from the image.
 
         Raises:
-            SwarmError: INTERNAL, it cannot be mounted, or `work` failed; FAILED_PRECONDITION, the process has ended.
+            SwarmError: INTERNAL if mounting or `work` fails; FAILED_PRECONDITION if the container's process has exited.
         """
         return await in_thread_of_its_own(partial(_in_thread, move, work))
 
     async def work(self, move: Move, work: Callable[..., _T], *files: IO[bytes]) -> _T:
-        """Like `look`, in a process; see `OwnProcesses.run` for what it may be and what becomes of the files."""
+        """Like `look`, but in a subprocess. See `OwnProcesses.run` for the rules on `work` and `files`."""
         return await self._processes.run(partial(root_directory.inside, move, work), *files)
 
 
 def _in_thread(move: Move, look: Callable[[], _T]) -> _T:
-    """Call both in a thread of their own, and wait for its end: what it mounts, and its root, end with it."""
+    """Run `move` and `look` in a new thread and join it. Its mounts and chroot disappear when it exits."""
     done: list[_T] = []
     failed: list[OSError | SwarmError] = []
 

@@ -1,8 +1,8 @@
-"""Starts that containerd gave up half way: what is left of one is in the way of every later one, until it is cleared.
+"""Recovery from aborted container starts, whose leftovers block every later start until they are cleaned up.
 
-A start is given up where the machine is so busy that containerd's own time for it runs out, or where its worker is
-killed over it. containerd then takes it back by itself, but gives up on that, too, after 5 s. Meanwhile it takes away
-what the next start has just made, or is about to use: that fails then at any step, in words that tell nothing of it.
+A start is aborted when containerd times out on a busy machine or when the worker is killed. containerd then rolls it
+back, but gives up after 5 s. During the rollback it may delete files that the next start needs, so that start can fail
+at any step with an unrelated error message.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from swarmpy.worker.executor.limits import Cgroups
 from swarmpy.worker.volume.mounting import unmount_below
 
 PATIENCE_S: Final = 15.0
-"""What containerd gets to take a start back by itself, seconds."""
+"""How long to wait for containerd's own rollback before cleaning up by force."""
 
 RUNC_ROOT: Final = Path("/run/containerd/runc")
-"""Where runc keeps its records if its shim is told nothing else."""
+"""The default state directory of runc under the containerd shim."""
 
 _BUNDLES: Final = "io.containerd.runtime.v2.task"
 _SHIM: Final = b"containerd-shim"
@@ -33,15 +33,15 @@ _log = structlog.get_logger()
 
 
 class Unfinished:
-    """Knows which containers may have an unfinished start, and since when one is in the way."""
+    """Tracks containers that may have an aborted start, and how long it has been blocking them."""
 
     def __init__(
         self, state: Path, namespace: str, cgroups: Cgroups, clock: Clock, *, runc_root: Path = RUNC_ROOT
     ) -> None:
         """
         Args:
-            state: containerd's state directory; of one that is not this node's own nothing is there to clear.
-            namespace: the node's in containerd.
+            state: containerd's state directory. Nothing is cleaned up if containerd is not managed by this node.
+            namespace: the node's containerd namespace.
         """
         self._bundles = state / _BUNDLES / namespace
         self._records = runc_root / namespace
@@ -52,15 +52,17 @@ class Unfinished:
         self._suspected: set[str] = set()
 
     def suspect(self, task_id: str) -> None:
-        """Take in that a start of this container may have been begun whose outcome nobody here knows."""
+        """Record that this container may have an earlier start with an unknown outcome."""
         self._suspected.add(task_id)
 
     async def failure(self, task_id: str, error: SwarmError) -> SwarmError:
-        """Return why a start has failed: what an unfinished one may have caused is to be tried again for a while."""
+        """Return the error to raise for a failed start. It is retryable for a while if an aborted start may be the
+        cause.
+        """
         if is_unfinished(error):
             await self.met(task_id)
         elif error.retryable:
-            self.suspect(task_id)  # containerd may be at it still
+            self.suspect(task_id)  # containerd may still be working on it
         elif task_id in self._suspected:
             now_s = self._clock.monotonic()
             if now_s - self._since_s.setdefault(task_id, now_s) < PATIENCE_S:
@@ -69,17 +71,17 @@ class Unfinished:
         return start_failure(error)
 
     async def gone(self, task_id: str) -> None:
-        """Have nothing be left of an unfinished start, of a container that is to start no more.
+        """Ensure that no aborted start remains for a container that is being released.
 
         Raises:
-            SwarmError: UNAVAILABLE, containerd is taking it back; to be called again.
+            SwarmError: UNAVAILABLE while containerd is rolling it back; retry later.
         """
         if task_id in self._suspected and (self._bundles / task_id).exists():
             await self.met(task_id)
             raise SwarmError(Code.UNAVAILABLE, f"containerd is taking back an unfinished start of {task_id}")
 
     async def met(self, task_id: str) -> None:
-        """Take in that a start met an unfinished one; clear that away if it has been there for too long."""
+        """Record that an aborted start is in the way, and clean it up by force after `PATIENCE_S`."""
         now_s = self._clock.monotonic()
         if now_s - self._since_s.setdefault(task_id, now_s) < PATIENCE_S or not self._bundles.is_dir():
             return
@@ -90,7 +92,7 @@ class Unfinished:
         self.forget(task_id)
 
     def forget(self, task_id: str) -> None:
-        """Take in that nothing is in the way."""
+        """Stop tracking a container that is no longer blocked."""
         self._suspected.discard(task_id)
         self._since_s.pop(task_id, None)
 

@@ -1,4 +1,4 @@
-"""The connection to containerd, kept: an inventory after each (re)connection, then exits as they come."""
+"""The containerd event subscription: an inventory after each (re)connection, followed by exit events."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ _RETRY_BASE_S: Final = 0.02
 _RETRY_CAP_S: Final = 1.0
 AGAIN_S: Final = 0.5
 PATIENCE_S: Final = 10.0
-"""How long a shim that does not answer is asked again, while all others wait."""
+"""How long to retry an unresponsive shim. The whole inventory waits meanwhile."""
 _log = structlog.get_logger()
 
 Describe = Callable[[str, Exited], Awaitable[Exit]]
-"""Makes of a container's exit what people are to know of it."""
+"""Converts containerd's exit status to an `Exit` with details for users."""
 
 
 class Watch:
-    """Tells a listener what happens to the containers of one namespace."""
+    """Reports the inventory and exits of the containers in one containerd namespace to a listener."""
 
     def __init__(
         self, client: Client, clock: Clock, rng: random.Random, start_time: Callable[[int], int], describe: Describe
@@ -46,10 +46,10 @@ class Watch:
         self._start_time = start_time
         self._describe = describe
         self._pids: dict[str, int] = {}
-        self._new: dict[str, int] = {}  # noted since an inventory was asked for, which may not have them
+        self._new: dict[str, int] = {}  # started since the inventory request, so it may lack them
 
     def note(self, task_id: str, pid: int) -> None:
-        """Remember a container's process: exits of another one are of an earlier start, and are not told."""
+        """Record a container's PID. Exits of other PIDs belong to an earlier start and are ignored."""
         self._pids[task_id] = self._new[task_id] = pid
 
     def forget(self, task_id: str) -> None:
@@ -57,7 +57,7 @@ class Watch:
         self._new.pop(task_id, None)
 
     async def run(self, listener: Listener) -> None:
-        """Watch until cancelled; while containerd is away, try again with back-off."""
+        """Watch until cancelled, reconnecting to containerd with backoff."""
         failures = 0
         async with asyncio.TaskGroup() as telling:
             while True:
@@ -74,7 +74,7 @@ class Watch:
 
     async def _session(self, listener: Listener, telling: asyncio.TaskGroup) -> None:
         async with self._client.events.subscribe(_FILTER) as events:
-            # Asked after the subscription has begun, so that no exit falls between the two.
+            # List after subscribing, so that no exit is missed.
             self._new.clear()
             started = [p for p in await self._answered() if p.status is not ProcessStatus.CREATED]
             listed = {p.container_id: p.pid for p in started if p.pid or p.container_id not in self._pids}
@@ -87,19 +87,19 @@ class Watch:
                     telling.create_task(self.tell(listener, event.container_id, exited))
 
     def _begun_since(self, found: Mapping[str, Found]) -> dict[str, Found]:
-        """Return what was noted since containerd was asked, but for the processes that it told of.
+        """Return the processes started since the inventory request that the inventory does not include.
 
-        A container that was started again has another process than the one told of, which may have ended.
+        For a restarted container, the inventory may list the old process, which may have exited.
         """
         told = {task_id: one.started.pid for task_id, one in found.items()}
         begun = {task_id: pid for task_id, pid in self._new.items() if told.get(task_id) != pid}
         return {task_id: Found(Started(pid, self._start_time(pid))) for task_id, pid in begun.items()}
 
     async def _answered(self) -> tuple[Process, ...]:
-        """Return what containerd says of all containers.
+        """List all containerd tasks, retrying while any shim is unresponsive.
 
-        A busy machine's shims may not answer in its time. Who is silent for long is taken to run on: taken for lost, a
-        container that runs would be replaced, or nobody would hear of its end.
+        Shims may time out on a busy machine. After `PATIENCE_S` their containers are assumed to be running, because
+        treating a running container as lost would replace it or miss its exit.
         """
         since_s = self._clock.monotonic()
         while True:
@@ -113,13 +113,13 @@ class Watch:
             await self._clock.sleep(AGAIN_S)
 
     async def tell(self, listener: Listener, task_id: str, exited: Exited) -> None:
-        """Tell the listener of one exit."""
+        """Report one exit to the listener."""
         listener.exited(task_id, await self._describe(task_id, exited))
 
     def _is_known(self, event: TaskExit) -> bool:
-        """Whether it is the exit of the process that is noted; a shim that was killed may leave no pid to tell.
+        """Return whether the exit belongs to the container's recorded process.
 
-        Of one that did not say what it does no pid is noted either.
+        A PID of 0 on either side matches: a killed shim reports none, and none is recorded for an unresponsive one.
         """
         pid = self._pids.get(event.container_id)
         return pid is not None and (event.pid in (pid, 0) or not pid)
