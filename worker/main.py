@@ -24,5 +24,5 @@ def main() -> int:
             await Worker(place, SystemClock()).run()
 
     logging.configure("worker")
-    leave_memory_out()  # memory holds secrets
+    leave_memory_out()  # keep secrets out of core dumps
     return run("worker", arguments.state_dir, serve)

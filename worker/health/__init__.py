@@ -1,4 +1,4 @@
-"""Whether tasks are well: when to probe and what the results mean (sans-IO), and the probes themselves.
+"""Task health and readiness checks: sans-IO scheduling and evaluation, and the probes themselves.
 
-Owns nothing; reads a task's spec and host ports, tells the task runner verdicts.
+This package stores nothing. It reads a task's spec and host ports, and reports verdicts to the task runner.
 """

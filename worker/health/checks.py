@@ -1,4 +1,4 @@
-"""Which checks a task gets, from its spec: parsed once, refused in words where they make no sense. Pure."""
+"""Parsing and validation of a task's health and readiness checks from its spec."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ class CheckKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One check and its pace, in seconds.
+    """A parsed check and its timing, in seconds.
 
-    `argv` serves COMMAND and SHELL. `ports` are host ports (with the target that each stands for) and `path` the
-    request's path. An `inferred` check stands in for a missing one, and `port_wait` sets its pace.
+    `argv` is for COMMAND and SHELL checks, `ports` (host ports with their targets) for TCP and HTTP, and `path` for
+    HTTP. An `inferred` check replaces a missing one and is scheduled by `port_wait`.
     """
 
     kind: CheckKind
@@ -49,7 +49,9 @@ class Check:
 
 @dataclass(frozen=True, slots=True)
 class HealthPlan:
-    """`health`: RUNNING waits for it, and failing it ends the task. `readiness`: only routes or unroutes it."""
+    """A task's checks. `health` must pass before RUNNING, and stops the task if it fails. `readiness` only affects
+    routing.
+    """
 
     health: Check | None = None
     readiness: Check | None = None
@@ -62,14 +64,14 @@ def plan(
     image: HealthDefaults | None = None,
     any_port: bool = False,
 ) -> HealthPlan:
-    """Return the checks of a task. Without any in the spec, readiness is inferred from its ports.
+    """Return a task's checks. If it has none, readiness is inferred from its ports.
 
     Args:
-        image: the health check that comes with the task's image, for what the spec leaves open.
-        any_port: whether a check may ask for a port that is no target port: in a container every port is its own.
+        image: the image's health check, which supplies values that the spec leaves unset.
+        any_port: allow checks on ports that are not target ports, as a container owns all its ports.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a test is malformed or names a port that the task has not.
+        SwarmError: INVALID_ARGUMENT if a test is malformed or names a port that the task does not have.
     """
     health = _check(_whole(container.healthcheck, image), host_ports, "healthcheck", any_port=any_port)
     readiness = _check(
@@ -81,7 +83,7 @@ def plan(
 
 
 def at_ports(check: Check, host_ports: Iterable[HostPort]) -> Check:
-    """Return a check that asks at the ports that its task has now. Who is asked at the target port listens there."""
+    """Return the check updated to the task's current host ports. A port equal to its target is left unchanged."""
     now = {(port.target, port.transport): port for port in host_ports}
     ports = tuple(
         port if port.port == port.target else now.get((port.target, port.transport), port) for port in check.ports
@@ -92,7 +94,7 @@ def at_ports(check: Check, host_ports: Iterable[HostPort]) -> Check:
 def _whole(
     own: Healthcheck | None, image: HealthDefaults | None = None, *, usual: Healthcheck = USUAL
 ) -> Healthcheck | None:
-    """Return a check with what it leaves open from the image's, or else as it is usual."""
+    """Merge a check with the image's check and the defaults, in that order of precedence."""
     said = [check for check in (own, image) if check is not None]
     if not said:
         return None

@@ -1,4 +1,4 @@
-"""Drives one check of one running task: probe, tell the verdict, wait."""
+"""The probe loop for one check of a running task: probe, report the verdict, wait."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ async def watch(
     """Probe until cancelled.
 
     Args:
-        machine: says when, and what a result means.
-        probe: asks once; returns within the check's timeout.
-        clock: what the pace is kept by.
+        machine: schedules the probes and evaluates their results.
+        probe: runs one probe; returns within the check's timeout.
+        clock: the time source for scheduling.
         tell: called after each probe with the verdict and the last failure's output.
     """
     while True:

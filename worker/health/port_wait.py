@@ -10,11 +10,11 @@ from swarmpy.model.endpoints import PortHistory, TargetPort, Transport
 
 DEFAULT_WAIT_S: Final = 30.0
 SHORT_WAIT_S: Final = 5.0
-"""For a port that is probably unused, such as 443 of a server that has no certificate yet."""
+"""Timeout for a port that is probably unused, such as 443 on a server that has no certificate yet."""
 
 SERVED_WAIT_S: Final = 300.0
 SERVED_SHORT_WAIT_S: Final = 120.0
-"""For a port that the task's predecessor served: an update that continued without it would lose requests."""
+"""Timeout for a port that the task's predecessor served. Continuing an update without it would lose requests."""
 
 FIRST_INTERVAL_S: Final = 0.010
 STARTING_INTERVAL_S: Final = 0.250
@@ -33,7 +33,7 @@ class PortWait:
     def __init__(self, ports: Iterable[TargetPort], closed: Iterable[TargetPort], now_s: float, *, ready: bool) -> None:
         """
         Args:
-            closed: those of `ports` that are still to be probed.
+            closed: the subset of `ports` that still has to be probed.
             ready: whether the task was ready when this worker adopted it.
         """
         self._tcp_ports = frozenset(port for port in ports if port.transport is Transport.TCP)
@@ -47,7 +47,7 @@ class PortWait:
         """Record the ports on which a probe found a listener.
 
         Args:
-            history: None if the manager is of a release that sends none.
+            history: None if the manager's release does not send port history.
         """
         self.closed = tuple(port for port in self.closed if port not in listening)
         if not self._tcp_ports or self._tcp_ports.difference(self.closed):
@@ -62,7 +62,7 @@ class PortWait:
         return delay_s
 
     def _deadline_s(self, history: PortHistory | None) -> float:
-        """Return when the closed ports are no longer waited for. The shorter waits begin once the task serves."""
+        """Return the deadline for the closed ports. The shorter timeouts start once the task is serving."""
         closed = frozenset(self.closed)
         if not closed:
             return -math.inf

@@ -1,7 +1,7 @@
-"""When to probe and what the results mean: a state machine without I/O.
+"""A sans-IO state machine that schedules a check's probes and evaluates their results.
 
-Until the first pass it probes eagerly, so that a task that comes up in 80 ms is not held up for an interval; an eager
-probe that fails does not count. Failures count from the end of the start period on, at most one an interval.
+Until the first success it probes rapidly, so that a task that starts in 80 ms does not wait a whole interval. These
+extra probes do not count as failures. Failures count only after the start period, and at most once per interval.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _FIRST_S: Final = 0.050
 
 
 class Verdict(enum.Enum):
-    """STARTING: no pass yet, and not enough failures to give up."""
+    """The state of a check. STARTING means that it has neither passed yet nor failed often enough to give up."""
 
     STARTING = enum.auto()
     HEALTHY = enum.auto()
@@ -28,10 +28,10 @@ class Verdict(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class ProbeResult:
-    """One answer; `output` is what a failed probe said, for people; `listening` are the ports found open.
+    """The result of one probe. `output` explains a failure to users, and `listening` has the ports found open.
 
-    `exit_code` is as Docker tells it: a command's own, 0 or 1 for the others, -1 for one that was not in time. `ports`
-    are the task's host ports, if they turned out to be others than it was given.
+    `exit_code` follows Docker: a command's own code, 0 or 1 for other probes, and -1 for a timeout. `ports` is set only
+    if the task turned out to listen on other host ports than it was given.
     """
 
     passed: bool
@@ -52,14 +52,14 @@ def timed_out(check: Check, output: str = "") -> ProbeResult:
 
 
 class ProbeMachine:
-    """The probes of one check of one task. Times are monotonic seconds; `failures` are those in a row that count."""
+    """The probe schedule and verdict of one check. Times are monotonic; `failures` counts consecutive failures."""
 
     def __init__(self, check: Check, started_s: float, *, passed: bool = False) -> None:
         """
         Args:
-            check: what is probed, and its pace.
-            started_s: when the process was started, or when this worker took it over.
-            passed: whether it is known to have passed before (a task taken over).
+            check: the check and its timing.
+            started_s: when the process started, or when this worker adopted it.
+            passed: whether an adopted task had already passed this check.
         """
         self._check = check
         self._passed = passed
@@ -72,7 +72,7 @@ class ProbeMachine:
         self.output = ""
 
     def record(self, result: ProbeResult, now_s: float) -> None:
-        """Take in the result of the probe that ended at `now_s`."""
+        """Record the result of the probe that ended at `now_s`, and schedule the next one."""
         if result.passed:
             self._passed = True
             self.failures = 0
@@ -95,5 +95,5 @@ class ProbeMachine:
         longest_s = check.start_interval_s if now_s < self._start_period_ends_s else check.interval_s
         delay_s = min(self._eager_s, longest_s)
         self._eager_s = delay_s * 2
-        # The probe that counts must not come late because of the doubling.
+        # Do not let the backoff delay the next probe that counts.
         return min(delay_s, max(_FIRST_S, self._counts_from_s - now_s))

@@ -1,4 +1,4 @@
-"""Probes of ports: one connection each, closed afterwards; by UDP nothing is sent."""
+"""TCP, HTTP and UDP port probes. TCP and HTTP use one short connection each; UDP probes send nothing."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ _MAX_CONNECTS: Final = 16
 _LONGEST_HEAD: Final = 8192
 _LONGEST_LINE_SHOWN: Final = 120
 _OUR_OWN: Final = SHORTAGES | {errno.EADDRNOTAVAIL}
-"""What keeps this node from asking: it has no descriptor, memory or port left for a connection."""
+"""Errors caused by this node rather than the task: it is out of file descriptors, memory or local ports."""
 
 
 async def probe(check: Check, address: str, netns: str = "") -> ProbeResult:
-    """Ask by HTTP, or at the check's ports, as it says; the arguments are those of `probe_ports`.
+    """Run an HTTP or port probe, depending on the check's kind. See `probe_ports` for the arguments.
 
     Raises:
-        SwarmError: UNAVAILABLE, this node could not ask, which says nothing of the task.
+        SwarmError: UNAVAILABLE if this node lacks the resources to probe. This is not a failed check.
     """
     return await (probe_http(check, address) if check.kind is CheckKind.HTTP else probe_ports(check, address, netns))
 
 
 async def probe_ports(check: Check, address: str, netns: str = "") -> ProbeResult:
-    """Pass if every TCP port of `check` accepts a connection within its timeout, and every UDP port is listened at.
+    """Pass if every TCP port of `check` accepts a connection within the timeout and every UDP port is bound.
 
     Args:
-        address: where a port is that has none of its own.
-        netns: the path of the network namespace in which a program listens by UDP; "" is this one.
+        address: the address for ports that do not have their own.
+        netns: the path of the network namespace in which to look for UDP sockets; "" is the current one.
     """
     ports = [port for port in check.ports if port.transport is Transport.TCP]
     missing: dict[HostPort, str] = {}
@@ -73,7 +73,7 @@ async def _connect(address: str, port: int, timeout_s: float) -> OSError | None:
 
 
 async def probe_http(check: Check, address: str) -> ProbeResult:
-    """Pass if a GET of the check's path is answered with a status from 200 to 399 within the timeout."""
+    """Pass if a GET request for the check's path returns a status from 200 to 399 within the timeout."""
     (port,) = check.ports
     try:
         async with asyncio.timeout(check.timeout_s):
@@ -127,7 +127,7 @@ def _named(port: HostPort) -> str:
 
 
 async def _close(writer: asyncio.StreamWriter) -> None:
-    # An abort rather than a close: the answer's rest, if any, is not wanted and must not be waited for.
+    # Abort rather than close, to avoid waiting for the rest of the response.
     writer.transport.abort()
     with contextlib.suppress(OSError):
         await writer.wait_closed()

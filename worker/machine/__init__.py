@@ -1,4 +1,4 @@
-"""What the machine is and what its administrator allows: told to the managers, which place tasks by it.
+"""The machine's properties and its administrator's permissions, which the managers use to schedule tasks.
 
-Owns nothing; reads the kernel and `run/allowed.json`, which swarmpyd writes.
+This package stores nothing. It reads from the kernel and from `run/allowed.json`, which swarmpyd writes.
 """

@@ -1,4 +1,4 @@
-"""What Docker's daemon on this machine was told to offer to services: `node-generic-resources` of its daemon.json."""
+"""Reads the generic resources configured for Docker on this machine: `node-generic-resources` in daemon.json."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class _Daemon(msgspec.Struct, rename="kebab"):
 
 
 def told_docker(directory: Path) -> Mapping[str, int | tuple[str, ...]]:
-    """Return amounts, or names, by kind, as the node's own file would say them; what cannot be read is passed over."""
+    """Return Docker's generic resources as a count or names per kind. Return none if the file is missing or invalid."""
     try:
         said = foreign_json.decode((directory / "daemon.json").read_bytes() or b"{}", _Daemon)
         values: defaultdict[str, list[str]] = defaultdict(list)

@@ -1,4 +1,4 @@
-"""What the worker is given about its place: directories, addresses, boot."""
+"""The worker's host environment: state directory, addresses, hostname and boot ID."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HOSTNAME_VARIABLE = "SWARMPY_HOSTNAME"
 
 @dataclass(frozen=True)
 class Place:
-    """Where this node lives. `addr` is its own address, `data_addr` the one that its tasks and ports are reached at."""
+    """This node's paths and addresses. `addr` is the node's own address; tasks and ports are reached at `data_addr`."""
 
     state_dir: Path
     addr: str
@@ -34,6 +34,6 @@ class Place:
 
 
 def find_place(state_dir: Path, addr: str, data_addr: str) -> Place:
-    """Return this process's place. SWARMPY_HOSTNAME names the node where several share a machine."""
+    """Return this process's host environment. `SWARMPY_HOSTNAME` overrides the hostname on a shared machine."""
     hostname = os.environ.get(HOSTNAME_VARIABLE) or socket.gethostname()
     return Place(state_dir, addr, data_addr, hostname, proc.boot_id(), features.level_of(os.environ))

@@ -22,7 +22,7 @@ def names() -> list[str]:
 
 
 def address_of(name: str) -> str | None:
-    """Return the IPv4 address of an interface; None if it has none, or is not there."""
+    """Return the IPv4 address of an interface, or None if it has none or does not exist."""
     encoded = name.encode()
     if len(encoded) > _LONGEST_NAME:
         return None
@@ -37,7 +37,7 @@ def address_of(name: str) -> str | None:
 
 
 def has(address: str) -> bool:
-    """Tell whether a numeric address is one of this machine's."""
+    """Return whether an IP address belongs to this machine."""
     family = family_of(address)
     if family is None:
         return False

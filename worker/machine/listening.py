@@ -1,4 +1,4 @@
-"""Which ports of this machine programs listen on, and which processes do on a TCP port."""
+"""Discovery of listening TCP and UDP ports, and of the processes that own TCP listeners."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarmpy.worker.machine.netfilter.attributes import NLM_F_DUMP, NLM_F_REQUES
 
 NETLINK_SOCK_DIAG: Final = 4
 SOCK_DIAG_BY_FAMILY: Final = 20
-LISTENING: Final = 1 << 10  # TCP_LISTEN, as a set of states
+LISTENING: Final = 1 << 10  # TCP_LISTEN, as a state bit mask
 ANSWER_S: Final = 2.0
 _HEADER: Final = struct.Struct("=IHHII")
 _REQUEST: Final = struct.Struct("=BBBxI48x")  # inet_diag_req_v2: family, protocol, extensions, states, any socket
@@ -26,9 +26,9 @@ _UNCONNECTED: Final = "07"
 
 
 def listeners(ports: Collection[int]) -> dict[int, set[int]]:
-    """Return the inodes of the sockets that listen on some ports, at any address, by the ports that have any.
+    """Return the inodes of listening TCP sockets, on any address, for each of `ports` that has a listener.
 
-    There are none where the kernel does not tell.
+    The result is empty if the kernel does not support the query.
     """
     found: dict[int, set[int]] = {}
     for family in (socket.AF_INET, socket.AF_INET6):
@@ -42,7 +42,7 @@ def listeners(ports: Collection[int]) -> dict[int, set[int]]:
 
 
 def datagram_ports() -> frozenset[int]:
-    """Return the UDP ports that programs have in this thread's network namespace, at any address."""
+    """Return the UDP ports bound on any address in this thread's network namespace."""
     found: set[int] = set()
     for name in ("udp", "udp6"):
         with contextlib.suppress(FileNotFoundError):  # a kernel without IPv6
@@ -52,7 +52,7 @@ def datagram_ports() -> frozenset[int]:
 
 
 def ports_of(leader: int, sockets: Mapping[int, Set[int]]) -> frozenset[int]:
-    """Return the ports whose sockets a session has; `sockets` are their inodes. Reads all of `/proc`."""
+    """Return the ports whose socket inodes are open in the process session led by `leader`. Scans all of `/proc`."""
     held: set[int] = set()
     for pid in proc.all_pids():
         stat = proc.read_stat(pid)
@@ -69,12 +69,12 @@ def _sockets_of(pid: int) -> set[int]:
             if target.startswith("socket:["):
                 found.add(int(target[8:-1]))
     except OSError:
-        return found  # it has ended, or is not ours to look at
+        return found  # the process exited, or access is denied
     return found
 
 
 def _ask(family: int) -> list[tuple[int, int]]:
-    """Return port and inode of each socket that listens."""
+    """Return the port and inode of each listening TCP socket of an address family."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as sock:
         sock.settimeout(ANSWER_S)
         wanted = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, LISTENING)

@@ -1,7 +1,7 @@
-"""Network namespaces that outlive who made them: pinned to files, entered by threads that end there.
+"""Persistent network namespaces, pinned to files by bind mounts and entered by disposable threads.
 
-The worker serves gRPC on many threads, so it neither forks nor moves a thread that is used again: a thread that has
-entered another namespace does one thing there and ends. Sockets stay in the namespace in which they were opened.
+The worker runs gRPC threads, so it cannot fork, and it must not move a reusable thread to another namespace. A thread
+that enters a namespace does one job and exits. Sockets stay in the namespace in which they were opened.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ _OWN: Final = Path("/proc/thread-self/ns/net")
 
 
 def pin(path: Path) -> None:
-    """Make a namespace that lives as long as `path` is there; one that is pinned there already stays.
+    """Create a network namespace and pin it at `path`, unless one is already pinned there.
 
     Raises:
-        SwarmError: PERMISSION_DENIED without CAP_SYS_ADMIN; FAILED_PRECONDITION, the kernel or the directory refuses.
+        SwarmError: PERMISSION_DENIED without CAP_SYS_ADMIN; FAILED_PRECONDITION for other OS errors.
     """
     if is_pinned(path):
         return
@@ -44,13 +44,13 @@ def pin(path: Path) -> None:
 
 
 def unpin(path: Path) -> None:
-    """Let go of a namespace: it ends with the last process and socket in it. One that is not there is gone already.
+    """Unpin the namespace at `path`, if any. The kernel destroys it once its last process and socket are gone.
 
     Raises:
-        SwarmError: PERMISSION_DENIED without CAP_SYS_ADMIN; FAILED_PRECONDITION, the file cannot be removed.
+        SwarmError: PERMISSION_DENIED without CAP_SYS_ADMIN; FAILED_PRECONDITION if the file cannot be removed.
     """
     try:
-        # More than one mount on one file is what two workers of one state directory would leave.
+        # Loop, because two workers on one state directory could have stacked mounts on the file.
         while is_pinned(path):
             _check(_libc().umount2(os.fsencode(path), _MNT_DETACH | _UMOUNT_NOFOLLOW))
         path.unlink(missing_ok=True)
@@ -59,7 +59,7 @@ def unpin(path: Path) -> None:
 
 
 def is_pinned(path: Path) -> bool:
-    """Tell whether a namespace is pinned at `path`, and not just the file for one (a worker killed half way)."""
+    """Return whether a namespace is pinned at `path`. A killed worker may have left only the empty file."""
     status = _Statfs()
     if _libc().statfs(os.fsencode(path), ctypes.byref(status)) != 0:
         return False
@@ -67,7 +67,7 @@ def is_pinned(path: Path) -> bool:
 
 
 def pinned(directory: Path) -> frozenset[str]:
-    """Return the names of all pins in `directory`, of half-made ones, too."""
+    """Return the names of all pin files in `directory`, including incomplete ones."""
     try:
         return frozenset(entry.name for entry in directory.iterdir())
     except FileNotFoundError:
@@ -75,7 +75,7 @@ def pinned(directory: Path) -> frozenset[str]:
 
 
 def same(one: Path, other: Path = _OWN) -> bool:
-    """Tell whether two paths lead to the same namespace."""
+    """Return whether two paths refer to the same namespace."""
     try:
         return one.stat().st_ino == other.stat().st_ino
     except FileNotFoundError:
@@ -83,13 +83,13 @@ def same(one: Path, other: Path = _OWN) -> bool:
 
 
 def open_in(path: Path | None, make: Callable[[], T]) -> T:
-    """Call `make` in a throwaway thread that has entered the namespace pinned at `path`; return what it returns.
+    """Call `make` in a disposable thread inside the namespace pinned at `path`, and return its result.
 
-    A socket opened there stays in that namespace, whoever uses it. `None` is the caller's own namespace, and no
-    thread. What `make` raises is raised here.
+    A socket opened by `make` stays in that namespace. If `path` is None, `make` is called directly. Its exceptions
+    propagate to the caller.
 
     Raises:
-        SwarmError: NOT_FOUND, no namespace is pinned at `path`; PERMISSION_DENIED without CAP_SYS_ADMIN.
+        SwarmError: NOT_FOUND if no namespace is pinned at `path`; PERMISSION_DENIED without CAP_SYS_ADMIN.
     """
     if path is None:
         return make()
@@ -102,7 +102,7 @@ def open_in(path: Path | None, make: Callable[[], T]) -> T:
 
 
 def once_in_new(make: Callable[[], T]) -> T:
-    """Call `make` in a throwaway thread in a namespace of its own, which is gone after it; return what it returns.
+    """Call `make` in a disposable thread inside a new, temporary network namespace, and return its result.
 
     Raises:
         SwarmError: PERMISSION_DENIED without CAP_SYS_ADMIN.
@@ -119,9 +119,9 @@ def once_in_new(make: Callable[[], T]) -> T:
 
 
 def visit(paths: Iterable[Path], make: Callable[[], T]) -> list[T | SwarmError]:
-    """Call `make` in each of several namespaces, all in one throwaway thread; return what it returns in each.
+    """Call `make` in each of several namespaces, using one disposable thread, and return the results in order.
 
-    In the place of what cannot be entered, or where `make` fails, is the error.
+    If a namespace cannot be entered or `make` fails in it, the error takes the place of that result.
     """
 
     def enter_and_make(path: Path) -> T | SwarmError:
@@ -137,7 +137,7 @@ def visit(paths: Iterable[Path], make: Callable[[], T]) -> list[T | SwarmError]:
 
 
 def _enter(path: Path) -> None:
-    """Move the calling thread, which is to end soon, to the namespace pinned at `path`."""
+    """Move the calling thread, which must be disposable, to the namespace pinned at `path`."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -151,7 +151,7 @@ def _enter(path: Path) -> None:
 
 
 def _in_thread(work: Callable[[], T]) -> T:
-    """Run `work` in a thread of its own and return or raise what it does."""
+    """Run `work` in a new thread, and return its result or re-raise its exception."""
     results: list[T] = []
     errors: list[BaseException] = []
 
@@ -175,7 +175,7 @@ def _unshare_and_bind(path: Path) -> None:
 
 
 class _Statfs(ctypes.Structure):
-    """The first field of `struct statfs`, and room for the others."""
+    """The first field of `struct statfs`, with padding for the rest."""
 
     _fields_ = (("kind", ctypes.c_long), ("rest", ctypes.c_char * 248))
 

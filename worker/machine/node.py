@@ -1,4 +1,4 @@
-"""What a task may know of the node that it runs on."""
+"""The node details that are exposed to tasks."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarmpy.model.node import Platform
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """`data_addr` is where the node's tasks are reached; `dns` is `host:port` of its name server, empty if none."""
+    """A node as its tasks see it. Tasks are reached at `data_addr`; `dns` is its DNS server's `host:port`, or empty."""
 
     id: str
     hostname: str

@@ -1,4 +1,7 @@
-"""What this node's administrator lets containers be and have, as capabilities; checked again where they are made."""
+"""The administrator's permissions for privileged containers and devices.
+
+They are advertised as node capabilities, and checked again when a container is created.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from swarmpy.node_file import NAME
 
 
 def read_permissions(state_dir: Path) -> tuple[str, ...]:
-    """Return what is allowed, as swarmpyd was told; nothing if it has not said."""
+    """Return the permissions that swarmpyd recorded, or none if the record is missing or invalid."""
     try:
         record = json.loads((state_dir / "run" / RECORD).read_text())
         devices = tuple(f"{DEVICE_PREFIX}{path}" for path in record["devices"])
@@ -24,10 +27,10 @@ def read_permissions(state_dir: Path) -> tuple[str, ...]:
 
 
 def check_permitted(isolation: Isolation, state_dir: Path) -> None:
-    """Refuse a container that this node's administrator does not allow, as of now.
+    """Check a container's isolation settings against the node's current permissions.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, with the setting that would allow it.
+        SwarmError: FAILED_PRECONDITION, naming the setting that would allow the container.
     """
     needed = needed_permissions(isolation)
     allowed = read_permissions(state_dir) if needed else ()

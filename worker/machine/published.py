@@ -1,4 +1,4 @@
-"""On which addresses of the machine ports are published that name none."""
+"""The default host addresses for published ports."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ EVERY_IPV6_ADDRESS: Final = "::"
 
 
 def published_on(state_dir: Path, data_addr: str) -> tuple[str, ...]:
-    """Return the addresses, as the node's administrator says by `publish-addresses`, else all that there are.
+    """Return the addresses to publish ports on: the `publish-addresses` setting, or else all addresses.
 
-    A node on loopback has its data address alone, since others may share the machine with it.
+    A node on a loopback address defaults to its data address, because other nodes may share the machine.
 
     Raises:
-        SwarmError: `node.toml` cannot be read or makes no sense.
+        SwarmError: `node.toml` is unreadable or invalid.
     """
     if named := read_node_file(state_dir).publish_addresses:
         return named

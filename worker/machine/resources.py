@@ -1,4 +1,4 @@
-"""What this node is and can do: its description for the managers, found by asking the machine, with reasons."""
+"""Detection of this node's platform, resources and capabilities, for its description to the managers."""
 
 from __future__ import annotations
 
@@ -28,9 +28,10 @@ _NO_NETWORKS: Final = "this worker joins no tasks to networks"
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """What was found out about the machine. `missing` says why a capability is not there.
+    """The detected properties of the machine. `missing` gives the reason for each absent capability.
 
-    `permissions` are capabilities that it has because its administrator says so (`swarmpy.worker.machine.permissions`).
+    `permissions` are additional capabilities granted by the node's configuration
+    (`swarmpy.worker.machine.permissions`).
     """
 
     hostname: str
@@ -45,7 +46,7 @@ class Machine:
         return Capability.SWITCH_USER in self.capabilities
 
     def describe(self) -> NodeDescription:
-        """Return what the node says of itself; every node has a data plane."""
+        """Return the node description. It always includes the data plane capability."""
         capabilities = {*self.capabilities, *self.permissions, Capability.DATA_PLANE}
         return NodeDescription(
             hostname=self.hostname,
@@ -65,14 +66,14 @@ def find_out(
     generic: Mapping[str, int] = MappingProxyType({}),
     proc: Path = Path("/proc"),
 ) -> Machine:
-    """Ask the machine what it has.
+    """Detect the machine's platform, resources and capabilities.
 
     Args:
         limits: the limits that cannot be enforced, each with its reason (`Cgroups.missing`).
-        containers: why this node runs no containers (`containerd.runtime.Runtime.missing`), empty if it does.
-        networks: why it cannot join tasks to networks (`network.link.ability.why_unsupported`), empty if it can.
-        encryption: why it cannot encrypt what they say there (`network.esp.ability.why_unencrypted`), empty if it can.
-        generic: what the node has by its administrator's word, such as `gpu: 2`.
+        containers: why containers are unsupported (`containerd.runtime.Runtime.missing`), or empty.
+        networks: why task networks are unsupported (`network.link.ability.why_unsupported`), or empty.
+        encryption: why network encryption is unsupported (`network.esp.ability.why_unencrypted`), or empty.
+        generic: the configured generic resources, such as `gpu: 2`.
         proc: where procfs is mounted.
     """
     missing = dict(limits)
@@ -104,15 +105,15 @@ def find_out(
 
 
 def total_memory_bytes(meminfo: str) -> int:
-    """Return the machine's memory by the text of `/proc/meminfo`; 0 if that does not say.
+    """Parse the total memory from the contents of `/proc/meminfo`, or return 0 if it is missing.
 
-    A machine that is a container (LXC) has its own figure there; the kernel would tell that of the host.
+    In an LXC container this file shows the container's memory, whereas a system call would report the host's.
     """
     match = re.search(r"^MemTotal:\s*(\d+) kB$", meminfo, re.MULTILINE)
     return int(match[1]) << 10 if match else 0
 
 
 def capability_bits(status: str) -> int:
-    """Return the effective capabilities in the text of `/proc/<pid>/status`; 0 if it has none."""
+    """Parse the effective capability mask from the contents of `/proc/<pid>/status`, or return 0."""
     match = re.search(r"^CapEff:\s*([0-9a-f]+)$", status, re.MULTILINE)
     return int(match[1], 16) if match else 0

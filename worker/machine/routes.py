@@ -1,4 +1,4 @@
-"""Which networks the machine reaches by routes of its own, so that no network of the cluster hides them from tasks."""
+"""The subnets in the machine's routing table, which cluster networks must not overlap or tasks could not reach them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarmpy.daemon.client import ready
 
 TABLE: Final = Path("/proc/net/route")
 MOST: Final = 256
-"""How many are told at most, the largest first: a router on the Internet has a million routes."""
+"""Maximum number of subnets reported, largest first. An Internet router has a million routes."""
 SETTLE_S: Final = 0.5
 _READ_CHARACTERS: Final = 1 << 20
 _READ_BYTES: Final = 1 << 16
@@ -21,17 +21,17 @@ _IPV4_ROUTES: Final = 0x40  # RTMGRP_IPV4_ROUTE
 
 
 def reached(own_links: str, table: Path = TABLE) -> tuple[str, ...]:
-    """Return the networks (CIDR) that the machine has routes to; its default route does not count.
+    """Return the subnets (CIDR) that the machine has routes to, excluding the default route.
 
     Args:
-        own_links: what the names of this node's links to its tasks begin with.
+        own_links: the name prefix of this node's task interfaces, whose routes are ignored.
     """
     with table.open(encoding="ascii", errors="replace") as file:
         return parse(file.read(_READ_CHARACTERS), own_links)
 
 
 def parse(text: str, own_links: str) -> tuple[str, ...]:
-    """Return the networks in the text of `/proc/net/route`: no single addresses, which come and go with containers."""
+    """Parse the subnets in `/proc/net/route`. Host routes are skipped, since they come and go with containers."""
     rows = [line.split() for line in text.splitlines()[1:]]
     found = {
         IPv4Network(f"{_address(row[1])}/{_address(row[7])}")
@@ -43,9 +43,9 @@ def parse(text: str, own_links: str) -> tuple[str, ...]:
 
 
 def _merged(networks: Iterable[IPv4Network]) -> set[IPv4Network]:
-    """Put both halves of a network together, as a router may have thousands of neighbours.
+    """Merge sibling subnets into their supernet, since a router may have thousands of adjacent ones.
 
-    What lies in a larger one stays beside it: the machine may be on a small part of what a gateway leads to.
+    A subnet inside a larger one is kept, because the machine may be directly attached to part of a gateway's range.
     """
     merged = set(networks)
     for bits in range(31, 1, -1):
@@ -58,12 +58,12 @@ def _merged(networks: Iterable[IPv4Network]) -> set[IPv4Network]:
 
 
 def _address(field: str) -> IPv4Address:
-    """Return an address that stands there as a number in the machine's own order of bytes."""
+    """Parse an address written as a hexadecimal number in host byte order."""
     return IPv4Address(socket.ntohl(int(field, 16)))
 
 
 async def changes(clock: Clock) -> AsyncGenerator[None, None]:
-    """Yield at once, and a moment after routes have changed; end where the kernel does not tell of that."""
+    """Yield immediately, then shortly after each route change. Yield nothing if netlink is unavailable."""
     try:
         sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
     except OSError:
@@ -78,7 +78,7 @@ async def changes(clock: Clock) -> AsyncGenerator[None, None]:
 
 
 def _forget(sock: socket.socket) -> None:
-    """Read away what has been said."""
+    """Discard all pending messages on the socket."""
     while True:
         try:
             sock.recv(_READ_BYTES)

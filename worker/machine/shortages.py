@@ -1,4 +1,4 @@
-"""Which of the kernel's refusals are for want of something that may be there again a moment later."""
+"""Detection of transient OS errors caused by resource shortages."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from typing import Final
 from swarmpy.errors import Code, SwarmError
 
 SHORTAGES: Final = frozenset({errno.EAGAIN, errno.EINTR, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-"""Memory, room in a queue, descriptors. What was asked for has not been done, and can be asked for again."""
+"""Errnos for a lack of memory, buffer space or descriptors. The operation had no effect and can be retried."""
 
 
 def may_pass(number: int | None) -> bool | None:
-    """Return whether a refusal by this error number is one of them, for `SwarmError`; None leaves it to the code."""
+    """Return the `retryable` value for a `SwarmError`: True for a shortage errno, else None for the code's default."""
     return True if number in SHORTAGES else None
 
 
 def is_shortage(error: BaseException | None) -> bool:
-    """Return whether an error, or what it was made of, is one of them, or Python's for want of a thread."""
+    """Return whether an error or any of its causes is a shortage errno or a failure to start a thread."""
     while error is not None:
         if isinstance(error, OSError) and error.errno in SHORTAGES:
             return True
@@ -29,11 +29,11 @@ def is_shortage(error: BaseException | None) -> bool:
 
 
 def read_record(path: Path) -> bytes:
-    """Return what is in a file of ours.
+    """Read one of the worker's state files.
 
     Raises:
-        SwarmError: UNAVAILABLE, it cannot be read now, for want of something: no reason to take it for damaged.
-        OSError: it is not there, or its disk is broken.
+        SwarmError: UNAVAILABLE on a resource shortage, so that callers do not treat the file as corrupt.
+        OSError: the file is missing or the disk has failed.
     """
     try:
         return path.read_bytes()

@@ -1,5 +1,5 @@
-"""The OCI runtime spec of a container, from its service's spec, its image's config and what the node can do. Pure.
+"""Generation of a container's OCI runtime spec from its task spec, its image config and the node's features.
 
-Owns nothing and touches nothing: text and values in, a JSON-ready `dict` out. What has to be looked up first (accounts
-of the root file system, sources of mounts, the network namespace) is an argument.
+All functions are pure and produce JSON-ready values. Anything that needs a lookup (the image's accounts, mount sources,
+the network namespace) is passed as an argument.
 """

@@ -1,4 +1,4 @@
-"""The capabilities of a container's processes: Docker's default set, what is added to it and dropped from it. Pure."""
+"""Linux capabilities of a container: Docker's default set, adjusted by `cap_add` and `cap_drop`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ DEFAULT_CAPABILITIES: Final = frozenset(f"{CAPABILITY_PREFIX}{name}" for name in
 
 
 def of_bits(bits: int) -> frozenset[str]:
-    """Return the capabilities of a mask such as `CapBnd`; bits that have no name here are left out."""
+    """Return the capability names in a bit mask such as `CapBnd`, ignoring unknown bits."""
     return frozenset(name for bit, name in enumerate(CAPABILITIES) if bits >> bit & 1)
 
 
@@ -33,16 +33,16 @@ def full_name(text: str) -> str:
 
 
 def chosen(add: Iterable[str], drop: Iterable[str], available: frozenset[str]) -> tuple[str, ...]:
-    """Return the capabilities of a container in the kernel's order, by Docker's rules.
+    """Return a container's capabilities in the kernel's order, following Docker's rules.
 
-    What is dropped is dropped from the default set; what is added is added after that, so that `drop ALL` with
-    `add KILL` leaves KILL; `add ALL` with `drop KILL` leaves all but KILL.
+    Drops apply to the default set first, then additions. So `drop ALL` with `add KILL` leaves only KILL, and `add ALL`
+    with `drop KILL` leaves everything except KILL.
 
     Args:
-        available: those that this node can give at all.
+        available: the capabilities that this node can grant.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, an unknown name; FAILED_PRECONDITION, one that this node cannot give.
+        SwarmError: INVALID_ARGUMENT for an unknown name; FAILED_PRECONDITION for one that this node cannot grant.
     """
     added = {full_name(text) for text in add}
     dropped = {full_name(text) for text in drop}

@@ -1,4 +1,4 @@
-"""What runs in a container, by Docker's rules of command, arguments, entrypoint and environment. Pure."""
+"""A container's command line, environment and working directory, following Docker's rules."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _NO_ENTRYPOINT: Final = ("",)
 
 
 def argv(container: ContainerSpec, image: ImageDefaults) -> tuple[str, ...]:
-    """Return what is started: with `init` a minimal init process, which runs the program."""
+    """Return the container's full argv, prefixed with the init process if `init` is set."""
     words = program(container, image)
     return (INIT_TARGET, "--", *words) if container.init else words
 
@@ -23,11 +23,11 @@ def argv(container: ContainerSpec, image: ImageDefaults) -> tuple[str, ...]:
 def program(container: ContainerSpec, image: ImageDefaults) -> tuple[str, ...]:
     """Return the program and its arguments.
 
-    `command` replaces the image's entrypoint, and then the image's own arguments (Cmd) go with it; `args` replaces
-    those arguments. An entrypoint of one empty word is none.
+    `command` overrides the image's entrypoint and discards its Cmd. `args` overrides Cmd. An entrypoint of `[""]` means
+    no entrypoint.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, neither the service nor the image says what to run.
+        SwarmError: INVALID_ARGUMENT if neither the service nor the image has a command.
     """
     entrypoint = container.command or image.entrypoint or ()
     arguments = container.args or (() if container.command else image.cmd or ())
@@ -40,12 +40,12 @@ def program(container: ContainerSpec, image: ImageDefaults) -> tuple[str, ...]:
 def environment(
     image: ImageDefaults, ours: Mapping[str, str], wanted: Iterable[tuple[str, str]], unwanted: Collection[str] = ()
 ) -> dict[str, str]:
-    """Return the whole environment: the image's, then ours, then the service's; the last one wins.
+    """Merge the environment variables of the image, swarmpy and the service. Later ones take precedence.
 
     Args:
-        unwanted: variables of the image that are to be left out.
-        ours: what swarmpy tells a task of itself.
-        wanted: the service's variables, with their placeholders filled in.
+        unwanted: names of image variables to omit.
+        ours: the variables that swarmpy sets for the task.
+        wanted: the service's variables, with placeholders expanded.
     """
     env = {"PATH": DEFAULT_PATH}
     for pair in image.env:
@@ -58,6 +58,6 @@ def environment(
 
 
 def workdir(container: ContainerSpec, image: ImageDefaults) -> str:
-    """Return the absolute directory to run in; the runtime makes it if it is missing."""
+    """Return the absolute working directory. The runtime creates it if it is missing."""
     chosen = container.workdir or image.working_dir or "/"
     return chosen if chosen.startswith("/") else f"/{chosen}"

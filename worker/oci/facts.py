@@ -1,4 +1,4 @@
-"""What a container's spec depends on beside the service: the node's abilities, the task's places, the user."""
+"""Inputs to a container's OCI spec besides the task spec: node features, devices, mounts and namespaces."""
 
 from __future__ import annotations
 
@@ -12,14 +12,18 @@ from swarmpy.worker.oci.users import User
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Abilities:
-    """What this node's kernel and runtime can do for containers.
+    """The container features that this node's kernel and runtime support.
 
-    `arch` is as in `uname -m`, with `arm64` for aarch64. `unified` says that there is cgroup version 2 alone.
-    `capabilities` are those that a process of this node can hold at all. `init` is the path of a minimal init process
-    on the node, empty if none is installed. `apparmor` names the profile to confine with, empty for none. `kernel` is
-    its release. `open_files` is the most that one process may have open, 0 if that is not known. `hidden` are paths
-    that only some machines have and that no container may see. `lacking` are limits that are passed over, since the
-    control groups do not have them (`swarmpy.control_groups`).
+    Attributes:
+        arch: as in `uname -m`, but `arm64` for aarch64.
+        unified: the node uses cgroup v2 only.
+        apparmor: the default AppArmor profile, or empty for none.
+        capabilities: the capabilities that this node can grant.
+        init: the path of the init binary, or empty if none is installed.
+        kernel: the kernel release.
+        open_files: the hard limit on open files per process, or 0 if unknown.
+        hidden: machine-specific paths to mask in containers.
+        lacking: limits that are ignored because the cgroups do not support them (`swarmpy.control_groups`).
     """
 
     arch: str
@@ -37,7 +41,7 @@ class Abilities:
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """A device node of the host that the container is given. `kind` is `c` or `b`; `access` some of `rwm`."""
+    """A host device passed to a container. `kind` is `c` or `b`, and `access` is a subset of `rwm`."""
 
     path: str
     kind: str
@@ -51,11 +55,11 @@ class Device:
 
 @dataclass(frozen=True, slots=True)
 class Bind:
-    """A file or directory of the node at `target`; both absolute. `propagation` is a mount option such as rprivate.
+    """A bind mount of host path `source` at `target`, both absolute. `propagation` is an option such as rprivate.
 
-    `recursive` says what becomes of mounts below it: by default they come along, and share `read_only` where the
-    node can do that; `readonly` insists on it, `writable` leaves them writable, `disabled` leaves them out. `flags` are
-    those of the node's own mount of it, such as `ro` or `nosuid`.
+    `recursive` controls submounts. By default they are included, and inherit `read_only` if the node supports that.
+    `readonly` requires that, `writable` keeps them writable, and `disabled` excludes them. `flags` are those of the
+    source's host mount, such as `ro` or `nosuid`.
     """
 
     source: str
@@ -68,9 +72,9 @@ class Bind:
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """A file system in memory at `target`, with options of mount(8), such as `size=1048576`.
+    """A tmpfs mount at `target`, with mount(8) options such as `size=1048576`.
 
-    `mode` None is that of the directory which the image has there, or 1777.
+    If `mode` is None, it is the mode of the image's directory at that path, or else 1777.
     """
 
     target: str
@@ -80,12 +84,16 @@ class Memory:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bundle:
-    """What was looked up or made for one container.
+    """The resolved, node-specific inputs for one container's spec.
 
-    `hostname` means nothing where the container shares the node's. `env` is the whole environment. `netns` is the path
-    of its network namespace, empty for the node's own. `cgroup` is the group's path below each hierarchy's mount.
-    `mounts` come in the order in which they are made. `joined` are the paths of namespaces that it has in common with
-    others, by their kind. `runtime_has_rro` is whether its OCI runtime takes the mount option `rro`.
+    Attributes:
+        hostname: ignored if the container shares the host's UTS namespace.
+        env: the complete environment.
+        netns: the path of its network namespace, or empty for the host's.
+        cgroup: its cgroup path, relative to the hierarchy's mount point.
+        mounts: in mount order.
+        joined: the paths of namespaces shared with other containers, by type.
+        runtime_has_rro: whether its OCI runtime supports the `rro` mount option.
     """
 
     hostname: str

@@ -1,4 +1,4 @@
-"""What an image says of the containers made from it, as far as their specs depend on it."""
+"""Protocols for the parts of an image's config that affect a container's spec."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Protocol
 
 
 class HealthDefaults(Protocol):
-    """The health check of an image (`swarmpy.worker.image.config.HealthCheck`); 0 is "not given"."""
+    """An image's health check (`swarmpy.worker.image.config.HealthCheck`). 0 means unset."""
 
     @property
     def test(self) -> tuple[str, ...]: ...
@@ -23,7 +23,7 @@ class HealthDefaults(Protocol):
 
 
 class ImageDefaults(Protocol):
-    """The config of an image (`swarmpy.worker.image.config.ImageDefaults`); None and empty are "not given"."""
+    """An image's config (`swarmpy.worker.image.config.ImageDefaults`). None and empty values mean unset."""
 
     @property
     def user(self) -> str: ...

@@ -1,4 +1,4 @@
-"""The limits of a container in the runtime's words: CPU, memory, processes, ulimits, devices, sysctls. Pure."""
+"""The resource limits of a container's OCI spec: CPU, memory, PIDs, ulimits, devices and sysctls."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ USUAL_OPEN_FILES: Final = 1024
 _NANO: Final = 10**9
 _MAX_SHARES: Final = 262_144
 _MAX_BYTES: Final = 2**63 - 1
-# zero, null, urandom, random, the controlling terminal and the console: harmless, and nothing runs without them.
+# zero, null, urandom, random, tty and console: harmless, and needed by almost every program.
 _CHARACTER_DEVICES: Final = ((1, 5), (1, 3), (1, 9), (1, 8), (5, 0), (5, 1))
 DEFAULT_SYSCTLS: Final[Mapping[str, str]] = MappingProxyType(
     {
-        # As Docker has it: in a network namespace of its own a port below 1024 or a ping takes nothing from anybody.
+        # As in Docker: low ports and ping are harmless in a private network namespace.
         "net.ipv4.ip_unprivileged_port_start": "0",
         "net.ipv4.ping_group_range": "0 2147483647",
     }
@@ -35,7 +35,7 @@ DEFAULT_SYSCTLS: Final[Mapping[str, str]] = MappingProxyType(
 def resources(
     task: TaskSpec, abilities: Abilities, devices: Iterable[Device] = (), fitting: Fitting = USUAL
 ) -> dict[str, Any]:
-    """Return `linux.resources`; what the machine's control groups do not have is left out."""
+    """Return `linux.resources`, omitting limits that this machine's cgroups do not support."""
     given = msgspec.structs.replace(fitting, **{name: getattr(USUAL, name) for name in _absent(fitting, abilities)})
     wanted: dict[str, Any] = {"devices": _device_rules(devices, task.container.isolation)}
     if cpu := _cpu(task, given):
@@ -54,7 +54,7 @@ def _absent(fitting: Fitting, abilities: Abilities) -> list[str]:
 
 
 def _cpu(task: TaskSpec, fitting: Fitting) -> dict[str, Any]:
-    """Return the limits of the processor. A reservation is a weight, where there is not enough for all."""
+    """Return the CPU limits. A reservation becomes CPU shares, which only matter under contention."""
     cpu: dict[str, Any] = {}
     if task.limits.nano_cpus:
         cpu["period"] = _CPU_PERIOD_US
@@ -72,9 +72,9 @@ def _cpu(task: TaskSpec, fitting: Fitting) -> dict[str, Any]:
 
 
 def _memory(task: TaskSpec, fitting: Fitting, abilities: Abilities) -> dict[str, Any]:
-    """Return the limits of memory. A reservation is what is not taken back first.
+    """Return the memory limits. A reservation is a soft limit: memory below it is reclaimed last.
 
-    By default a container may use as much swap as memory, as in Docker: a peak that survives there survives here.
+    As in Docker, a container may use as much swap as memory by default, so it survives the same usage peaks.
     """
     memory: dict[str, Any] = {}
     if task.limits.memory_bytes:
@@ -103,7 +103,7 @@ def _device_rules(devices: Iterable[Device], isolation: Isolation) -> list[dict[
 
 
 def _device_rule(text: str) -> dict[str, Any]:
-    """Return the rule of a line such as `c 10:* rwm`; what is any number is left out."""
+    """Parse a device cgroup rule such as `c 10:* rwm`. Wildcard numbers are omitted."""
     kind, numbers, access = text.split()
     major, minor = numbers.split(":")
     given = {"major": major, "minor": minor}
@@ -112,7 +112,7 @@ def _device_rule(text: str) -> dict[str, Any]:
 
 
 def device_nodes(devices: Iterable[Device]) -> list[dict[str, Any]]:
-    """Return `linux.devices`: the nodes that are made below /dev."""
+    """Return `linux.devices`: the device nodes to create in the container."""
     return [
         {
             "path": d.path,
@@ -128,11 +128,11 @@ def device_nodes(devices: Iterable[Device]) -> list[dict[str, Any]]:
 
 
 def rlimits(wanted: Sequence[Ulimit], open_files: int) -> list[dict[str, Any]]:
-    """Return `process.rlimits`; -1 is unlimited.
+    """Return `process.rlimits`. A value of -1 means unlimited.
 
     Args:
-        open_files: the most that this node can give; 0 if that is not known. Programs get few of them unless they ask
-            for more: some walk through all that they may have.
+        open_files: this node's hard limit on open files, or 0 if unknown. The default soft limit is kept low, because
+            some programs iterate over every possible descriptor.
     """
     if open_files and all(limit.name != "nofile" for limit in wanted):
         wanted = (*wanted, Ulimit(name="nofile", soft=min(USUAL_OPEN_FILES, open_files), hard=open_files))

@@ -1,4 +1,4 @@
-"""The file systems of a container beside its root: the kernel's own ones, then those of the service. Pure."""
+"""The mounts of a container's OCI spec: the default kernel file systems, followed by the service's mounts."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ _SHM: Final = "/dev/shm"
 
 
 def masked_paths(hidden: Iterable[str], *, privileged: bool) -> list[str]:
-    """Return what a container must not see: the host's hardware, keys and kernel memory, and the node's `hidden`."""
+    """Return the paths to mask: host hardware, keys, kernel memory and the node-specific `hidden` paths."""
     return [] if privileged else [*_MASKED, *hidden]
 
 
 def read_only_paths(*, privileged: bool) -> list[str]:
-    """Return what a container must not change: the kernel has no namespace for it."""
+    """Return the paths to make read-only because the kernel does not namespace them."""
     return [] if privileged else list(_READ_ONLY)
 
 
 def mounts(
     wanted: Sequence[Bind | Memory], isolation: Isolation = DEFAULT_ISOLATION, *, has_rro: bool = False
 ) -> list[dict[str, Any]]:
-    """Return `mounts`: outer directories before those below them; a wanted one replaces ours at the same place.
+    """Return the spec's `mounts`, parents first. A requested mount replaces a default one at the same path.
 
     Args:
-        has_rro: whether kernel and runtime can make a mount read-only with all the mounts below it.
+        has_rro: whether the kernel and the runtime support recursive read-only mounts.
     """
     defaults = (*_kernel(privileged=isolation.privileged), *_shared(isolation))
-    has_own_dev = any(_clean(mount.target) == "/dev" for mount in wanted)  # which may lack our mount points
+    has_own_dev = any(_clean(mount.target) == "/dev" for mount in wanted)  # which may lack the default mount points
     chosen = {
         one["destination"]: one for one in defaults if not (has_own_dev and one["destination"].startswith("/dev/"))
     }
@@ -46,22 +46,22 @@ def mounts(
         made = _bind(mount, has_rro=has_rro) if isinstance(mount, Bind) else _memory(mount)
         chosen.pop(made["destination"], None)
         chosen[made["destination"]] = made
-    return sorted(chosen.values(), key=lambda m: depth(m["destination"]))  # a stable sort: equals keep their order
+    return sorted(chosen.values(), key=lambda m: depth(m["destination"]))  # stable, so equal depths keep their order
 
 
 def root_propagation(wanted: Iterable[Bind | Memory]) -> str:
-    """Return the propagation that the root needs, or the runtime cuts bind mounts off from the node's; often none."""
+    """Return the rootfs propagation that shared or slave bind mounts need to work, or "" if there are none."""
     asked = {mount.propagation.removeprefix("r") for mount in wanted if isinstance(mount, Bind)}
     return "shared" if "shared" in asked else "rslave" if "slave" in asked else ""
 
 
 def depth(path: str) -> int:
-    """Return how many directories a mount point lies below the root: outer ones are mounted first."""
+    """Return the depth of a mount point below the root, for ordering mounts."""
     return 0 if path == "/" else path.count("/")
 
 
 def is_on_root(mount: Bind | Memory, wanted: Iterable[Bind | Memory]) -> bool:
-    """Tell whether a mount's place is a directory of the root file system, and not of another mount."""
+    """Return whether a mount point lies on the root file system rather than inside another mount."""
     others = (*(one["destination"] for one in _kernel(privileged=False)), *(_clean(one.target) for one in wanted))
     return not any(_clean(mount.target).startswith(f"{other}/") for other in others)
 
@@ -85,7 +85,7 @@ def _kernel(*, privileged: bool) -> list[dict[str, Any]]:
 
 
 def _shared(isolation: Isolation) -> list[dict[str, Any]]:
-    """Return the mount of shared memory, which goes with the IPC namespace."""
+    """Return the `/dev/shm` mount that matches the container's IPC mode."""
     match isolation.ipc:
         case NamespaceMode.HOST:
             return [_bind(Bind(_SHM, _SHM))]
@@ -96,9 +96,9 @@ def _shared(isolation: Isolation) -> list[dict[str, Any]]:
 
 
 def _bind(bind: Bind, *, has_rro: bool = False) -> dict[str, Any]:
-    # runc keeps the flags of a mount that is to be writable; crun drops those that it is not told, even `ro`.
+    # Repeat the source's flags: runc keeps them on a writable mount, but crun drops any not listed, even `ro`.
     writable = bind.flags if "ro" in bind.flags else ("rw", *bind.flags)
-    # `ro` stays beside `rro`: an old runtime ignores options that it does not know.
+    # Pass `ro` along with `rro`, because old runtimes ignore unknown options.
     is_recursive = bind.recursive == "readonly" or (has_rro and not bind.recursive)
     access = writable if not bind.read_only else ("ro", "rro") if is_recursive else ("ro",)
     options = ["bind" if bind.recursive == "disabled" else "rbind", bind.propagation, *access]

@@ -1,4 +1,4 @@
-"""The seccomp profile of a container in the runtime's words: what is allowed, and what some calls may ask for. Pure."""
+"""The seccomp section of a container's OCI spec, from the default profile or a user-supplied one."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _REFUSE: Final = "SCMP_ACT_ERRNO"
 _ADMIN: Final = "CAP_SYS_ADMIN"
 _ARCHITECTURES: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
     {
-        # Not X32: distributions have switched it off, and its rules are a tenth of what a container's start costs.
+        # X32 is omitted: distributions disable it, and its rules account for a tenth of a container's start time.
         "x86_64": ("SCMP_ARCH_X86_64", "SCMP_ARCH_X86"),
         "arm64": ("SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"),
         "ppc64le": ("SCMP_ARCH_PPC64LE",),
@@ -28,7 +28,7 @@ _ARCHITECTURES: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
 )
 _DOCKERS_WORDS: Final[Mapping[str, str]] = MappingProxyType({"x86_64": "amd64"})
 _PERSONALITIES: Final = (0x0, 0x0008, 0x20000, 0x20008, 0xFFFFFFFF)
-"""Linux, 32-bit addresses, uname 2.6, both, and the question which one it is."""
+"""The allowed `personality` arguments: Linux, 32-bit, uname 2.6, both of those, and querying the current value."""
 
 _CLONE_NAMESPACES: Final = 0x7E020000
 """Every CLONE_NEW* flag but CLONE_NEWTIME, which clone cannot be given."""
@@ -36,11 +36,11 @@ _CLONE_NAMESPACES: Final = 0x7E020000
 
 @cache
 def profile(arch: str, capabilities: frozenset[str]) -> Mapping[str, Any] | None:
-    """Return the profile; None for an architecture that there is no table for. The result is shared: do not change it.
+    """Return the default profile, or None for an unsupported architecture. The result is cached; do not modify it.
 
     Args:
-        arch: as in `uname -m`, `arm64` for aarch64.
-        capabilities: those that the container holds.
+        arch: as in `uname -m`, but `arm64` for aarch64.
+        capabilities: the container's capabilities.
     """
     if arch not in _ARCHITECTURES:
         return None
@@ -53,7 +53,7 @@ def profile(arch: str, capabilities: frozenset[str]) -> Mapping[str, Any] | None
     if _ADMIN not in capabilities:
         flags_at = 1 if arch == "s390x" else 0
         rules.append(_rule(["clone"], _argument(flags_at, _CLONE_NAMESPACES, "SCMP_CMP_MASKED_EQ")))
-        # The flags of clone3 are behind a pointer; "no such call" has every C library fall back to clone.
+        # seccomp cannot inspect clone3's flags behind their pointer. ENOSYS makes libc fall back to clone.
         rules.append({"names": ["clone3"], "action": _REFUSE, "errnoRet": errno.ENOSYS})
     return {
         "defaultAction": _REFUSE,
@@ -64,10 +64,10 @@ def profile(arch: str, capabilities: frozenset[str]) -> Mapping[str, Any] | None
 
 
 def given_profile(text: str, abilities: Abilities, capabilities: frozenset[str]) -> dict[str, Any]:
-    """Return a user's profile for this node and these capabilities: the runtime knows no conditions.
+    """Convert a user's Docker seccomp profile to OCI form, evaluating its conditions for this node and container.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is no profile; FAILED_PRECONDITION, this node has no seccomp.
+        SwarmError: INVALID_ARGUMENT for a malformed profile; FAILED_PRECONDITION if this node has no seccomp.
     """
     if not abilities.seccomp:
         raise precondition("this node's kernel has no seccomp: run the container elsewhere, or without a profile")
@@ -92,7 +92,7 @@ def given_profile(text: str, abilities: Abilities, capabilities: frozenset[str])
 
 
 def _holds(condition: Condition, abilities: Abilities, capabilities: frozenset[str], *, every: bool) -> bool:
-    """Tell whether all parts of a condition hold, or else any of them; a part that is not there says nothing."""
+    """Return whether all (with `every`) or any parts of a condition hold. Unset parts are ignored."""
     parts = []
     if condition.caps:
         parts.append((all if every else any)(name in capabilities for name in condition.caps))
@@ -121,6 +121,6 @@ def _rule(names: list[str], *arguments: dict[str, object]) -> dict[str, Any]:
 
 def _argument(index: int, value: int, compare: str) -> dict[str, object]:
     if compare == "SCMP_CMP_MASKED_EQ":
-        # `value` is the mask; what is left under it must be `valueTwo`.
+        # `value` is the mask, and the masked argument must equal `valueTwo`.
         return {"index": index, "value": value, "valueTwo": 0, "op": compare}
     return {"index": index, "value": value, "op": compare}

@@ -1,4 +1,4 @@
-"""Puts a container's OCI runtime spec together. Pure."""
+"""Assembly of a container's OCI runtime spec."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from swarmpy.worker.oci.seccomp import given_profile, profile
 _VERSION: Final = "1.0.2"
 _RRO_KERNEL: Final = (5, 12)  # the first with mount_setattr(2)
 ROOT: Final = "rootfs"
-"""The root file system, below the bundle that containerd makes."""
+"""The path of the root file system, relative to containerd's bundle directory."""
 
 
 def build_spec(task: TaskSpec, image: ImageDefaults, bundle: Bundle, abilities: Abilities) -> dict[str, Any]:
-    """Return the runtime spec, ready for JSON.
+    """Return the runtime spec as a JSON-ready dict.
 
     Raises:
-        SwarmError: the service asks for what cannot be: no command, an unknown capability.
+        SwarmError: the task spec is invalid, for example it has no command or an unknown capability.
     """
     container = task.container
     has_rro = bundle.runtime_has_rro and kernel_version(abilities.kernel) >= _RRO_KERNEL
@@ -52,11 +52,11 @@ def exec_process(
     capabilities: frozenset[str] | None = None,
     size: tuple[int, int] | None = None,
 ) -> dict[str, Any]:
-    """Return the process of a command run in a container beside its own: as its own, but for what it runs.
+    """Return the OCI process for an exec command, which inherits the settings of the container's main process.
 
     Args:
         spec: the container's spec.
-        capabilities: those of a command that is to be less confined than the container.
+        capabilities: the capabilities for a privileged exec, which also runs without AppArmor.
         size: the initial width and height of its terminal.
     """
     process = {**spec["process"], "args": list(command), "terminal": terminal}
@@ -78,7 +78,7 @@ def _process(task: TaskSpec, image: ImageDefaults, bundle: Bundle, abilities: Ab
         "args": list(argv(container, image)),
         "env": [f"{name}={value}" for name, value in bundle.env.items()],
         "cwd": workdir(container, image),
-        # Nothing is inheritable or ambient: a program of another user than root starts without any of them.
+        # No inheritable or ambient capabilities, so a non-root program starts with none.
         "capabilities": {"bounding": held, "effective": held, "permitted": held},
         "noNewPrivileges": isolation.no_new_privileges,
         "oomScoreAdj": container.oom_score_adj,
@@ -134,7 +134,7 @@ def _namespaces(bundle: Bundle, isolation: Isolation, abilities: Abilities) -> l
     made = [{**one, "path": bundle.joined[one["type"]]} if one["type"] in bundle.joined else one for one in made]
     if bundle.netns:
         made.append({"type": "network", "path": bundle.netns})
-    # Version 1 shows each container its own group through mounts; version 2 needs the namespace for that.
+    # Cgroup v1 shows a container only its own cgroup through mounts; v2 needs a cgroup namespace for that.
     default = NamespaceMode.PRIVATE if abilities.unified else NamespaceMode.HOST
     if (isolation.cgroup or default) is NamespaceMode.PRIVATE:
         made.append({"type": "cgroup"})

@@ -1,7 +1,7 @@
-"""The system calls that a container may make, as a table by subject: the same ones that Docker allows by default.
+"""The system calls that containers may use, grouped by topic. The list matches Docker's default seccomp profile.
 
-Not among them is what reaches beyond the container's namespaces or what the kernel does not confine: mounting, loading
-modules, setting clocks, keys, swapping, `userfaultfd`, `io_uring`. Some comes with a capability (`BY_CAPABILITY`).
+It excludes calls that escape the container's namespaces or that the kernel does not confine: mounts, modules, clock
+setting, keyrings, swap, `userfaultfd` and `io_uring`. Some are allowed with a capability (`BY_CAPABILITY`).
 """
 
 from __future__ import annotations
@@ -104,8 +104,8 @@ SOCKET_FAMILIES: Final = (
 )
 """The address families (AF_*) that `socket` may open.
 
-Not among them are ALG (38), the kernel's cryptography, whose faults have let programs write into files of the host;
-VSOCK (40), which reaches the hypervisor past every network namespace; and those that kernels no longer have.
+Excluded are ALG (38), the kernel crypto API, whose bugs have allowed writes to host files; VSOCK (40), which reaches
+the hypervisor regardless of network namespaces; and families that the kernel has removed.
 """
 
 BY_CAPABILITY: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
@@ -131,7 +131,7 @@ BY_CAPABILITY: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
         "CAP_PERFMON": _words("perf_event_open"),
     }
 )
-"""Allowed where the container holds the capability that the kernel asks for anyway."""
+"""System calls allowed only if the container has the capability that the kernel requires for them."""
 
 BY_ARCHITECTURE: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
     {

@@ -1,4 +1,4 @@
-"""Who a container runs as: `user[:group]` looked up in the image's own `/etc/passwd` and `/etc/group`. Pure."""
+"""Resolution of a container's `user[:group]` against the image's `/etc/passwd` and `/etc/group`."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from swarmpy.errors import invalid
 
 _MOST_ID: Final = 2**31 - 1
 _MOST_DIGITS: Final = 10
-"""Of any number that the kernel knows; int() refuses thousands of them."""
+"""Maximum digits in a uid or gid. Checked first because `int()` raises on very long strings."""
 
 
 @dataclass(frozen=True, slots=True)
 class Accounts:
-    """The texts of a root file system's `/etc/passwd` and `/etc/group`; empty where there is no such file."""
+    """The contents of a root file system's `/etc/passwd` and `/etc/group`, empty if missing."""
 
     passwd: str = ""
     group: str = ""
@@ -23,7 +23,7 @@ class Accounts:
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """Numbers for the kernel and the home directory. `groups` holds the primary group too."""
+    """A resolved user: uid, gids and home directory. `groups` includes the primary group."""
 
     uid: int = 0
     gid: int = 0
@@ -47,16 +47,16 @@ class _Group:
 
 
 def resolve(user: str, groups: Iterable[str], accounts: Accounts) -> User:
-    """Return whom `user` (`name|uid[:group|gid]`, empty is root) stands for, by Docker's rules.
+    """Resolve `user` (`name|uid[:group|gid]`, empty for root) by Docker's rules.
 
-    A number without an account is a user of its own, in group 0. Groups that list the user as a member count only
-    where no group is named. Lines that make no sense are passed over.
+    A numeric uid without an account is valid and gets group 0. Group memberships from `/etc/group` apply only if no
+    group is given. Malformed lines are skipped.
 
     Args:
-        groups: further groups, by name or number.
+        groups: supplementary groups, by name or number.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the image has no such user or group, or a number is out of range.
+        SwarmError: INVALID_ARGUMENT for an unknown user or group, or an ID out of range.
     """
     name, _, group = user.partition(":")
     name = name or "0"
@@ -75,7 +75,7 @@ def resolve(user: str, groups: Iterable[str], accounts: Accounts) -> User:
 
 
 def _account(name: str, accounts: Accounts) -> _Account | None:
-    """Return the first account of that name or number; None for a number without one, which is a user too."""
+    """Return the first account with this name or uid, or None for a numeric uid without one, which is valid."""
     found = list(_accounts(accounts.passwd))
     for account in found:
         if account.name == name:

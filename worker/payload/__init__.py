@@ -1,5 +1,5 @@
-"""What secrets and configs hold, as files that tasks see.
+"""The contents (payloads) of secrets and configs, provided to tasks as files.
 
-Owns `payloads/` below the state directory: in memory where the node can mount a file system, else a directory that is
-the node's alone. Asks the managers for what a task needs and the node has not. Nothing of it is on disk elsewhere.
+This package owns `payloads/` in the state directory: a tmpfs if the node can mount one, otherwise a private directory.
+Missing payloads are fetched from the managers. They are not written to disk anywhere else.
 """

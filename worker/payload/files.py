@@ -1,4 +1,4 @@
-"""Gives tasks their secrets and configs: asks the managers for what the node has not, and once for all its tasks."""
+"""Provides tasks with their secrets and configs, fetching each payload from the managers once per node."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ class TaskFiles:
     def __init__(self, store: PayloadStore, fetch: Fetch, node: Callable[[], NodeFacts]) -> None:
         """
         Args:
-            fetch: returns a payload by its id, from the managers.
-            node: returns what tasks may know of the node, as of now.
+            fetch: fetches a payload from the managers by ID.
+            node: returns the current node details that are exposed to tasks.
         """
         self._store = store
         self._fetch = fetch
@@ -39,14 +39,14 @@ class TaskFiles:
         self._alone: Final[WeakValueDictionary[str, asyncio.Lock]] = WeakValueDictionary()
 
     async def provide(self, assignment: Assignment, owner: tuple[int, int] | None = None) -> dict[str, Path]:
-        """Return the file behind each path at which the task sees a secret or config.
+        """Create a task's secret and config files. Return the host path of each, keyed by its path in the task.
 
         Args:
-            owner: uid and gid of a task that is a process of this node: it finds them in `directory`.
+            owner: uid and gid of a process task, which reads the files from `directory`.
 
         Raises:
-            SwarmError: UNAVAILABLE, no manager answers; RESOURCE_EXHAUSTED, there is no room; INVALID_ARGUMENT, a
-                template has a placeholder that there is not.
+            SwarmError: UNAVAILABLE if no manager responds; RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if
+                a template has an unknown placeholder.
         """
         files: dict[str, Path] = {}
         wanted = files_of(assignment.version.task.container)
@@ -70,7 +70,7 @@ class TaskFiles:
         return files
 
     def _filled_in(self, assignment: Assignment, template: FileReference) -> bytes:
-        """Return a template as a task sees it. What is no text in it, or in what it takes in, stays as it is."""
+        """Render a templated secret or config for a task. Bytes that are not valid UTF-8 pass through unchanged."""
         container, node = assignment.version.task.container, self._node()
 
         def held_by(references: Iterable[FileReference], name: str) -> str:
@@ -92,20 +92,20 @@ class TaskFiles:
         return expand(text, assignment, node, functions).encode("utf-8", "surrogateescape")
 
     def directory(self, task_id: str) -> Path:
-        """Return the directory in which a task's files are, each at its path in the task."""
+        """Return the directory that holds a task's files, laid out by their target paths."""
         return self._store.directory(task_id)
 
     def take_back(self, task_id: str) -> None:
-        """Forget what an ended task was given, and what nobody else needs; of an unknown task it is done already."""
+        """Delete a stopped task's files and any payloads that are now unused. Do nothing for an unknown task."""
         self._store.take_back(task_id)
 
     def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Forget what tasks that are not held have left behind."""
+        """Delete the files of tasks for which `is_held` is false."""
         self._store.sweep(is_held)
 
 
 def from_managers(managers: ManagerConnection) -> Fetch:
-    """Return what asks the managers for a payload."""
+    """Return a function that fetches a payload from the managers."""
 
     async def fetch(payload: str) -> bytes:
         request = pb.GetPayloadRequest(id=payload)

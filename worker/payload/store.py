@@ -1,11 +1,11 @@
-"""The data of secrets and configs on this node: one file a version, however many tasks see it.
+"""Storage for secret and config data on this node, with one file per version shared by all tasks.
 
-    payloads/data/<payload>/<uid>.<gid>.<mode>     once for each owner and mode that tasks want
-    payloads/tasks/<task>/<path in the task>       a further name of that file, in a directory for the task alone
-    payloads/used/<task>/<payload>                 the same for a template: what the task sees is its own
+    payloads/data/<payload>/<uid>.<gid>.<mode>     one copy for each owner and mode in use
+    payloads/tasks/<task>/<path in the task>       a hard link to that file, in the task's private directory
+    payloads/used/<task>/<payload>                 a hard link for a template; the task sees a rendered copy
 
-A file whose last task is gone has one name left. So the file system itself says what is still needed, whoever asks: the
-worker that was told the data, or the next one.
+A file with a link count of 1 is unused. The file system thus does the reference counting, which survives worker
+restarts.
 """
 
 from __future__ import annotations
@@ -31,42 +31,42 @@ _log = structlog.get_logger()
 
 
 class PayloadStore:
-    """All of a node's payloads. Blocking, and quick: files in memory of at most a megabyte."""
+    """Stores a node's payloads. Calls block, but are fast: the files are in memory and at most 1 MB each."""
 
     def __init__(self, root: Path, *, in_memory: bool) -> None:
         """
         Args:
-            root: made when it is needed first, and removed when nothing is left in it.
-            in_memory: whether to mount a file system there; where this process may not, it is on disk.
+            root: created on first use and removed when empty.
+            in_memory: mount a tmpfs on `root`. If mounting is not permitted, the files are kept on disk.
         """
         self._root = root
         self._data, self._tasks, self._used = root / "data", root / "tasks", root / "used"
         self._in_memory = in_memory
 
     def holds(self, payload: str) -> bool:
-        return bool(_entries(self._data / payload))  # a directory without a file was being deleted
+        return bool(_entries(self._data / payload))  # an empty directory is left from an interrupted delete
 
     def keep(self, payload: str, data: bytes) -> None:
-        """Store a payload for a task that is here. It goes again unless that is given it before anything else is done.
+        """Store a payload for an admitted task. Call `give` or `use` next, or the next cleanup deletes it.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, there is no room.
+            SwarmError: RESOURCE_EXHAUSTED if there is no space.
         """
         with _room(self._root):
             self._drafted(payload, data).rename(self._data / payload)
 
     def directory(self, task_id: str) -> Path:
-        """Return the directory in which a task's files are, each at its path in the task."""
+        """Return the directory that holds a task's files, laid out by their target paths."""
         return self._tasks / task_id
 
     def admit(self, task_id: str, owner: tuple[int, int] | None) -> None:
-        """Make a task's directory, which nobody else can enter.
+        """Create a task's private directory.
 
         Args:
-            owner: uid and gid of the task, where it is a process of this node; None keeps it to ourselves.
+            owner: uid and gid of a process task; None keeps the worker as the owner.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, there is no room.
+            SwarmError: RESOURCE_EXHAUSTED if there is no space.
         """
         with _room(self._root):
             self._open()
@@ -75,10 +75,10 @@ class PayloadStore:
                 os.chown(self.directory(task_id), *owner)
 
     def give(self, task_id: str, target: str, reference: FileReference) -> Path:
-        """Return the file that a task sees at `target`, an absolute path there. Task and payload are here.
+        """Hard-link a stored payload at `target` in an admitted task's directory, and return the link's path.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, there is no room.
+            SwarmError: RESOURCE_EXHAUSTED if there is no space.
         """
         place = self.directory(task_id) / target.lstrip("/")
         with _room(self._root):
@@ -88,14 +88,14 @@ class PayloadStore:
         return place
 
     def data(self, payload: str) -> bytes:
-        """Return what a payload holds that is here."""
+        """Return the contents of a stored payload."""
         return next((self._data / payload).iterdir()).read_bytes()
 
     def use(self, task_id: str, payload: str) -> None:
-        """Keep a payload for a task that does not see it as it is.
+        """Keep a payload referenced for a task that uses it as a template.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, there is no room.
+            SwarmError: RESOURCE_EXHAUSTED if there is no space.
         """
         with _room(self._root):
             used = self._used / task_id
@@ -104,10 +104,10 @@ class PayloadStore:
                 (used / payload).hardlink_to(next((self._data / payload).iterdir()))
 
     def write(self, task_id: str, target: str, reference: FileReference, data: bytes) -> Path:
-        """Return a file of a task's own at `target`. The task is here.
+        """Write `data` to an unshared file at `target` in an admitted task's directory, and return its path.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, there is no room.
+            SwarmError: RESOURCE_EXHAUSTED if there is no space.
         """
         place = self.directory(task_id) / target.lstrip("/")
         with _room(self._root):
@@ -118,21 +118,21 @@ class PayloadStore:
         return place
 
     def take_back(self, task_id: str) -> None:
-        """Forget a task, and each payload that no other one has; of an unknown task it is done already."""
+        """Delete a task's files and any payloads that are now unused. Do nothing for an unknown task."""
         task = self.directory(task_id)
         if task.is_dir():
             self._forget(task_id)
             self._tidy()
 
     def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Forget all tasks that are not held."""
+        """Delete the files of tasks for which `is_held` is false, and any unused payloads."""
         left = [path.name for path in _entries(self._tasks) if not is_held(path.name)]
         for task_id in left:
             self._forget(task_id)
         self._tidy()
 
     def _drafted(self, payload: str, data: bytes) -> Path:
-        """Write a payload's file in a directory of its own, where nobody takes half of one for the whole."""
+        """Write a payload to a temporary directory, so that a partial file is never visible. Return the directory."""
         draft = self._data / f".{payload}"
         shutil.rmtree(draft, ignore_errors=True)
         draft.mkdir(mode=0o700)
@@ -168,7 +168,7 @@ class PayloadStore:
         if self._in_memory and not self._root.is_mount() and not _entries(self._root):
             try:
                 _mount_memory(self._root)
-            except PermissionError as error:  # root in a container, which may do less
+            except PermissionError as error:  # for example, root in a restricted container
                 _log.warning("secrets_are_kept_on_disk", place=str(self._root), reason=str(error))
                 self._in_memory = False
         self._data.mkdir(mode=0o700, exist_ok=True)
@@ -198,7 +198,7 @@ def _hand_over(path: Path, reference: FileReference) -> None:
         os.chown(path, int(reference.uid), int(reference.gid))
         path.chmod(permissions)
     else:
-        path.chmod(permissions | 0o400)  # it is ours, and so are the tasks
+        path.chmod(permissions | 0o400)  # tasks run as our own user, so the owner must be able to read
 
 
 def _write(path: Path, data: bytes) -> None:
@@ -213,7 +213,7 @@ def _entries(directory: Path) -> list[Path]:
 
 @contextlib.contextmanager
 def _room(place: Path) -> Iterator[None]:
-    """Turn the errors of a full or broken file system into sentences."""
+    """Convert an `OSError` to `SwarmError` RESOURCE_EXHAUSTED."""
     try:
         yield
     except OSError as error:

@@ -1,6 +1,6 @@
-"""The task host: the one parent of all process tasks of a node, so that they outlive everything else of it.
+"""The task host: the parent of all process tasks on a node, so that they outlive the node's other processes.
 
-Owns `taskhost/` (lock and journal) and `run/taskhost.sock`. Reads `/proc` and asks the supervisor for exits
-that it missed. Imports the standard library only, and little of that. Its control groups, FIFOs and work
-directories are made and removed by the worker.
+It owns `taskhost/` (lock and journal) and `run/taskhost.sock`. It recovers missed exits from `/proc` and the
+supervisor. It imports only a small part of the standard library. The worker creates and removes the tasks' cgroups,
+FIFOs and working directories.
 """

@@ -1,4 +1,4 @@
-"""`python -m swarmpy.worker.taskhost`, or this file by its path under `-E -P -S`, as the supervisor starts it."""
+"""Entry point for `python -m swarmpy.worker.taskhost`. The supervisor runs this file by path, with `-E -P -S`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sys
 
 if __name__ == "__main__":
     if not __package__:
-        # Started by path: only this makes the packages importable.
+        # When run by path, the package root is not on sys.path.
         sys.path.insert(0, __file__.rsplit("/", 4)[0])
     from swarmpy.worker.taskhost.main import main
 

@@ -1,8 +1,7 @@
-"""The worker's client of the task host, for asyncio. It raises `SwarmError`.
+"""The worker's asyncio client for the task host. Its methods raise `SwarmError`.
 
-It needs no task of its own: answers and exits are dealt with as they come in. When the task host goes, every
-waiting call fails with UNAVAILABLE and `closed` is done; connect and subscribe again then, and exits that
-were missed are pushed once more.
+It needs no background task, because responses and exits are handled as they arrive. When the connection is lost,
+pending calls fail with UNAVAILABLE and `closed` is set. After reconnecting and subscribing, missed exits are resent.
 """
 
 from __future__ import annotations
@@ -18,20 +17,21 @@ from swarmpy.daemon.client import connected, error_of
 from swarmpy.errors import Code, SwarmError
 
 SOCKET = "taskhost.sock"
-_EXEC_MARGIN_S = 5.0  # beyond the probe's own timeout
+_EXEC_MARGIN_S = 5.0  # added to the probe's own timeout
 
 
 def socket_path(state_dir: Path | str) -> Path:
-    """Return where the task host of a state directory listens."""
+    """Return the path of the task host's socket in a state directory."""
     return Path(state_dir) / "run" / SOCKET
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartRequest:
-    """What to run. `stdout` and `stderr` are FIFOs; `ulimits` is name (as "nofile") to (soft, hard), -1 unlimited.
+    """A request to start a task's process.
 
-    With `netns`, the pin of a network namespace, the program is in it and sees the `binds` (name to source) in place of
-    the machine's files.
+    `stdout` and `stderr` are FIFO paths. `ulimits` maps a name such as "nofile" to (soft, hard), with -1 for unlimited.
+    With `netns`, the path of a network namespace, the process runs in it and gets the bind mounts in `binds` (target to
+    source).
     """
 
     id: str
@@ -53,7 +53,7 @@ class StartRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExecRequest:
-    """A probe: killed with its process group after `timeout_s`, of its output the first `max_output` bytes kept."""
+    """A request to run a probe. Its process group is killed after `timeout_s`; `max_output` bytes are kept."""
 
     argv: Sequence[str]
     timeout_s: float
@@ -70,7 +70,7 @@ class ExecRequest:
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    """The identity of a started task's leader; `start_time` is in clock ticks since boot."""
+    """Identifies a started task's main process. `start_time` is in clock ticks since boot."""
 
     pid: int
     start_time: int
@@ -78,7 +78,9 @@ class Started:
 
 @dataclass(frozen=True, slots=True)
 class TaskExit:
-    """`status` is a wait status (see os.waitstatus_to_exitcode), None when `lost`; `at_s` is wall seconds."""
+    """A task's exit. `status` is a wait status (see `os.waitstatus_to_exitcode`), None if `lost`;
+    `at_s` is wall time.
+    """
 
     id: str
     pid: int
@@ -89,7 +91,7 @@ class TaskExit:
 
 @dataclass(frozen=True, slots=True)
 class TaskRow:
-    """One task as `list` shows it; `exit` is None while it runs. `started_at_s` is wall seconds."""
+    """One task in the `list` response. `exit` is None while it runs, and `started_at_s` is wall time."""
 
     id: str
     pid: int
@@ -100,7 +102,7 @@ class TaskRow:
 
 @dataclass(frozen=True, slots=True)
 class ExecResult:
-    """How a probe ended; `exit_code` is minus the signal's number when a signal ended it."""
+    """The result of a probe. `exit_code` is `-n` if it was killed by signal n."""
 
     exit_code: int
     timed_out: bool
@@ -108,7 +110,7 @@ class ExecResult:
 
 
 class TaskHostClient(asyncio.Protocol):
-    """One connection; calls may overlap. `on_exit` is called for each exit after `subscribe`, in order."""
+    """A connection that supports concurrent calls. After `subscribe`, `on_exit` is called for each exit, in order."""
 
     def __init__(self, on_exit: Callable[[TaskExit], None], *, timeout_s: float) -> None:
         self._on_exit = on_exit
@@ -121,7 +123,7 @@ class TaskHostClient(asyncio.Protocol):
 
     @classmethod
     async def connect(cls, path: Path, on_exit: Callable[[TaskExit], None], *, timeout_s: float = 10.0) -> Self:
-        """Return a connected client; each of its calls must be answered within `timeout_s` seconds."""
+        """Connect to the task host. `timeout_s` applies to connecting and to each later call."""
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(timeout_s):
@@ -136,8 +138,9 @@ class TaskHostClient(asyncio.Protocol):
         """Start a task.
 
         Raises:
-            SwarmError: NOT_FOUND, PERMISSION_DENIED or FAILED_PRECONDITION say why it does not run, and nothing
-                is left of it; ALREADY_EXISTS, of a task that the host knows. After UNAVAILABLE it may run: ask `list`.
+            SwarmError: NOT_FOUND, PERMISSION_DENIED or FAILED_PRECONDITION if it could not be started, which leaves
+                nothing behind; ALREADY_EXISTS if the ID is in use. After UNAVAILABLE it may be running; check with
+                `tasks`.
         """
         answer = await self._call(_operation("start", request), asdict(request))
         return Started(answer["pid"], answer["start_time"])
@@ -147,34 +150,34 @@ class TaskHostClient(asyncio.Protocol):
         return bool((await self._call("signal", {"id": task_id, "signal": int(signum)}))["delivered"])
 
     async def tasks(self) -> list[TaskRow]:
-        """Return the running tasks and the exited ones that are not forgotten."""
+        """Return the running tasks, and exited ones for which `forget` has not been called."""
         return [_row(task) for task in (await self._call("list", {}))["tasks"]]
 
     async def hold(self, task_id: str) -> None:
-        """Have what a task's FIFOs hold kept until `forget`, whoever else lets go of them; the task is a container."""
+        """Keep a container's output FIFOs open until `forget`, so that buffered output is not lost."""
         await self._call("hold", {"id": task_id})
 
     async def forget(self, task_id: str) -> None:
-        """Have an exited task dropped: its status is stored, its output read."""
+        """Drop an exited task, once its status has been stored and its output read."""
         await self._call("forget", {"id": task_id})
 
     async def subscribe(self) -> None:
-        """Hear of exits from now on, those that are not forgotten first."""
+        """Subscribe to exits, starting with past exits for which `forget` has not been called."""
         await self._call("subscribe", {})
 
     async def exec(self, request: ExecRequest) -> ExecResult:
-        """Run a probe to its end; cancelling the call does not stop it before its timeout."""
+        """Run a probe and wait for its result. Cancelling the call does not stop the probe."""
         answer = await self._call(
             _operation("exec", request), asdict(request), extra_s=request.timeout_s + _EXEC_MARGIN_S
         )
         return ExecResult(answer["exit_code"], answer["timed_out"], answer["output"])
 
     async def shutdown(self, *, grace_s: float = 10.0) -> None:
-        """Have every task stopped by SIGTERM, by SIGKILL after `grace_s`, and the task host end itself."""
+        """Stop all tasks with SIGTERM, then SIGKILL after `grace_s`, and make the task host exit."""
         await self._call("shutdown", {"grace_s": grace_s})
 
     async def close(self) -> None:
-        """Close the connection; the tasks go on."""
+        """Close the connection. Tasks keep running."""
         if self._transport:
             self._transport.close()
         await self.closed.wait()
@@ -204,7 +207,7 @@ class TaskHostClient(asyncio.Protocol):
             return
         waiting = self._waiting.pop(message.get("seq", 0), None)
         if waiting is None or waiting.done():
-            return  # the caller has given up
+            return  # the call timed out or was cancelled
         if message.get("ok"):
             waiting.set_result(message)
         else:
@@ -233,7 +236,7 @@ def _gone() -> SwarmError:
 
 
 def _operation(name: str, request: StartRequest | ExecRequest) -> str:
-    """Return an operation's name: a task host of before namespaces refuses it rather than leave the namespace out."""
+    """Return the operation name. Namespaced requests use their own, so an old task host cannot ignore `netns`."""
     return f"{name}-in" if request.netns is not None else name
 
 

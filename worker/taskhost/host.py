@@ -1,6 +1,6 @@
-"""The task host's work: requests, starts, exits, and one write to the journal a turn for all of them."""
+"""The task host server. It handles requests, starts and exits, with one journal write per event loop iteration."""
 
-# pathlib would cost this process memory that it needs for nothing else.
+# pathlib is avoided to save memory in this process.
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from swarmpy.worker.taskhost.probes import Probes
 from swarmpy.worker.taskhost.programs import task_program
 from swarmpy.worker.taskhost.table import Task, replay
 
-TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
+TYPE_CHECKING = False  # avoids importing `typing` at run time, to save memory
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
@@ -34,7 +34,7 @@ MOST_GRACE_S = 3600.0
 
 
 class Starting:
-    """A start that is under way: forked, perhaps told to go, its outcome not yet known."""
+    """A task start in progress: the child is forked, but it is not yet known whether its exec succeeded."""
 
     __slots__ = ("held", "request", "signals", "task")
 
@@ -42,11 +42,11 @@ class Starting:
         self.task = task
         self.held = held
         self.request = request
-        self.signals: list[int] = []  # asked for before it ran
+        self.signals: list[int] = []  # requested during the start, delivered after it
 
 
 class TaskHost:
-    """Parent of the tasks. `start` it with the journal's records, run the loop, `close` it."""
+    """The parent process of the tasks. Call `start` with the journal's records, run the loop, then call `close`."""
 
     def __init__(
         self,
@@ -65,21 +65,21 @@ class TaskHost:
         self._wall = wall
         self._tasks: dict[str, Task] = {}
         self._starting: dict[str, Starting] = {}
-        self._forked: list[Starting] = []  # in this turn: to be journalled, then told to go
-        self._ended: list[Task] = []  # in this turn: to be journalled, then reaped and told of
-        self._answers: list[Callable[[], None]] = []  # that wait for the journal
+        self._forked: list[Starting] = []  # in this iteration; journaled, then allowed to exec
+        self._ended: list[Task] = []  # in this iteration; journaled, then reaped and reported
+        self._answers: list[Callable[[], None]] = []  # responses waiting for the journal write
         self._subscribers: set[Connection] = set()
         self._stopping = False
         self._retry: Timer | None = None
         self._probes = Probes(loop, spawner, journal, boot_id)
         self._inquiry = Inquiry(loop, os.path.join(run_dir, SUPERVISOR_SOCKET), self._found)
         self._outputs = Outputs(os.path.join(os.path.dirname(run_dir), "tasks"))
-        self._kept = Kept()  # sockets that swarmpyd wants back after a restart
+        self._kept = Kept()  # sockets held for swarmpyd across its restarts
         self._socket_path = os.path.join(run_dir, SOCKET)
         self._server: LineServer | None = None
 
     def start(self, records: Iterable[Record]) -> None:
-        """Adopt what runs, find out about what has died, and listen."""
+        """Adopt running tasks, look up the exit status of dead ones, and start listening."""
         state = replay(records)
         self._tasks = state.tasks
         groups: set[int] = set()
@@ -104,7 +104,7 @@ class TaskHost:
         self._server = LineServer(self._loop, self._socket_path, self._handle, self._closed)
 
     def close(self) -> None:
-        """Let go of everything but the tasks."""
+        """Release all resources, leaving the tasks running."""
         self._probes.close()
         if self._server:
             self._server.close()
@@ -178,7 +178,7 @@ class TaskHost:
         request.done(delivered=self._deliver(task, signum))
 
     def _deliver(self, task: Task, signum: int) -> bool:
-        # A leader that is in the kernel's table, if only as a zombie, keeps the group's number its own.
+        # As long as the leader exists, even as a zombie, its process group ID cannot be reused.
         return task.pidfd >= 0 and proc.exists(task.pidfd) and proc.kill_group(task.pid, signum)
 
     def _forget(self, request: Request) -> None:
@@ -201,7 +201,7 @@ class TaskHost:
                 connection.send(task.push())
 
     def _shut_down(self, grace_s: float) -> None:
-        """End every task by SIGTERM, after `grace_s` by SIGKILL, and then this process."""
+        """Stop all tasks with SIGTERM, then SIGKILL after `grace_s`, and exit once they are gone."""
         self._stopping = True
         self._probes.close()
         self._signal_all(signal.SIGTERM)
@@ -211,12 +211,12 @@ class TaskHost:
         for starting in self._starting.values():
             starting.signals.append(signum)
             if signum == signal.SIGKILL:
-                proc.kill(starting.task.pid)  # it may hang in what precedes its program
+                proc.kill(starting.task.pid)  # it may be stuck before exec
         for task in self._tasks.values():
             self._deliver(task, signum)
 
     def _turn(self) -> None:
-        """Write down what this turn brought, then act on it: the order that no crash can spoil."""
+        """Journal this loop iteration's changes, then act on them. This order is safe against crashes."""
         forked, self._forked = self._forked, []
         ended, self._ended = self._ended, []
         answers, self._answers = self._answers, []
@@ -237,7 +237,7 @@ class TaskHost:
             self._loop.stop()
 
     def _commit(self, records: list[Record]) -> str | None:
-        """Write `records` and what is owed; return the reason if that failed."""
+        """Write `records` and any pending records. Return an error message on failure."""
         if not records and (self._retry or not self._journal.owes):
             return None
         try:
@@ -250,7 +250,7 @@ class TaskHost:
         return None
 
     def _try_again(self) -> None:
-        self._retry = None  # the end of this turn does it
+        self._retry = None  # `_turn` retries at the end of this iteration
 
     def _launch(self, starting: Starting, failure: str | None) -> None:
         if failure is None:
@@ -287,7 +287,7 @@ class TaskHost:
         self._loop.add(pidfd, READ, lambda _events: self._exited(task))
 
     def _exited(self, task: Task) -> None:
-        """The leader has exited. Its status is read but it is not yet reaped: first the journal must have it."""
+        """Handle the exit of a task's main process. It is reaped only after its status is journaled."""
         if task.ours:
             status = proc.peek_status(task.pid)
             if status is None:
@@ -296,7 +296,7 @@ class TaskHost:
             self._end(task, status, self._wall())
         else:
             self._loop.remove(task.pidfd)
-            # Its parent may reap it any moment, so its group is ended now.
+            # Kill the group now: the real parent may reap the leader at any moment, freeing the group ID.
             proc.kill_group(task.pid, signal.SIGKILL)
             self._inquiry.add(task)
 
@@ -309,7 +309,7 @@ class TaskHost:
         self._ended.append(task)
 
     def _finish(self, task: Task) -> None:
-        """End the rest of the group, reap the leader, tell the subscribers."""
+        """Kill the rest of the task's process group, reap its leader and notify subscribers."""
         if task.ours:
             proc.kill_group(task.pid, signal.SIGKILL)
             os.waitpid(task.pid, 0)

@@ -1,4 +1,4 @@
-"""How tasks ended that are not our children: those that an earlier task host had started."""
+"""Exit status lookup for tasks that a previous task host started, and that are therefore not our children."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from swarmpy.daemon import proc
 from swarmpy.daemon.lines import Connection, decode
 from swarmpy.daemon.request import Refused, is_whole
 
-TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
+TYPE_CHECKING = False  # avoids importing `typing` at run time, to save memory
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -20,10 +20,9 @@ PATIENCE_S = 5.0
 
 
 class Inquiry:
-    """Asks the kernel, which tells on newer Linux, then the supervisor, which reaps tasks of a dead host.
+    """Gets exit statuses from the kernel (on newer Linux) or from the supervisor, which reaps orphaned tasks.
 
-    `found(task, wait status or None, wall seconds or None)` is called once for each task, after 5 s at most;
-    None means that nobody knows.
+    `found(task, wait_status, wall_time_s)` is called once per task, within 5 s. Unknown values are None.
     """
 
     def __init__(self, loop: Loop, path: str, found: Callable[[Task, int | None, float | None], None]) -> None:
@@ -36,7 +35,7 @@ class Inquiry:
         self._ticking = False
 
     def add(self, task: Task) -> None:
-        """Find out about `task`, which is dead or a zombie; its `pidfd` is used if it has one."""
+        """Start looking up the exit status of a dead or zombie task, using its `pidfd` if it has one."""
         self._open[task.id] = (task, self._loop.monotonic() + PATIENCE_S)
         if not self._ticking:
             self._ticking = True
@@ -63,9 +62,9 @@ class Inquiry:
         try:
             sock.connect(self._path)
         except OSError:
-            sock.close()  # no supervisor at the moment; the next tick tries again
+            sock.close()  # the supervisor is down; the next tick retries
             return
-        # Only those that are reaped by now: if the supervisor does not know them, nobody does.
+        # Ask only about reaped tasks, so that a missing entry means that the status is lost.
         self._asked = gone
         self._connection = Connection(self._loop, sock, self._answered, self._closed)
         self._connection.send({"op": "exits", "pids": sorted(task.pid for task in gone)})
@@ -92,10 +91,10 @@ class Inquiry:
 
 
 def _read_exits(answer: dict[str, object]) -> dict[tuple[int, int], tuple[int, float]]:
-    """Return (wait status, wall seconds) by (pid, start time) of an `exits` answer.
+    """Parse an `exits` response into (wait status, wall time) by (pid, start time).
 
     Raises:
-        Refused: it is not such an answer.
+        Refused: the response is an error or malformed.
     """
     exits = answer.get("exits")
     if answer.get("ok") is not True or not isinstance(exits, list):

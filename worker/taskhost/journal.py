@@ -1,10 +1,10 @@
-"""The task host's journal: an append-only file of JSON lines, on disk before anything is said.
+"""The task host's write-ahead journal: an append-only file of JSON lines, written before any response is sent.
 
-Kinds: `start` (id, pid, start_time, at, boot), `exit` (id, status, lost, at), `forget` (id), and `probe` and
-`probed` (pid, start_time, boot), so that a probe whose task host dies is found and ended.
+Record kinds are `start` (id, pid, start_time, at, boot), `exit` (id, status, lost, at), `forget` (id), and `probe` and
+`probed` (pid, start_time, boot). The last two let a new task host kill the probes of one that died.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# pathlib is avoided to save memory in this process.
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ import os
 from swarmpy.daemon.lines import say
 from swarmpy.daemon.state import sync_directory
 
-TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
+TYPE_CHECKING = False  # avoids importing `typing` at run time, to save memory
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
 Record = dict[str, object]
 
-UNSYNCED = ("probe", "probed")  # they matter while the machine is up, and then the kernel has them
+UNSYNCED = ("probe", "probed")  # irrelevant after a reboot, so the page cache is enough
 COMPACT_FROM_LINES = 1000
 COMPACT_RATIO = 4
 
 
 class Journal:
-    """An open journal. What is owed could not be written yet and goes before whatever is written next."""
+    """An open journal. Pending ("owed") records are written first by the next successful commit."""
 
     def __init__(
         self,
@@ -51,23 +51,23 @@ class Journal:
 
     @property
     def owes(self) -> bool:
-        """Whether something waits to be written."""
+        """Whether there are pending records."""
         return bool(self._owed)
 
     def owe(self, record: Record) -> None:
-        """Have `record` written by the next commit that succeeds."""
+        """Queue `record` for the next successful commit."""
         self._owed.append(record)
 
     def commit(self, records: Sequence[Record] = ()) -> None:
-        """Append what is owed, then `records`, in one write, and sync once unless it is of probes alone.
+        """Append the pending records and then `records` in one write. Sync, unless all are probe records.
 
         Raises:
-            OSError: nothing of it is in the file; what was owed still is, `records` are the caller's again.
+            OSError: nothing was written. Pending records stay queued; `records` are not queued.
         """
         together = [*self._owed, *records]
         if not together:
             return
-        # After a torn line that could not be taken back, an end of line keeps it from spoiling the next.
+        # If a partial line could not be truncated, terminate it so that it does not corrupt the next record.
         block = (b"\n" if self._torn else b"") + _encode(together)
         try:
             if self._write(self._fd, block) != len(block):
@@ -89,18 +89,18 @@ class Journal:
             self._torn = True
 
     def mostly_dead(self, live: int) -> bool:
-        """Return whether a rewrite with `live` records would make the file much smaller."""
+        """Return whether compacting to `live` records would shrink the file substantially."""
         return self._lines >= self._compact_from and self._lines > COMPACT_RATIO * live
 
     def rewrite(self, records: Sequence[Record]) -> None:
-        """Replace the file by `records`, which stand for everything in it and everything owed.
+        """Atomically replace the file with `records`, which supersede all written and pending records.
 
         Raises:
-            OSError: it could not be written; the old file is in use as before.
+            OSError: the new file could not be written; the old one stays in use.
         """
         draft = self._path + ".new"
         block = _encode(records)
-        # Should this fail on a full disk, it is not tried again at every turn.
+        # Raise the threshold first, so that a failure on a full disk is not retried in every loop iteration.
         self._compact_from = 2 * self._lines
         fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
         try:
@@ -123,11 +123,10 @@ class Journal:
 
 
 def open_journal(path: str) -> tuple[Journal, list[Record]]:
-    """Open or make the journal; return it with its records.
+    """Open or create the journal, and return it with its records.
 
-    A last line without its end was being written when the machine or the process died: nothing was said of
-    it, so it is dropped. Damage elsewhere is stepped over, with the damaged file kept beside: the tasks of
-    the other lines still run and need their host.
+    An unterminated last line is from an interrupted write that was never acknowledged, and is dropped. Other corrupt
+    lines are skipped, because the remaining tasks still run, and a copy of the damaged file is kept.
     """
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     content = b""

@@ -1,6 +1,6 @@
-"""The task host as a process: its options, its lock, its loop."""
+"""Entry point of the task host process: option parsing, locking and the event loop."""
 
-# pathlib would cost this process memory that it needs for nothing else.
+# pathlib is avoided to save memory in this process.
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from swarmpy.daemon.spawn import Spawner
 from swarmpy.worker.taskhost.host import TaskHost
 from swarmpy.worker.taskhost.journal import open_journal
 
-TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
+TYPE_CHECKING = False  # avoids importing `typing` at run time, to save memory
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -24,9 +24,9 @@ EX_USAGE = 2
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run the task host of `--state-dir DIR` until SIGTERM (tasks go on) or `shutdown`; return its exit status."""
+    """Run the task host until SIGTERM (tasks keep running) or a `shutdown` request. Return the exit status."""
     options = dict(zip(argv[::2], argv[1::2], strict=False))
-    # The supervisor gives every child the same options; the addresses mean nothing here.
+    # The supervisor passes the same options to all its children; the addresses are ignored here.
     if len(argv) % 2 or "--state-dir" not in options or set(options) - {"--state-dir", "--addr", "--data-addr"}:
         say("usage: python -m swarmpy.worker.taskhost --state-dir DIR [--addr IP] [--data-addr IP]")
         return EX_USAGE
@@ -55,7 +55,7 @@ def _serve(state_dir: str) -> int:
     for signum in (signal.SIGTERM, signal.SIGINT):
         loop.on_signal(signum, loop.stop)
     host.start(records)
-    # What is alive now stays so: a forked child need not copy these pages for the collector's sake.
+    # Freeze long-lived objects, so that garbage collection does not cause copy-on-write in forked children.
     gc.collect()
     gc.freeze()
     loop.run()

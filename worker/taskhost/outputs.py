@@ -1,10 +1,10 @@
-"""Keeps what tasks have said and nobody has read: a FIFO that nobody has open forgets what is in it.
+"""Holds tasks' output FIFOs open, because a FIFO discards its buffered data when the last holder closes it.
 
-A task lets go of its FIFOs when it ends, and so does the shim of a container. Open here, too, they keep up to 64 KiB
-each until a worker has read them and deletes them.
+A task, or a container's shim, closes its FIFOs on exit. While they are also open here, each keeps up to 64 KiB until a
+worker has read and deleted it.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# pathlib is avoided to save memory in this process.
 
 from __future__ import annotations
 
@@ -17,34 +17,34 @@ NAMES = ("stdout", "stderr")
 
 
 class Outputs:
-    """The FIFOs `<task id>/stdout` and `<task id>/stderr` below one directory, open for reading and writing."""
+    """Holds the FIFOs `<task id>/stdout` and `<task id>/stderr` under one directory open for reading and writing."""
 
     def __init__(self, tasks_dir: str) -> None:
         self._tasks_dir = tasks_dir
         self._held: dict[str, list[int]] = {}
 
     def refresh(self) -> None:
-        """Hold all that there are, and no others: what was made or deleted while this process was not told."""
+        """Resynchronize with the directory: open FIFOs that are new and close those that were deleted."""
         for task_id, fds in list(self._held.items()):
             if not all(os.fstat(fd).st_nlink for fd in fds):
                 self.let_go(task_id)
         try:
             present = os.listdir(self._tasks_dir)
         except OSError:
-            return  # no worker has made it yet
+            return  # not created by a worker yet
         for task_id in present:
             if task_id not in self._held:
                 self.hold(task_id)
 
     def hold(self, task_id: str) -> None:
-        """Hold the FIFOs of a task; one that is missing is left out."""
+        """Open a task's FIFOs, skipping missing ones."""
         opened = [fd for name in NAMES if (fd := _open_fifo(os.path.join(self._tasks_dir, task_id, name))) is not None]
-        self.let_go(task_id)  # after the opening: it may be the same ones
+        self.let_go(task_id)  # only after reopening, since they may be the same FIFOs
         if opened:
             self._held[task_id] = opened
 
     def let_go(self, task_id: str) -> None:
-        """Let go of a task's FIFOs: what is in them has been read, or nobody will ask for it."""
+        """Close a task's FIFOs, once their data has been read or is no longer needed."""
         for fd in self._held.pop(task_id, ()):
             os.close(fd)
 

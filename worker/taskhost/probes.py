@@ -1,4 +1,4 @@
-"""Probes: short programs whose exit code and output are wanted, many at a time."""
+"""Concurrent execution of probes: short commands whose exit code and output are returned to the client."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarmpy.daemon.loop import READ
 from swarmpy.daemon.request import Refused
 from swarmpy.worker.taskhost.programs import probe_program
 
-TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
+TYPE_CHECKING = False  # avoids importing `typing` at run time, to save memory
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from swarmpy.daemon.spawn import Held, Spawner
     from swarmpy.worker.taskhost.journal import Journal, Record
 
-MOST_RUNNING = 1024  # the worker sees to it that few compute at once; most wait for something that hangs
+MOST_RUNNING = 1024  # high because most are blocked; the worker limits the CPU-bound ones
 MOST_OUTPUT_BYTES = 1 << 17
 MOST_TIMEOUT_S = 3600.0
 _READ_BYTES = 1 << 16
 
 
 class Probe:
-    """One probe that was forked."""
+    """The state of one forked probe process."""
 
     __slots__ = (
         "connection",
@@ -54,7 +54,7 @@ class Probe:
 
 
 class Probes:
-    """Runs a bounded number of probes at once. A probe whose client has gone is killed."""
+    """Runs a bounded number of probes at once. A probe is killed if its client disconnects."""
 
     def __init__(self, loop: Loop, spawner: Spawner, journal: Journal, boot_id: str) -> None:
         self._loop = loop
@@ -66,10 +66,10 @@ class Probes:
         self._closed = False
 
     def submit(self, request: Request, connection: Connection) -> None:
-        """Run the probe of an `exec` request.
+        """Fork the probe for an `exec` request.
 
         Raises:
-            Refused: the request is wrong, or too many run.
+            Refused: the request is invalid, or too many probes are running.
         """
         if self._closed:
             raise Refused("unavailable", "the task host is stopping; no probe is run any more")
@@ -78,21 +78,21 @@ class Probes:
         self._begin(request, connection)
 
     def forked(self) -> tuple[list[Probe], list[Record]]:
-        """Return the probes forked since the last call, with what the journal should say of them."""
+        """Return the probes forked since the last call, and their journal records."""
         forked, self._forked = self._forked, []
         return forked, [self._record(probe) for probe in forked]
 
     def launch(self, probe: Probe, *, recorded: bool) -> None:
-        """Let a forked probe run. It runs unrecorded too: a full disk must not make every task unhealthy."""
+        """Let a forked probe run, even if it was not journaled: a full disk must not make every task unhealthy."""
         probe.recorded = recorded
         probe.held.go()
 
     def records(self) -> list[Record]:
-        """Return what the journal should say of the probes that run."""
+        """Return the journal records of the running probes."""
         return [self._record(probe) for probe in self._running.values() if probe.recorded]
 
     def end_strays(self, strays: Mapping[int, tuple[int, str]]) -> set[int]:
-        """Kill the probes of an earlier task host; return the groups of those whose leader is gone already."""
+        """Kill a previous task host's probes. Return the process groups whose leader has already exited."""
         orphaned = set()
         for pid, (start_time, boot_id) in strays.items():
             self._journal.owe({"kind": "probed", "pid": pid})
@@ -107,7 +107,7 @@ class Probes:
         return orphaned
 
     def drop(self, connection: Connection) -> None:
-        """Kill the probes of a client that has gone; nobody waits for their answers."""
+        """Kill the probes of a disconnected client."""
         for probe in self._running.values():
             if probe.connection is connection:
                 _kill(probe)
@@ -127,7 +127,7 @@ class Probes:
         most_output = request.whole("max_output", 4096, least=0, most=MOST_OUTPUT_BYTES)
         output_fd, theirs = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         try:
-            # Only our end must not block; the flag belongs to the open file, so each end has its own.
+            # Only our end should be non-blocking. Each end of a pipe has its own flag.
             os.set_blocking(theirs, True)
             held = self._spawner.fork(probe_program(request, theirs))
         except Refused:
@@ -169,7 +169,7 @@ class Probes:
             self._end(probe, status)
 
     def _end(self, probe: Probe, status: int) -> None:
-        """Clean up after a probe that is a zombie, and answer."""
+        """Reap an exited probe, release its resources and send the response."""
         pid = probe.held.pid
         if probe.timer:
             probe.timer.cancel()
@@ -199,6 +199,6 @@ class Probes:
 
 
 def _kill(probe: Probe) -> None:
-    """Kill a probe that is not reaped; right after the fork it does not lead its group yet."""
+    """Kill an unreaped probe's group and its PID, since it has no group of its own right after the fork."""
     proc.kill_group(probe.held.pid, signal.SIGKILL)
     proc.kill(probe.held.pid)

@@ -1,4 +1,4 @@
-"""Requests to start something, checked and turned into a `Program`."""
+"""Validation of `start` and `exec` requests, and their conversion to a `Program`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def task_program(request: Request) -> Program:
     """Return the program of a `start` request.
 
     Raises:
-        Refused: a field is missing or wrong; the sentence names it.
+        Refused: a field is missing or invalid; the message names it.
     """
     program = _program(request)
     program.stdout = request.text("stdout")
@@ -24,10 +24,10 @@ def task_program(request: Request) -> Program:
 
 
 def probe_program(request: Request, output_fd: int) -> Program:
-    """Return the program of an `exec` request, writing to `output_fd`.
+    """Return the program of an `exec` request, with its output sent to `output_fd`.
 
     Raises:
-        Refused: a field is missing or wrong; the sentence names it.
+        Refused: a field is missing or invalid; the message names it.
     """
     program = _program(request)
     program.stdout = program.stderr = output_fd

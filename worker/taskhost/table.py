@@ -1,8 +1,8 @@
-"""The tasks of a host, as data: replayed from the journal's records, and turned back into them."""
+"""The task host's task table, and its conversion from and to journal records."""
 
 from __future__ import annotations
 
-TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
+TYPE_CHECKING = False  # avoids importing `typing` at run time, to save memory
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -10,9 +10,9 @@ if TYPE_CHECKING:
 
 
 class Task:
-    """One started program. `status` is a wait status; None with `lost` once nobody can tell it any more.
+    """A started task process. `status` is its wait status; if that cannot be determined, `lost` is set.
 
-    `pidfd` is -1 unless it is being watched; `ours` says that we are its parent and reap it.
+    `pidfd` is -1 unless the process is being watched. `ours` means that this task host is its parent and reaps it.
     """
 
     __slots__ = (
@@ -43,14 +43,14 @@ class Task:
         self.ours = False
 
     def end(self, status: int | None, at_s: float) -> None:
-        """Note its exit; a status of None is lost."""
+        """Record the task's exit. A status of None marks it as lost."""
         self.exited = True
         self.status = status
         self.lost = status is None
         self.at_s = at_s
 
     def start_record(self) -> Record:
-        """Return what the journal says of its start."""
+        """Return the journal record of the task's start."""
         return {
             "kind": "start",
             "id": self.id,
@@ -61,11 +61,11 @@ class Task:
         }
 
     def exit_record(self) -> Record:
-        """Return what the journal says of its exit."""
+        """Return the journal record of the task's exit."""
         return {"kind": "exit", "id": self.id, "status": self.status, "lost": self.lost, "at": self.at_s}
 
     def row(self) -> dict[str, object]:
-        """Return what `list` says of it."""
+        """Return the task's entry in the `list` response."""
         return {
             "id": self.id,
             "pid": self.pid,
@@ -78,7 +78,7 @@ class Task:
         }
 
     def push(self) -> dict[str, object]:
-        """Return what subscribers hear of its exit."""
+        """Return the exit notification for subscribers."""
         return {
             "push": "exit",
             "id": self.id,
@@ -90,7 +90,7 @@ class Task:
 
 
 class Replayed:
-    """What a journal says: tasks by id, and probes that were not seen to end."""
+    """The state rebuilt from a journal: tasks by ID, and probes with no recorded exit."""
 
     __slots__ = ("probes", "tasks")
 
@@ -100,13 +100,13 @@ class Replayed:
 
 
 def replay(records: Iterable[Record]) -> Replayed:
-    """Return the state that `records` lead to. A record of another form or of an unknown task changes nothing."""
+    """Rebuild the state from journal records, ignoring malformed ones and those for unknown tasks."""
     state = Replayed()
     for record in records:
         try:
             _apply(state, record)
         except (KeyError, TypeError, ValueError):
-            continue  # a later version's record, or damage: the other tasks must not suffer from it
+            continue  # corrupt, or from a newer release; must not affect other tasks
     return state
 
 

@@ -1,6 +1,5 @@
-"""The kernel's packet filter, nf_tables, over netlink: no program is called for a change.
+"""A netlink client for nftables that needs no external programs.
 
-`attributes`, `expressions`, `phrases` and `batch` are pure: what a change is in bytes. `sock` sends it, `dump`
-reads what is there, and `removals` tells when tables are deleted. Which tables there are is for those to say who make
-them.
+`attributes`, `expressions`, `phrases` and `batch` encode changes as bytes, without I/O. `sock` sends them, `dump` reads
+the current state, and `removals` watches for deleted tables. Callers define the actual tables.
 """

@@ -1,4 +1,4 @@
-"""Netlink's attributes and message headers as bytes, written and read; pure."""
+"""Encoding and decoding of netlink attributes and message headers."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ Attributes = dict[int, bytes]
 
 @dataclass(frozen=True)
 class Header:
-    """What stands before a message: its type, flags, and the number that its answer repeats."""
+    """A netlink message header: type, flags, and the sequence number that the response echoes."""
 
     type: int
     flags: int
@@ -68,7 +68,7 @@ def u16(kind: int, value: int) -> bytes:
 
 
 def u32(kind: int, value: int) -> bytes:
-    """A number in network order, as all of nf_tables' are; negative ones as the kernel casts them."""
+    """Encode a 32-bit attribute in network byte order, as nftables requires. Negatives use two's complement."""
     return attribute(kind, (value & 0xFFFFFFFF).to_bytes(4, "big"))
 
 
@@ -81,10 +81,10 @@ def text(kind: int, value: str) -> bytes:
 
 
 def parse(data: bytes) -> Attributes:
-    """Return the values of attributes by their type (without flags); of one that comes twice, the last.
+    """Return attribute values by type (without flags). For a repeated type, the last value wins.
 
     Raises:
-        SwarmError: CORRUPT, a length does not fit.
+        SwarmError: CORRUPT if a length is invalid.
     """
     return dict(each(data))
 
@@ -113,23 +113,23 @@ def string(value: bytes) -> str:
 
 
 def netlink_request(kind: int, flags: int, body: bytes = b"", *attributes: bytes, ack: bool = True) -> bytes:
-    """Return a request to links, routes or IPsec; whoever sends it gives it its number."""
+    """Encode a netlink request for links, routes or IPsec. The sender fills in the sequence number."""
     data = body + b"".join(attributes)
     flags |= NLM_F_REQUEST | (NLM_F_ACK if ack else 0)
     return _HEADER.pack(HEADER_BYTES + len(data), kind, flags, 0, 0) + data
 
 
 def message(header: Header, family: int, payload: bytes, resource: int = 0) -> bytes:
-    """Return a message of the netfilter family: both headers and the attributes."""
+    """Encode a netfilter message: the netlink header, the netfilter header and the attributes."""
     body = _FAMILY.pack(family, 0, resource) + payload
     return _HEADER.pack(16 + len(body), header.type, header.flags, header.sequence, 0) + body
 
 
 def messages(data: bytes) -> Iterator[tuple[Header, bytes]]:
-    """Yield the messages of one datagram: header, and what follows it.
+    """Yield the header and body of each message in a datagram.
 
     Raises:
-        SwarmError: CORRUPT, a length does not fit.
+        SwarmError: CORRUPT if a length is invalid.
     """
     offset = 0
     while offset + 16 <= len(data):

@@ -1,6 +1,6 @@
-"""What is changed in one step: tables, chains, rules, sets and elements as a batch of messages; pure.
+"""Encoding of nftables transactions: changes to tables, chains, rules, sets and elements.
 
-All objects are of the IPv4 family. A batch is applied whole or not at all.
+Objects are in the IPv4 family by default. The kernel applies a batch atomically.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ INET: Final = 1
 SUBSYSTEM: Final = 10 << 8
 BATCH_BEGIN: Final = 0x10
 BATCH_END: Final = 0x11
-ELEMENTS_BYTES: Final = 60_000  # of a list in one message: below the limit of an attribute
-COMMENT: Final = 0  # the first kind of user data of tables and rules, as nft and iptables write it
+ELEMENTS_BYTES: Final = 60_000  # per message; below the size limit of an attribute
+COMMENT: Final = 0  # the user data type that nft and iptables use for comments
 INTERVAL_END: Final = 1
-KEY_BYTE_ORDER: Final = 0  # user data of sets, for nft alone
+KEY_BYTE_ORDER: Final = 0  # user data type for sets; only nft reads it
 MACHINE_ORDER: Final = 1
 
 
 class Kind(enum.IntEnum):
-    """Messages of nf_tables."""
+    """nftables message types (NFT_MSG_*)."""
 
     NEW_TABLE = 0
     GET_TABLE = 1
@@ -76,12 +76,12 @@ class Hook(enum.IntEnum):
 
 
 class Field(enum.Enum):
-    """One field of a set's key or value: the number by which nft prints it, and its bytes."""
+    """A field of a set's key or value: its nft data type number and its size in bytes."""
 
     ADDRESS = (7, 4)
     PROTOCOL = (12, 1)
     PORT = (13, 2)
-    MARK = (19, 4)  # stands for any number in the machine's order: nft has no better name for one
+    MARK = (19, 4)  # used for any integer in host byte order; nft has no better type
     INTERFACE = (41, 16)
 
     @property
@@ -90,7 +90,7 @@ class Field(enum.Enum):
 
     @property
     def native(self) -> bool:
-        """Whether nft is to read it in the machine's order (a name, too: it would be written backwards)."""
+        """Whether nft must read the field in host byte order. Interface names would otherwise print reversed."""
         return self in (Field.MARK, Field.INTERFACE)
 
     @property
@@ -106,12 +106,12 @@ class Flag(enum.IntFlag):
 
 VERDICT_TYPE: Final = 0xFFFFFF00
 OWNED: Final = 2
-"""NFT_TABLE_F_OWNER, of Linux 5.12 on."""
+"""NFT_TABLE_F_OWNER, available since Linux 5.12."""
 
 
 @dataclass(frozen=True)
 class Base:
-    """Where a chain hangs: `kind` is filter or nat, lower priorities come first."""
+    """The hook of a base chain. `kind` is filter or nat, and lower priorities run first."""
 
     kind: str
     hook: Hook
@@ -120,9 +120,9 @@ class Base:
 
 @dataclass(frozen=True)
 class Set:
-    """A set, or with `value` a map; `verdict` makes it one of verdicts. Keys of several fields are concatenated.
+    """An nftables set; a map if `value` is given, or a verdict map with `verdict`. Key fields are concatenated.
 
-    With `lasting_ms` each element goes by itself so long after it was added.
+    With `lasting_ms`, each element expires that long after it was added.
     """
 
     name: str
@@ -135,7 +135,7 @@ class Set:
 
 @dataclass(frozen=True)
 class Element:
-    """One element: `value` bytes of a map's, or a verdict; `interval_end` ends what the element before began."""
+    """A set element, with a `value` in a map. `interval_end` closes the interval that the previous element opened."""
 
     key: bytes
     value: bytes | Verdict | None = None
@@ -154,7 +154,7 @@ class Element:
 
 @dataclass(frozen=True)
 class Request:
-    """One message of a batch; `what` says what it does, for the sentence of an error."""
+    """One message of a batch. `what` describes the operation for error messages."""
 
     kind: Kind
     flags: int
@@ -164,7 +164,7 @@ class Request:
 
 @dataclass
 class Batch:
-    """Requests in the order in which they are made, for tables of one family; the methods only collect."""
+    """An ordered list of requests for tables of one family. Its methods only queue requests."""
 
     requests: list[Request] = field(default_factory=list)
     family: int = IPV4
@@ -173,10 +173,10 @@ class Batch:
         return bool(self.requests)
 
     def add_table(self, table: str, comment: str = "", *, owned: bool = False) -> None:
-        """Make a table; one that is there stays as it is.
+        """Create a table if it does not exist.
 
         Args:
-            owned: whether it is this socket's alone: nobody else may change it, and it goes with the socket.
+            owned: only this socket may change the table, and it is deleted when the socket closes.
         """
         payload = text(1, table) + (u32(2, OWNED) if owned else b"") + (user_data(6, comment) if comment else b"")
         self._add(Kind.NEW_TABLE, NLM_F_CREATE, payload, f"add table {table}")
@@ -191,7 +191,7 @@ class Batch:
         self._add(Kind.NEW_CHAIN, NLM_F_CREATE, payload, f"add chain {chain} to table {table}")
 
     def delete_chain(self, table: str, chain: str) -> None:
-        """Delete a chain; its rules must be gone, and what goes to it."""
+        """Delete a chain. It must be empty and unreferenced."""
         self._add(Kind.DELETE_CHAIN, 0, text(1, table) + text(3, chain), f"delete chain {chain} of table {table}")
 
     def flush_chain(self, table: str, chain: str) -> None:
@@ -203,7 +203,7 @@ class Batch:
         """Append a rule.
 
         Args:
-            after: the handle of the rule that it comes right after; 0 puts it first.
+            after: insert it after the rule with this handle instead; 0 inserts it first.
         """
         payload = [text(1, table), text(2, chain), nested(4, *map(encode_expression, expressions))]
         if after:
@@ -232,7 +232,7 @@ class Batch:
             flags |= Flag.MAP
             value = u32(6, type_number(made.value)) + u32(7, length_bytes(made.value))
         key = u32(4, type_number(made.key)) + u32(5, length_bytes(made.key))
-        # The kernel wants a number to know the set by within the batch.
+        # The kernel requires an ID that identifies the set within the batch.
         parts += [u32(3, flags), key, value, u32(10, len(self.requests) + 1)]
         if len(made.key) == 1 and made.key[0].native:
             parts.append(attribute(13, bytes((KEY_BYTE_ORDER, 4)) + native(MACHINE_ORDER)))
@@ -241,11 +241,11 @@ class Batch:
         self._add(Kind.NEW_SET, NLM_F_CREATE, b"".join(parts), f"add set {made.name} to table {table}")
 
     def add_timeouts(self, table: str, name: str, protocol: int, seconds: Mapping[int, int]) -> None:
-        """Add an object that says how long idle connections are tracked, for rules to refer to.
+        """Add a named conntrack timeout policy that rules can refer to.
 
         Args:
-            protocol: of layer 4.
-            seconds: by state, as the kernel numbers them for the protocol; of others the kernel's own count.
+            protocol: the layer 4 protocol number.
+            seconds: timeouts by the kernel's state number for that protocol. Other states keep their defaults.
         """
         states = nested(3, *(u32(state, limit) for state, limit in seconds.items()))
         timeouts = nested(4, u16(1, IPV4), u8(2, protocol), states)
@@ -253,11 +253,11 @@ class Batch:
         self._add(Kind.NEW_OBJECT, NLM_F_CREATE, payload, f"add timeouts {name} to table {table}")
 
     def add_elements(self, table: str, name: str, elements: Iterable[Element]) -> None:
-        """Add elements; one that is there with the same value is no error, with another value it is one."""
+        """Add elements. An existing element is an error only if its value differs."""
         self._elements(Kind.NEW_ELEMENT, NLM_F_CREATE, table, name, elements, "add elements to")
 
     def delete_elements(self, table: str, name: str, elements: Iterable[Element]) -> None:
-        """Delete elements by their keys; one that is not there is an error."""
+        """Delete elements by key. A missing element is an error."""
         self._elements(Kind.DELETE_ELEMENT, 0, table, name, elements, "delete elements from")
 
     def _elements(self, kind: Kind, flags: int, table: str, name: str, elements: Iterable[Element], what: str) -> None:
@@ -269,10 +269,10 @@ class Batch:
         self.requests.append(Request(kind, flags, payload, what))
 
     def encode(self, first_sequence: int) -> bytes:
-        """Return the batch as one datagram.
+        """Encode the batch as one datagram.
 
-        Its begin has the number `first_sequence`, the requests those that follow. The last request asks for an
-        acknowledgement: failures of the others are answered anyhow.
+        The begin message has sequence number `first_sequence`, and the requests follow consecutively. Only the last
+        request asks for an acknowledgement, because the kernel always reports failures.
         """
         count = len(self.requests)
         parts = [message(Header(BATCH_BEGIN, NLM_F_REQUEST, first_sequence), 0, b"", SUBSYSTEM >> 8)]
@@ -286,7 +286,7 @@ class Batch:
 
 
 def split(encoded: Sequence[bytes], limit_bytes: int = ELEMENTS_BYTES) -> Iterable[Sequence[bytes]]:
-    """Yield parts of a list, in order, none larger than a message may hold."""
+    """Split encoded elements into consecutive chunks that each fit in one message."""
     start, size = 0, 0
     for place, item in enumerate(encoded):
         if size + len(item) > limit_bytes and place > start:
@@ -298,14 +298,14 @@ def split(encoded: Sequence[bytes], limit_bytes: int = ELEMENTS_BYTES) -> Iterab
 
 
 def length_bytes(fields: Sequence[Field]) -> int:
-    """Return how long a key is: among others each field is padded to 4 bytes."""
+    """Return the length of a key or value. In a concatenation, each field is padded to 4 bytes."""
     if len(fields) == 1:
         return fields[0].size_bytes
     return sum(-(-part.size_bytes // 4) * 4 for part in fields)
 
 
 def type_number(fields: Sequence[Field]) -> int:
-    """Return how nft numbers a key: 6 bits a field."""
+    """Return nft's data type number for a concatenation, which uses 6 bits per field."""
     total = 0
     for part in fields:
         total = total << 6 | part.type
@@ -313,7 +313,7 @@ def type_number(fields: Sequence[Field]) -> int:
 
 
 def user_data(kind: int, comment: str) -> bytes:
-    """Return a comment where nft and iptables look for one.
+    """Encode a comment as the user data attribute that nft and iptables read.
 
     Raises:
         ValueError: it is longer than 253 bytes.

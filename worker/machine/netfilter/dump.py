@@ -1,4 +1,4 @@
-"""What is in force: tables, chains, rules and elements as the kernel lists them."""
+"""Reads the kernel's current nftables state: tables, chains, rules and set elements."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class TableRow:
 
 @dataclass(frozen=True)
 class ChainRow:
-    """A chain; `kind`, `hook` and `policy` (0 drops) of one that hangs on a hook, else "" and None."""
+    """A chain. `kind`, `hook` and `policy` (0 is drop) are set only for base chains."""
 
     table: str
     name: str
@@ -39,7 +39,7 @@ class ChainRow:
 
 @dataclass(frozen=True)
 class RuleRow:
-    """A rule; `goes_to` names the chains that it jumps or goes to, `compared` is what it compares a packet with."""
+    """A rule. `goes_to` lists its jump and goto targets, and `compared` the values of its `cmp` expressions."""
 
     handle: int
     comment: str
@@ -65,14 +65,14 @@ def _chain(row: Attributes) -> ChainRow:
 
 
 def rules(sock: Netfilter, table: str, chain: str, family: int = IPV4) -> list[RuleRow]:
-    """Return a chain's rules in order; of a chain that is not there, none."""
+    """Return a chain's rules in order, or an empty list if the chain does not exist."""
     payload = text(1, table) + text(2, chain)
     found = _list(sock, Kind.GET_RULE, family, payload, f"list the rules of chain {chain} of table {table}")
     return [_rule(row) for row in found if string(row.get(2, b"")) == chain]
 
 
 def _rule(row: Attributes) -> RuleRow:
-    """Return a rule. Its comment may also be an expression: so iptables writes those that it has saved and restored."""
+    """Decode a rule. Its comment may be a match expression, which is how iptables-restore writes comments."""
     goes_to, comments, compared = [], [comment(row.get(7, b""))], []
     for _, raw in each(row.get(4, b"")):
         expression = parse(raw)
@@ -88,7 +88,7 @@ def _rule(row: Attributes) -> RuleRow:
 
 
 def count_rules(sock: Netfilter, table: str) -> int:
-    """Return the number of a table's rules; of a table that is not there, 0."""
+    """Return the number of rules in a table, or 0 if the table does not exist."""
     return len(_list(sock, Kind.GET_RULE, IPV4, text(1, table), f"list the rules of table {table}"))
 
 
@@ -104,10 +104,10 @@ def elements(sock: Netfilter, table: str, name: str) -> list[Element]:
 
 
 def decode_element(raw: bytes) -> Element:
-    """Return an element from its attributes.
+    """Decode a set element from its netlink attributes.
 
     Raises:
-        SwarmError: CORRUPT, it has no key.
+        SwarmError: CORRUPT if it has no key.
     """
     row = parse(raw)
     key = parse(row.get(1, b"")).get(1)
@@ -126,7 +126,7 @@ def _value(data: Attributes) -> bytes | Verdict | None:
 
 
 def comment(raw: bytes) -> str:
-    """Return the comment in user data, "" without one."""
+    """Extract the comment from nftables user data, or return "" if there is none."""
     offset = 0
     while offset + 2 <= len(raw):
         kind, length = raw[offset], raw[offset + 1]

@@ -1,8 +1,8 @@
-"""The expressions that rules are made of: each a frozen dataclass that knows its name and its attributes.
+"""nftables rule expressions, each a frozen dataclass that encodes its own netlink attributes.
 
-Registers are numbered as the kernel does: 0 holds a verdict, 1 to 4 are 16 bytes each, and 8 to 23 are the same room in
-4-byte pieces (8 is the start of 1). Data in registers is as it comes off the wire, except where the kernel keeps
-numbers in the machine's order (`native`).
+Registers use the kernel's numbering: 0 holds the verdict, 1 to 4 are 16 bytes each, and 8 to 23 address the same space
+in 4-byte words (8 is the start of 1). Register data is in network byte order, except where the kernel uses host byte
+order (`native`).
 """
 
 from __future__ import annotations
@@ -35,21 +35,21 @@ NAT_FULLY_RANDOM: Final = 16
 class MetaKey(enum.IntEnum):
     IN_INTERFACE = 6
     OUT_INTERFACE = 7
-    PROTOCOL = 16  # of layer 4
+    PROTOCOL = 16  # layer 4 protocol
 
 
 class CtKey(enum.IntEnum):
     STATE = 0
     DIRECTION = 1
     STATUS = 2
-    PROTOCOL = 10  # of layer 4
+    PROTOCOL = 10  # layer 4 protocol
     DESTINATION_PORT = 12  # this and the address need a direction
-    # Not 9, an address of either family: `nft` knows no size of it, and fails an assertion where one is in a set's key.
+    # Not the family-independent key 9: `nft` does not know its size, and fails an assertion if it is in a set's key.
     DESTINATION_IPV4 = 20
 
 
 class Base(enum.IntEnum):
-    """Where a payload's offset counts from."""
+    """The header that a payload offset is relative to."""
 
     NETWORK = 1
     TRANSPORT = 2
@@ -61,7 +61,7 @@ class Operator(enum.IntEnum):
 
 
 class Outcome(enum.IntEnum):
-    """What becomes of a packet."""
+    """nftables verdict codes."""
 
     DROP = 0
     ACCEPT = 1
@@ -77,7 +77,7 @@ class RejectKind(enum.IntEnum):
 
 
 class Expression(Protocol):
-    """One step of a rule."""
+    """An expression in an nftables rule."""
 
     @property
     def name(self) -> str: ...
@@ -86,17 +86,17 @@ class Expression(Protocol):
 
 
 def encode_expression(expression: Expression) -> bytes:
-    """Return an expression as one element of a rule's list."""
+    """Encode an expression as an element of a rule's expression list."""
     return nested(1, text(1, expression.name), nested(2, expression.attributes()))
 
 
 def native(value: int) -> bytes:
-    """Return 4 bytes in the machine's order: marks, tracking states, random numbers, address types."""
+    """Encode 4 bytes in host byte order, as used for marks, conntrack states, random numbers and address types."""
     return value.to_bytes(4, sys.byteorder)
 
 
 def interface(name: str) -> bytes:
-    """Return an interface's name as registers and sets hold it."""
+    """Encode an interface name, zero-padded, for registers and sets."""
     return name.encode().ljust(IFNAME_BYTES, b"\0")
 
 
@@ -106,7 +106,7 @@ def data(kind: int, value: bytes) -> bytes:
 
 @dataclass(frozen=True)
 class Verdict:
-    """What becomes of a packet; `chain` where it goes, for JUMP and GOTO. As an expression it ends the rule."""
+    """A verdict, which ends the rule. `chain` is the target of JUMP and GOTO."""
 
     code: Outcome
     chain: str = ""
@@ -141,7 +141,7 @@ class Immediate:
 
 @dataclass(frozen=True)
 class Meta:
-    """Loads a property of the packet that is not in it."""
+    """Loads packet metadata, such as the input interface, into a register."""
 
     key: MetaKey
     register: int = FIRST_REGISTER
@@ -153,7 +153,7 @@ class Meta:
 
 @dataclass(frozen=True)
 class Payload:
-    """Loads bytes of the packet."""
+    """Loads bytes of the packet into a register."""
 
     base: Base
     offset: int
@@ -167,7 +167,7 @@ class Payload:
 
 @dataclass(frozen=True)
 class Compare:
-    """Goes on with the rule if the register compares so; shorter values compare a prefix."""
+    """Continues the rule only if the register matches `value`. A shorter value compares a prefix."""
 
     value: bytes
     operator: Operator = Operator.EQUAL
@@ -180,7 +180,7 @@ class Compare:
 
 @dataclass(frozen=True)
 class Bitwise:
-    """register = (register & mask) ^ xor; `xor` empty is zero."""
+    """Computes `register = (register & mask) ^ xor`. An empty `xor` means zero."""
 
     mask: bytes
     xor: bytes = b""
@@ -195,7 +195,7 @@ class Bitwise:
 
 @dataclass(frozen=True)
 class Lookup:
-    """Goes on if the key in `register` is in the set; of a map, its value is put into `into` (0: a verdict)."""
+    """Continues the rule if the key in `register` is in the set. A map's value is loaded into `into` (0: verdict)."""
 
     set: str
     register: int = FIRST_REGISTER
@@ -212,7 +212,7 @@ class Lookup:
 
 @dataclass(frozen=True)
 class DestinationNat:
-    """Translates the destination to the address, and the port, in registers; None leaves it (IPv4)."""
+    """IPv4 DNAT to the address and port in the given registers. None leaves that part unchanged."""
 
     address_register: int | None = FIRST_REGISTER
     port_register: int | None = None
@@ -226,7 +226,7 @@ class DestinationNat:
 
 @dataclass(frozen=True)
 class SourceNat:
-    """Translates the source to the address, and the port, in registers; None leaves it (IPv4)."""
+    """IPv4 SNAT to the address and port in the given registers. Without a port register, no port is set."""
 
     address_register: int = FIRST_REGISTER
     port_register: int | None = None
@@ -239,7 +239,7 @@ class SourceNat:
 
 @dataclass(frozen=True)
 class Masquerade:
-    """Translates the source to the address of the interface that the packet leaves by."""
+    """SNAT to the address of the output interface."""
 
     flags: int = 0
     name: ClassVar[str] = "masq"
@@ -250,7 +250,7 @@ class Masquerade:
 
 @dataclass(frozen=True)
 class NumberGenerator:
-    """Puts `offset` + a number below `modulus` into the register: the next one, or any."""
+    """Loads `offset` plus a sequential or random number below `modulus` into a register."""
 
     modulus: int
     random: bool = False
@@ -265,7 +265,7 @@ class NumberGenerator:
 
 @dataclass(frozen=True)
 class Ct:
-    """Loads what connection tracking knows; `original` None where the direction does not matter."""
+    """Loads a conntrack property. `original` selects the direction, and is None for keys that have none."""
 
     key: CtKey
     register: int = FIRST_REGISTER
@@ -279,7 +279,7 @@ class Ct:
 
 @dataclass(frozen=True)
 class TimeoutReference:
-    """Has the connection that begins be tracked with the timeouts of this name in the table (`Batch.add_timeouts`)."""
+    """Applies a named conntrack timeout policy (see `Batch.add_timeouts`) to a new connection."""
 
     timeouts: str
     name: ClassVar[str] = "objref"
@@ -290,7 +290,7 @@ class TimeoutReference:
 
 @dataclass(frozen=True)
 class Fib:
-    """Asks the routing table; `result` and `flags` as the kernel numbers them."""
+    """Looks up the packet in the routing table (FIB). `result` and `flags` use the kernel's constants."""
 
     result: int = FIB_ADDRESS_TYPE
     flags: int = FIB_DESTINATION
@@ -311,7 +311,7 @@ class Counter:
 
 @dataclass(frozen=True)
 class Reject:
-    """Answers with a refusal and drops the packet; `code` is ICMP's (3: port unreachable)."""
+    """Rejects the packet with an ICMP error or a TCP reset. `code` is the ICMP code (3: port unreachable)."""
 
     kind: RejectKind = RejectKind.ICMP
     code: int = 3

@@ -1,4 +1,4 @@
-"""The few phrases that our rules are put together from."""
+"""Reusable sequences of nftables expressions, from which swarmpy's rules are built."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def destination_port(register: int) -> Payload:
 
 
 PLACE: Final = (destination(FIRST_WORD), Meta(MetaKey.PROTOCOL, FIRST_WORD + 1), destination_port(FIRST_WORD + 2))
-"""Loads where a packet goes: address, protocol, port, as `place_key` has them."""
+"""Loads a packet's destination address, protocol and port, in the layout of `place_key`."""
 
 
 def place_key(address: IPv4Address, protocol: int, port: int) -> bytes:
@@ -60,12 +60,12 @@ def place_key(address: IPv4Address, protocol: int, port: int) -> bytes:
 
 
 def endpoint(address: IPv4Address, port: int) -> bytes:
-    """Return an address with a port, as they stand in a concatenation."""
+    """Encode an address and a port as an nftables concatenation."""
     return address.packed + pad(port.to_bytes(2, "big"))
 
 
 def pad(value: bytes) -> bytes:
-    """Return a field as it stands in a concatenation."""
+    """Pad a field to a multiple of 4 bytes, for use in a concatenation."""
     return value + bytes(-len(value) % 4)
 
 
@@ -82,7 +82,7 @@ def to_loopback() -> Phrase:
 
 
 def comes_from(prefix: str) -> Phrase:
-    """The interface that the packet came in by has a name with this beginning."""
+    """Match packets whose input interface name starts with `prefix`."""
     return Meta(MetaKey.IN_INTERFACE), Compare(prefix.encode())
 
 
@@ -91,7 +91,7 @@ def comes_from_other_than(prefix: str) -> Phrase:
 
 
 def leaves_by(prefix: str) -> Phrase:
-    """The interface that the packet leaves by has a name with this beginning."""
+    """Match packets whose output interface name starts with `prefix`."""
     return Meta(MetaKey.OUT_INTERFACE), Compare(prefix.encode())
 
 

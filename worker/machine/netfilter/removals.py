@@ -1,4 +1,4 @@
-"""Tells when tables of nf_tables are deleted: a firewall that is loaded anew begins by that, and takes ours with it."""
+"""Notification of deleted nftables tables. Reloading a firewall typically deletes all tables, including ours."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from swarmpy.worker.machine.netfilter.batch import SUBSYSTEM, Kind
 from swarmpy.worker.machine.netfilter.sock import READ_BYTES, SOL_NETLINK, open_socket
 
 _ADD_MEMBERSHIP: Final = 1
-_CHANGES: Final = 7  # the group that is told of all changes of nf_tables
+_CHANGES: Final = 7  # multicast group for all nftables changes
 _DELETED: Final = SUBSYSTEM | Kind.DELETE_TABLE
 _log = structlog.get_logger()
 
 
 @contextmanager
 def removals(on_removed: Callable[[], None], opened: Callable[[], socket.socket] = open_socket) -> Iterator[None]:
-    """Have the running loop call `on_removed` when a table was deleted, by whomever; never if the kernel does not tell.
+    """Call `on_removed` on the event loop whenever any table is deleted. Do nothing if subscribing fails.
 
     Args:
-        opened: returns a socket to the netfilter that is meant.
+        opened: opens a netfilter socket in the network namespace to watch.
     """
     with contextlib.ExitStack() as stack:
         try:
@@ -45,8 +45,8 @@ def removals(on_removed: Callable[[], None], opened: Callable[[], socket.socket]
 
 
 def _is_removed(sock: socket.socket) -> bool:
-    """Read one notice; whether a table was deleted by it, or may have been."""
+    """Read one notification and return whether a table was, or may have been, deleted."""
     try:
         return any(header.type == _DELETED for header, _ in messages(sock.recv(READ_BYTES)))
     except OSError as error:
-        return error.errno == errno.ENOBUFS  # notices were lost
+        return error.errno == errno.ENOBUFS  # notifications were lost

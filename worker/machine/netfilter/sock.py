@@ -1,4 +1,4 @@
-"""The socket to netfilter: sends a batch and waits for what the kernel says, or asks for a list."""
+"""The netfilter netlink socket, which commits batches and runs queries."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ ANSWER_S: Final = 10
 TRIES: Final = 20
 AT_ONCE: Final = 1000
 MAX_SEQUENCE: Final = 1 << 31
-EXPLANATION: Final = 1  # the attribute of an acknowledgement that holds the kernel's words
+EXPLANATION: Final = 1  # the acknowledgement attribute with the kernel's error message
 
 _CODES: Final = {
     errno.EPERM: Code.PERMISSION_DENIED,
@@ -61,39 +61,37 @@ _CODES: Final = {
 
 
 class Netfilter(Protocol):
-    """The netfilter of one network namespace."""
+    """A connection to netfilter in one network namespace."""
 
     def commit(self, batch: Batch) -> None:
-        """Apply a batch, whole or not at all; an empty one does nothing.
+        """Apply a batch atomically. An empty batch does nothing.
 
         Raises:
-            SwarmError: the kernel refuses; the sentence names the first request that it refused, and nothing changed.
+            SwarmError: the kernel rejected it and nothing changed. The message names the first failed request.
         """
 
     def ask(self, kind: int, family: int, payload: bytes, what: str, *, flags: int = 0) -> list[bytes]:
-        """Send one request and return the answers' attributes; with `NLM_F_DUMP` in `flags` all of a list.
+        """Send one request and return the attributes of each response. Pass `NLM_F_DUMP` in `flags` for a full listing.
 
-        A list that changed while it was read is read again.
+        A dump that is interrupted by a concurrent change is retried.
 
         Raises:
-            SwarmError: the kernel refuses, or the list changes without end (UNAVAILABLE).
+            SwarmError: the kernel rejected the request, or UNAVAILABLE if the dump keeps being interrupted.
         """
 
     def tell(self, kind: int, family: int, payloads: Sequence[bytes], what: str) -> int:
-        """Send requests of one kind, many at a time; return how many the kernel has done.
-
-        Of what is not there (any more) nothing is to be done.
+        """Send many requests of one kind, and return how many succeeded. Those that fail with ENOENT are skipped.
 
         Raises:
-            SwarmError: the kernel refuses one for another reason.
+            SwarmError: the kernel rejected a request for another reason.
         """
 
 
 def open_socket() -> socket.socket:
-    """Return a socket to the netfilter of this thread's network namespace.
+    """Open a netfilter socket in this thread's network namespace.
 
     Raises:
-        SwarmError: NOT_SUPPORTED or PERMISSION_DENIED, the kernel has no netfilter or does not let us.
+        SwarmError: NOT_SUPPORTED if the kernel has no netfilter; PERMISSION_DENIED without the required privileges.
     """
     try:
         sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETLINK_NETFILTER)
@@ -112,16 +110,16 @@ def open_socket() -> socket.socket:
 
 
 class NetfilterSocket:
-    """A netlink socket to the netfilter of the network namespace that it was opened in, wherever it is used.
+    """A netfilter netlink socket. It stays bound to the network namespace in which it was opened.
 
-    Not for several threads at once. Calls take microseconds to a few milliseconds: the kernel does what it is asked
-    before `send` returns.
+    It is not thread-safe. Calls take microseconds to a few milliseconds, because the kernel processes a request before
+    `send` returns.
     """
 
     def __init__(self, sock: socket.socket) -> None:
         """
         Args:
-            sock: as `open_socket` makes it, perhaps for a former process; owned from here on.
+            sock: a socket from `open_socket`, possibly opened by an earlier process. This object takes ownership.
         """
         sock.settimeout(ANSWER_S)
         self._sock = sock
@@ -129,7 +127,7 @@ class NetfilterSocket:
 
     @classmethod
     def open(cls) -> Self:
-        """Open one in this thread's network namespace; raises as `open_socket` does."""
+        """Open a socket in this thread's network namespace. Raises the same errors as `open_socket`."""
         return cls(open_socket())
 
     def close(self) -> None:
@@ -155,7 +153,7 @@ class NetfilterSocket:
                     number, why = verdict(header, body)
                     if number:
                         failures[header.sequence] = (number, why)
-                    # The begin is only answered where the whole batch fails.
+                    # The begin message gets a response only if the whole batch fails.
                     answered = answered or header.sequence in (first, last)
         if failures:
             sequence = min(failures)
@@ -179,7 +177,7 @@ class NetfilterSocket:
         while True:
             for header, body in self._read(what):
                 if header.sequence != number:
-                    continue  # of an earlier call that gave up
+                    continue  # a late response to an earlier call
                 interrupted = interrupted or bool(header.flags & NLM_F_DUMP_INTERRUPTED)
                 if header.type in (NLMSG_ERROR, NLMSG_DONE):
                     error, why = verdict(header, body)
@@ -214,7 +212,7 @@ class NetfilterSocket:
         return done
 
     def _numbers(self, count: int) -> int:
-        """Return the first of so many numbers that no other message has."""
+        """Reserve `count` consecutive sequence numbers and return the first."""
         if self._sequence > MAX_SEQUENCE:
             self._sequence = 0
         first = self._sequence + 1
@@ -240,17 +238,17 @@ class NetfilterSocket:
 
 
 def verdict(header: Header, body: bytes) -> tuple[int, str]:
-    """Return the error number (0: none) of an acknowledgement or a list's end, and the kernel's own words."""
+    """Return the errno (0 for success) and the kernel's error text from an acknowledgement or end-of-dump message."""
     number = -int.from_bytes(body[:4], sys.byteorder, signed=True) if len(body) >= 4 else 0
     if header.type != NLMSG_ERROR or not header.flags & NLM_F_ACK_TLVS:
         return number, ""
-    # After the number comes the header of the request; all of the request, if it is not capped.
+    # The errno is followed by the echoed request: only its header if capped, otherwise all of it.
     echoed = 16 if header.flags & NLM_F_CAPPED else int.from_bytes(body[4:8], sys.byteorder)
     return number, string(parse(body[4 + (echoed + 3 & ~3) :]).get(EXPLANATION, b""))
 
 
 def failure(number: int, what: str, why: str = "") -> SwarmError:
-    """Return the error for the system's error `number` (positive) of a request."""
+    """Convert a request's errno (positive) to a `SwarmError`."""
     reason = os.strerror(number) + (f", {why}" if why else "")
     hint = "; it needs root or CAP_NET_ADMIN" if number in (errno.EPERM, errno.EACCES) else ""
     if number in (errno.EOPNOTSUPP, errno.EPROTONOSUPPORT):
