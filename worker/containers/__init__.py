@@ -1,6 +1,6 @@
-"""Containers that users start on this node, in a cluster or not; and what users may do with those of services.
+"""Standalone containers on this node (with or without a cluster), and user operations on service containers.
 
-Owns `worker/containers/` below the state directory, one record a container: what was asked for and what became of it.
-Running one is the task runner's business, as for tasks of services: a container is given to it anew for each run, with
-the same id, so that its writable layer and its log go on. Decisions are in `life` and `restart`, which are pure.
+Owns `worker/containers/` in the state directory: one record per container, with its config and state. The task runner
+runs these containers like service tasks. Each run is submitted under the same id, so the writable layer and the log
+survive restarts. The decision logic is in the pure modules `life` and `restart`.
 """

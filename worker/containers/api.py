@@ -1,4 +1,4 @@
-"""What users may do with this node's containers; of those of services, look at them and run commands."""
+"""Container operations for users of this node. Service containers can only be inspected and exec'd into here."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _SIGKILL: Final = 9
 
 
 class ContainerApi:
-    """The containers of a node for its users. A `ref` is an id, a name, or a unique prefix of an id."""
+    """User operations on a node's containers. A `ref` is an id, a name, or a unique id prefix."""
 
     def __init__(
         self,
@@ -59,12 +59,12 @@ class ContainerApi:
         self.clock = clock
         self.runner = runner
         self.shown = ListCache()
-        self.thawed = asyncio.Event()  # what a killed worker's `commit` had frozen goes on
+        self.thawed = asyncio.Event()  # set once freezes left by a crashed worker's `commit` are undone
 
-    # Looking.
+    # Queries.
 
     async def list(self, *, every: bool = False) -> list[Container]:
-        """Return the containers that run or are about to again, or all, the newest first."""
+        """Return running and restarting containers (all containers with `every`), newest first."""
         mine = [record for record in self.keeper.records.values() if every or status_of(record) in GOES_ON]
         found = [self._of_user(record) async for record in spread(mine)]
         tasks = spread([*self._service_tasks().values()])
@@ -73,10 +73,10 @@ class ContainerApi:
         return sorted(found, key=lambda one: (one.created_at, one.id), reverse=True)
 
     def find(self, ref: str) -> str:
-        """Return the id of a container, of a user or of a service.
+        """Resolve `ref` to the id of a standalone or service container.
 
         Raises:
-            SwarmError: NOT_FOUND; INVALID_ARGUMENT, several ids begin so.
+            SwarmError: NOT_FOUND; INVALID_ARGUMENT if the id prefix is ambiguous.
         """
         known = {record.id: record.name for record in self.keeper.records.values()}
         known.update((task.id, task.name) for task in self._service_tasks().values())
@@ -88,10 +88,10 @@ class ContainerApi:
         return self._of_user(record) if record is not None else self._of_service(self._service_tasks()[container_id])
 
     def running(self, ref: str) -> Container:
-        """Return a container that runs.
+        """Return the container, which must be running.
 
         Raises:
-            SwarmError: NOT_FOUND; FAILED_PRECONDITION, it does not run.
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION if it is not running.
         """
         container = self.get(ref)
         if not container.state.pid:
@@ -99,10 +99,10 @@ class ContainerApi:
         return container
 
     def own(self, ref: str, what: str) -> Record:
-        """Return a user's container.
+        """Return the record of a standalone container. `what` names the operation in the error message.
 
         Raises:
-            SwarmError: NOT_FOUND; FAILED_PRECONDITION, it belongs to a service, which would make another.
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION if it belongs to a service, which would just replace it.
         """
         container_id = self.find(ref)
         record = self.keeper.records.get(container_id)
@@ -115,7 +115,7 @@ class ContainerApi:
         return record
 
     async def written_bytes(self, container_id: str) -> int:
-        """Return the size of what a container has written into its own layer."""
+        """Return the size of a container's writable layer."""
         try:
             return (await (await self.containers.images.open()).usage(container_id)).size_bytes
         except SwarmError as error:
@@ -124,21 +124,21 @@ class ContainerApi:
             raise
 
     def is_live(self, container_id: str) -> bool:
-        """Tell whether a container's log may still grow."""
+        """Return whether a container's log may still grow."""
         record = self.keeper.records.get(container_id)
         if record is None:
             return self.runner.is_live(container_id)
         return record.is_live or bool(record.next_run_at) or not self.runner.may_run_again(container_id)
 
     def assignment(self, container_id: str) -> Assignment:
-        """Return what a container was asked to be, as the runner takes it."""
+        """Return a container's config as an `Assignment` for the task runner."""
         record = self.keeper.records.get(container_id)
         return life.assignment(record) if record is not None else self._service_tasks()[container_id]
 
     def files(self, container_id: str) -> ContainerFiles:
         return ContainerFiles(self.logs.directory(container_id).parent)
 
-    # Changing.
+    # Mutations.
 
     async def create(
         self,
@@ -149,15 +149,15 @@ class ContainerApi:
         auth: Credentials | None = None,
         watch: Callable[[PullEvent], None] | None = None,
     ) -> Container:
-        """Make a container without starting it.
+        """Create a container without starting it.
 
         Args:
-            pull: True asks the registry even if the image is here, False never; None only if it is not here.
-            watch: told how a pull goes on.
+            pull: True always pulls the image, False never pulls, None pulls only if it is missing.
+            watch: callback for pull progress.
 
         Raises:
-            SwarmError: ALREADY_EXISTS, the name is taken; NOT_FOUND, there is no such image; and what is wrong with the
-                rest.
+            SwarmError: ALREADY_EXISTS if the name is taken; NOT_FOUND if the image does not exist; or a validation
+                error.
         """
         await self.keeper.ready.wait()
         taken = {record.name for record in self.keeper.records.values()}
@@ -199,7 +199,7 @@ class ContainerApi:
         return VolumeSource(container, record.inherited_volumes if record is not None else (), read_only)
 
     async def _add(self, record: Record) -> Container:
-        """Keep a new container and create what it has on disk; on failure nothing of it is left."""
+        """Store a new container's record and create its files. Roll everything back on failure."""
         config = record.config
         self.keeper.add(record)
         try:
@@ -218,26 +218,27 @@ class ContainerApi:
         return self._of_user(made)
 
     async def start(self, ref: str) -> Container:
-        """Start a container and wait until its program runs; of one that runs it is done already.
+        """Start a container and wait until its process runs. Succeeds if it is already running.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it cannot be started; the sentence says why.
+            SwarmError: FAILED_PRECONDITION if it cannot be started; the message gives the reason.
         """
         record = self.own(ref, "start")
-        if self.keeper.goes_on(record.id):  # and may be yet to start: who asked first may have lost his worker
+        if self.keeper.goes_on(record.id):  # may still be starting, if the first caller's worker died
             return await self._started(record, record.run)
         await self._settle(record)
         await self.keeper.startable(record.id)
-        # Somebody else may have started it meanwhile.
+        # Another caller may have started it in the meantime.
         if not self.keeper.goes_on(record.id):
             self.keeper.begin(record.id, by_user=True)
         return await self._started(record, self.keeper.get(record.id).run)
 
     async def _started(self, record: Record, run: int) -> Container:
-        """Wait until a run's program has been started.
+        """Wait until the process of the given run has started.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it cannot be, or the run was stopped; DEADLINE_EXCEEDED, it is given up.
+            SwarmError: FAILED_PRECONDITION if it failed to start or was stopped; DEADLINE_EXCEEDED on timeout, which
+                also cancels the run.
         """
         try:
             async with asyncio.timeout(START_WITHIN_S):
@@ -254,15 +255,15 @@ class ContainerApi:
         return self._of_user(now or record)
 
     def _is_decided(self, container_id: str, run: int) -> bool:
-        """Tell whether a run's program has been started, or will not be: the run has ended, or never begun."""
+        """Return whether a run's start is settled: its process started, or the run ended or never began."""
         record = self.keeper.records.get(container_id)
         return record is None or record.started_run >= run or record.ended_run >= run or record.run < run
 
     async def stop(self, ref: str, *, timeout_s: float | None = None, stop_signal: str = "") -> Container:
-        """Stop a container by its stop signal, and after the time by SIGKILL; wait until it has ended.
+        """Send the stop signal, then SIGKILL after the timeout, and wait until the container has exited.
 
         Args:
-            timeout_s: None takes the container's own, below zero is without end.
+            timeout_s: None uses the container's grace period; a negative value waits forever.
         """
         record = self.own(ref, "stop")
         signal_number(stop_signal)
@@ -272,10 +273,10 @@ class ContainerApi:
         return self._of_user(self.keeper.records.get(record.id, record))
 
     async def restart(self, ref: str, *, timeout_s: float | None = None, stop_signal: str = "") -> Container:
-        """Stop a container as `stop` does, and start it again, whether or not who asked waits for that."""
+        """Stop a container like `stop` and start it again, even if the caller disconnects."""
         record = self.own(ref, "restart")
         signal_number(stop_signal)
-        # What keeps it from starting again is known before it is stopped.
+        # Detect anything that would prevent the start before stopping the container.
         await until_back(self.keeper, record.config)
         await self.joining.settle(record.id, starts=True)
         await self._thaw(record)
@@ -290,13 +291,13 @@ class ContainerApi:
         return record is not None and record.starts_again
 
     async def kill(self, ref: str, signal: str) -> Container:
-        """Send a signal to a container's first process. One that is to end it holds off restarts."""
+        """Send a signal to a container's main process. SIGKILL and the stop signal also suppress automatic restarts."""
         record = self.own(ref, "kill")
         number = signal_number(signal or "SIGKILL")
         if not record.is_running:
             raise precondition(f"cannot kill container {ref}: container {short_id(record.id)} is not running")
         if number in (_SIGKILL, self.containers.executor.stop_signal(life.assignment(record))):
-            record = self.keeper.note(record, by_hand=True)  # and still wanted: the program may go on
+            record = self.keeper.note(record, by_hand=True)  # `wanted` stays set: the process may survive the signal
         self.keeper.news.done(self._of_user(record), "kill", signal=str(number))
         await self.containers.executor.signal(record.id, number)
         if number == _SIGKILL:
@@ -309,7 +310,7 @@ class ContainerApi:
             raise precondition(f"container {ref} is not running")
         if record.paused:
             raise precondition(f"container {ref} is already paused")
-        self.keeper.change(record, paused=True)  # first: the next worker thaws what is frozen without a word of it
+        self.keeper.change(record, paused=True)  # first: the next worker thaws any freeze that is not recorded
         self.runner.freeze(record.id)
         try:
             await self.containers.client.tasks.pause(record.id)
@@ -343,15 +344,15 @@ class ContainerApi:
         return self._of_user(renamed)
 
     async def connect(self, ref: str, joined: NetworkAttachment) -> Container:
-        """Have a container join a network."""
+        """Connect a container to a network."""
         return self._of_user(await self.joining.connect(self.own(ref, "connect").id, joined))
 
     async def disconnect(self, ref: str, network: str) -> Container:
-        """Have a container leave a network."""
+        """Disconnect a container from a network."""
         return self._of_user(await self.joining.disconnect(self.own(ref, "disconnect").id, network))
 
     async def remove(self, ref: str, *, force: bool = False, volumes: bool = False) -> Record:
-        """Delete a container, one that runs with `force` only; with `volumes` also its anonymous volumes."""
+        """Remove a container. A running one needs `force`; `volumes` also removes its anonymous volumes."""
         record = self.own(ref, "remove")
         if (record.is_live or record.next_run_at) and not force:
             state = "paused" if record.paused else "running" if record.is_live else "restarting"
@@ -360,12 +361,12 @@ class ContainerApi:
                 " stop the container before removing or force remove"
             )
         if volumes or not record.goes:
-            self.keeper.note(record, remove_volumes=volumes)  # before the kill, which sets off the removal by `--rm`
+            self.keeper.note(record, remove_volumes=volumes)  # before the kill, which triggers the `--rm` removal
         if record.is_live:
             self.keeper.withdraw(record.id, grace_s=0.0, stop_signal="SIGKILL", removes=True)
             await self.keeper.until(record.id, lambda: self.keeper.is_idle(record.id))
         if self._is_kept(record):
-            await asyncio.shield(self.keeper.remove(record.id))  # to its end, even if the client has gone
+            await asyncio.shield(self.keeper.remove(record.id))  # finish even if the client disconnects
         return record
 
     # Helpers.
@@ -389,12 +390,12 @@ class ContainerApi:
         return of_service(self.containers.filled(task), status, self._asked(task.id, seen))
 
     def _asked(self, container_id: str, seen: Seen) -> Seen:
-        """Return what is seen of a container with its last answers to its health check."""
+        """Return `seen` with the container's latest health check results added."""
         log = self.runner.health_log(container_id)
         return seen if log is None else replace(seen, checks=log.results, failed_checks=log.failures)
 
     async def _settle(self, record: Record) -> None:
-        """Have a container's place on its networks before it starts; one that goes by itself goes if it has none."""
+        """Allocate a container's addresses before it starts. If that fails, an auto-remove container is removed."""
         await until_back(self.keeper, record.config)
         try:
             networks.check_neighbour(record.config, self.runner.status)

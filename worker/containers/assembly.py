@@ -1,4 +1,4 @@
-"""The parts that look after the containers of a node's users, put together."""
+"""Wiring of the components that manage a node's standalone containers."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def make_api(
     clock: Clock,
     rng: random.Random,
 ) -> ContainerApi:
-    """Return the API for users; its keeper must be run."""
+    """Build the `ContainerApi`. The caller must run its `keeper`."""
 
     def mounts(container_id: str, asked: Iterable[Mount]) -> tuple[Mount, ...]:
         return mounts_of(container_id, asked, _image(containers, container_id))
@@ -83,12 +83,12 @@ def make_api(
 def _image(containers: Containers, container_id: str) -> ImageConfig | None:
     try:
         return containers.executor.image_config(container_id)
-    except SwarmError:  # the file is damaged
+    except SwarmError:  # the file is corrupt
         return None
 
 
 def _tell_of_volumes(containers: Containers, events: Events) -> None:
-    """Have volumes that are made and removed told, by whatever thread does that."""
+    """Publish volume create and remove events. The callback may be invoked from any thread."""
     loop = asyncio.get_running_loop()
 
     def tell(action: str, name: str, driver: str) -> None:

@@ -1,4 +1,4 @@
-"""Events of networks and volumes that follow from a container's start, end and changes. Pure."""
+"""Network and volume events caused by a container starting, exiting or changing networks. Pure."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from swarmpy.model.volume import LOCAL
 from swarmpy.worker.assignments import OnNetwork
 
 Networks = Mapping[str, Mapping[str, str]]
-"""Name and type of each network that a container is on, by the network's id."""
+"""Name and type of each network a container is connected to, by network id."""
 NOWHERE: Final[Networks] = {}
 
 
 def networks_of(asked: Iterable[NetworkAttachment], places: Iterable[OnNetwork]) -> Networks:
-    """Return the networks that a container is on while it runs.
+    """Return the networks a container is connected to while it runs.
 
     Args:
-        asked: what it is to be on, by ids or by the names of what every node has.
-        places: where it has an address.
+        asked: the configured networks, by id or by predefined name.
+        places: the networks on which it has an address.
     """
     targets = [one.target for one in asked] or [BRIDGE]
     modes = {name: {"name": name, "type": "null" if name == NONE else name} for name in targets if name in PREDEFINED}
@@ -34,7 +34,7 @@ def networks_of(asked: Iterable[NetworkAttachment], places: Iterable[OnNetwork])
 
 
 def moved(container_id: str, before: Networks, after: Networks, at: float) -> Iterator[NodeEvent]:
-    """Yield the events of a container that leaves some networks and joins others."""
+    """Yield the `connect` and `disconnect` events for a change in a container's networks."""
     for action, here, there in (("connect", after, before), ("disconnect", before, after)):
         for network_id, about in here.items():
             if network_id not in there:
@@ -43,7 +43,7 @@ def moved(container_id: str, before: Networks, after: Networks, at: float) -> It
 
 
 def mounted(container_id: str, mounts: Iterable[Mount], at: float) -> Iterator[NodeEvent]:
-    """Yield the events of a container's volumes when it starts."""
+    """Yield a `mount` event for each volume of a starting container."""
     for mount in _volumes(mounts):
         about = {
             "container": container_id,
@@ -56,7 +56,7 @@ def mounted(container_id: str, mounts: Iterable[Mount], at: float) -> Iterator[N
 
 
 def unmounted(container_id: str, mounts: Iterable[Mount], at: float) -> Iterator[NodeEvent]:
-    """Yield the events of a container's volumes when it has ended."""
+    """Yield an `unmount` event for each volume of an exited container."""
     for mount in _volumes(mounts):
         about = {"container": container_id, "driver": mount.driver or LOCAL}
         yield NodeEvent(kind="volume", action="unmount", id=mount.source, at=at, attributes=about)

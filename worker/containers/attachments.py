@@ -1,4 +1,4 @@
-"""Asks the cluster's managers about this node's single containers on networks."""
+"""gRPC client that registers this node's standalone containers on cluster networks with the managers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 
 
 class ManagerCalls:
-    """See `swarmpy.worker.containers.joining.Managers`."""
+    """gRPC implementation of `swarmpy.worker.containers.joining.Managers`."""
 
     def __init__(self, managers: ManagerConnection, random_bytes: RandomBytes) -> None:
         self._managers = managers

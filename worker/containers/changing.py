@@ -1,4 +1,4 @@
-"""Changes what a container may do and use, at once if it runs; passes signals on, and ends containers of services."""
+"""Container `update`, and the kill, stop, restart and remove operations that also accept service containers."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from swarmpy.worker.executor.exit import signal_number
 
 
 async def update(api: ContainerApi, ref: str, change: Callable[[ContainerConfig], ContainerConfig]) -> Container:
-    """Give a container another restart rule or other limits.
+    """Change a container's restart policy or resource limits.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, they cannot be; or the kernel refuses.
+        SwarmError: INVALID_ARGUMENT if the new config is invalid; also if the kernel rejects the limits.
     """
     record = api.own(ref, "update")
     config = change(record.config)
     if problems := validate_container(config):
         raise InvalidSpecError(problems)
     if record.is_running and (config.task, config.fitting) != (record.config.task, record.config.fitting):
-        # The kernel first: what it refuses, such as less memory than is in use, is not written down.
+        # Apply first, so that limits the kernel rejects (such as less memory than is in use) are not saved.
         limits = api.containers.preparation.limits(config.task, config.fitting, record.config.task)
         await api.containers.client.tasks.update(record.id, limits)
     api.keeper.change(api.keeper.get(record.id), config=config)
@@ -34,10 +34,10 @@ async def update(api: ContainerApi, ref: str, change: Callable[[ContainerConfig]
 
 
 async def kill(api: ContainerApi, ref: str, name: str) -> Container:
-    """Send a signal to a container's first process; a service makes another in place of one that ends by it.
+    """Send a signal to a container's main process. If a service container exits, its service replaces it.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, it does not run.
+        SwarmError: FAILED_PRECONDITION if it is not running.
     """
     if not api.get(ref).service_id:
         return await api.kill(ref, name)
@@ -51,7 +51,7 @@ async def kill(api: ContainerApi, ref: str, name: str) -> Container:
 
 
 async def stop(api: ContainerApi, ref: str, *, timeout_s: float | None = None, stop_signal: str = "") -> Container:
-    """Stop a container as `ContainerApi.stop` does; a service makes another in place of its own."""
+    """Stop a container like `ContainerApi.stop`. A service container is then replaced by its service."""
     one = api.get(ref)
     if not one.service_id:
         return await api.stop(ref, timeout_s=timeout_s, stop_signal=stop_signal)
@@ -65,19 +65,19 @@ async def stop(api: ContainerApi, ref: str, *, timeout_s: float | None = None, s
 
 
 async def restart(api: ContainerApi, ref: str, *, timeout_s: float | None = None, stop_signal: str = "") -> Container:
-    """Restart a container; in place of a service's there is another one soon, which its service makes."""
+    """Restart a container. A service container is only stopped, and its service replaces it."""
     again = stop if api.get(ref).service_id else ContainerApi.restart
     return await again(api, ref, timeout_s=timeout_s, stop_signal=stop_signal)
 
 
 async def remove(api: ContainerApi, ref: str, *, force: bool, volumes: bool = False) -> tuple[str, str]:
-    """Delete a container, with `volumes` also its anonymous volumes; return its id and its name.
+    """Remove a container, with `volumes` also its anonymous volumes. Return its id and name.
 
-    Of a service's one that runs is ended with `force`. What is left of it goes with its log, while the swarm remembers
-    its task.
+    A running service container is killed if `force` is set. Its files and log are deleted, but the swarm still
+    remembers its task.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, it runs; or a service is about to start it.
+        SwarmError: FAILED_PRECONDITION if it is running, or a service is about to start it.
     """
     one = api.get(ref)
     is_killed = bool(one.service_id and one.state.pid and force)
@@ -93,5 +93,5 @@ async def remove(api: ContainerApi, ref: str, *, force: bool, volumes: bool = Fa
 
 
 def _now(api: ContainerApi, one: Container) -> Container:
-    """Return a service's container as it is now, or as it was if it is gone."""
+    """Return the current state of a service container, or `one` if it no longer exists."""
     return one if api.runner.status(one.id) is None else api.get(one.id)

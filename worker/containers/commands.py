@@ -1,4 +1,4 @@
-"""Commands that a user runs in a container beside its own program."""
+"""`exec`: running additional commands in a container."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Executing:
-    """`env` holds `KEY=value`; an empty `workdir` or `user` is the container's own."""
+    """Parameters of an exec. `env` holds `KEY=value`; an empty `workdir` or `user` means the container's."""
 
     ref: str
     command: tuple[str, ...]
@@ -49,7 +49,7 @@ class Executing:
 
 
 class Command:
-    """One command in one container; it goes on when whoever started it leaves."""
+    """An exec process in a container. It keeps running if its client disconnects."""
 
     def __init__(self, api: ContainerApi, container_id: str, exec_id: str) -> None:
         self._tasks = api.containers.client.tasks
@@ -61,9 +61,10 @@ class Command:
         self.stdin: Input | None = None
 
     async def start(self, process: Mapping[str, Any], asked: Executing) -> None:
-        """
+        """Create the FIFOs and start the process.
+
         Raises:
-            SwarmError: it cannot be run; the sentence says why.
+            SwarmError: if it cannot be started; the message gives the reason.
         """
         paths = {"stdin": "", "stdout": "", "stderr": ""}
         if not asked.detach:
@@ -91,25 +92,27 @@ class Command:
             raise
 
     async def outlive(self) -> None:
-        """See a former worker's command to its end, as one whose user has left: no input comes, output is dropped."""
+        """Adopt a previous worker's exec and wait for it to exit. It gets no more input, and its
+        output is discarded.
+        """
         stdout, stderr = self._files.fifos_of(self.id)
-        if stdout.exists() and stderr.exists():  # or the worker died while it made them
+        if stdout.exists() and stderr.exists():  # missing if the worker died while creating them
             self.output = Output({Stream.STDOUT: stdout, Stream.STDERR: stderr})
             self.output.leave()
         process = await answered(lambda: self._tasks.get(self._id, self.id))
         if process is not None and process.status is ProcessStatus.CREATED:
-            await self._forget()  # nobody will start it
+            await self._forget()  # it will never be started
         elif process is not None and process.stdin and not process.terminal:
             await answered(self.close_stdin)
         await self.end()
 
     async def end(self) -> Exited:
-        """Wait for the command's end, and take back what it had."""
+        """Wait for the process to exit, then release its resources."""
         try:
             exited = await self._wait()
             if self.output is not None:
                 self.output.flow()
-            await self._forget()  # what the shim has yet to copy it copies before
+            await self._forget()  # the shim flushes its remaining output first
             if self.output is not None:
                 await self.output.settled()
             return exited
@@ -122,7 +125,7 @@ class Command:
 
     @property
     def pipes(self) -> str:
-        """Where the command's FIFOs are."""
+        """The directory that holds the command's FIFOs."""
         return str(self._files.fifos_of(self.id)[0].parent)
 
     async def resize(self, width: int, height: int) -> None:
@@ -147,7 +150,7 @@ class Command:
 
 
 async def answered(call: Callable[[], Awaitable[T]]) -> T | None:
-    """Return what containerd answers, once it does; None if what was asked about has gone."""
+    """Call containerd, retrying while the error is retryable. Return None on any other error, such as NOT_FOUND."""
     while True:
         try:
             return await call()
@@ -164,10 +167,10 @@ async def execute(
     begin: Callable[[bool, int, str], Awaitable[None]],
     send: Send,
 ) -> End:
-    """Run a command in a container that runs; return how it ended.
+    """Run a command in a running container and return its result.
 
     Raises:
-        SwarmError: NOT_FOUND; FAILED_PRECONDITION, the container does not run; INVALID_ARGUMENT.
+        SwarmError: NOT_FOUND; FAILED_PRECONDITION if the container is not running; INVALID_ARGUMENT.
     """
     container = api.running(asked.ref)
     if container.state.status is ContainerStatus.PAUSED:
@@ -209,7 +212,7 @@ async def execute(
 
 
 async def _settling(output: Output, events: AsyncIterator[Event]) -> AsyncIterator[Event]:
-    """Yield what is for the session, and pass on who reads the output."""
+    """Pass `Settled` events, which decide who reads the FIFOs, to `output`. Yield all other events."""
     async for event in events:
         if isinstance(event, Settled):
             output.settle(has_pipes=event.has_pipes)
@@ -218,7 +221,7 @@ async def _settling(output: Output, events: AsyncIterator[Event]) -> AsyncIterat
 
 
 async def _process(api: ContainerApi, container: Container, asked: Executing) -> dict[str, Any]:
-    """Return the OCI process of a command."""
+    """Build the OCI process spec for an exec."""
     spec = await asyncio.to_thread(api.files(container.id).spec)
     if spec is None:
         raise precondition(f"container {asked.ref} has lost its runtime spec; start it again")
@@ -241,13 +244,13 @@ async def _process(api: ContainerApi, container: Container, asked: Executing) ->
 def environment(
     present: Sequence[str], chosen: Sequence[str], wanted: Sequence[str], *, home: str = "", tty: bool = False
 ) -> dict[str, str]:
-    """Return the variables of a command.
+    """Return the environment variables for an exec.
 
     Args:
-        present: those of the container's program.
-        chosen: which of them the container's user and its image have asked for.
-        wanted: those of the command's user.
-        home: where the command's user is at home, if it is another one than the program's.
+        present: the environment of the container's main process.
+        chosen: the variables set explicitly by the container's config or image.
+        wanted: the variables given in the exec request.
+        home: the exec user's home directory, if the request names a user.
     """
     env = dict(pair.partition("=")[::2] for pair in present)
     if tty:

@@ -1,4 +1,4 @@
-"""`swarmpy commit`: an image of what a container has become."""
+"""`swarmpy commit`: create an image from a container."""
 
 from __future__ import annotations
 
@@ -19,12 +19,13 @@ from swarmpy.worker.image.amending import Amendment
 async def commit(
     api: ContainerApi, ref: str, name: str, *, author: str, message: str, changes: Sequence[str], freeze: bool
 ) -> str:
-    """Make an image of a container, and return its id.
+    """Create an image from a container and return the image id.
 
     Args:
-        freeze: hold the container's processes meanwhile, so that its files fit each other.
+        freeze: pause the container during the commit, so that its files are consistent.
+
     Raises:
-        SwarmError: NOT_FOUND; FAILED_PRECONDITION, it has never been prepared; and as `Committer.commit`.
+        SwarmError: NOT_FOUND; FAILED_PRECONDITION if it has no file system yet; errors of `Committer.commit`.
     """
     container = api.get(ref)
     base = api.files(container.id).image()
@@ -47,7 +48,7 @@ async def commit(
 
 @asynccontextmanager
 async def still(api: ContainerApi, container_id: str) -> AsyncIterator[None]:
-    """Freeze a container's processes meanwhile, if there are any that run."""
+    """Pause a container for the duration of the block, if it is running and not already paused."""
     await api.thawed.wait()
     state = api.get(container_id).state
     if not state.pid or state.status is ContainerStatus.PAUSED:
@@ -59,5 +60,6 @@ async def still(api: ContainerApi, container_id: str) -> AsyncIterator[None]:
             await tasks.pause(container_id)
             yield
         finally:
-            # Who asked may have left, and containerd may be away for a moment: nobody else would thaw it.
+            # Shield and retry: the caller may be cancelled or containerd briefly down, and nothing else would resume
+            # it.
             await asyncio.shield(answered(lambda: tasks.resume(container_id)))

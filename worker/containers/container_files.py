@@ -1,6 +1,6 @@
-"""What is done with the files of a container by a process, or a thread, that lives in its root directory.
+"""File operations that run in a process or thread whose root directory is the container's.
 
-Such a process can load nothing more than this module has loaded.
+Such a process cannot import anything that this module has not already imported.
 """
 
 from __future__ import annotations
@@ -17,14 +17,16 @@ from swarmpy.errors import Code, SwarmError, invalid, not_found
 
 PIECE_BYTES: Final = 256 * 1024
 GIVEN: Final = frozenset({"/.dockerenv", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"})
-"""Mounted over by the node; what is below is no change of the container's."""
+"""Files that the node mounts into every container. Their mount points do not count as changes."""
 _GIVEN_IN: Final = "/etc"
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
 class FileStat:
-    """A file in a container; `mode` has its kind, too. `link_target` is where a link leads at last, as a whole path."""
+    """Metadata of a file in a container. `mode` includes the file type; `link_target` is absolute
+    and fully resolved.
+    """
 
     name: str
     size_bytes: int
@@ -38,16 +40,16 @@ class FileStat:
 
 
 def look_at(ref: str, path: str, *, follow: bool) -> FileStat:
-    """Return what a path in container `ref` is.
+    """Stat a path in container `ref`.
 
     Raises:
-        SwarmError: NOT_FOUND, there is no such file.
+        SwarmError: NOT_FOUND if the file does not exist.
     """
     return _told(ref, lambda: _stat(_rooted(path), path, follow=follow))
 
 
 def pack(ref: str, path: str, out: int, *, follow: bool) -> None:
-    """Write a tar archive with a file, or a directory with all in it; of no path, all that is in the root."""
+    """Write a tar archive of a file or directory tree to `out`. An empty path means the contents of the root."""
 
     def work() -> None:
         place = _rooted(path)
@@ -61,10 +63,10 @@ def pack(ref: str, path: str, out: int, *, follow: bool) -> None:
 def unpack(
     ref: str, path: str, source: int, *, owners: bool, replace: bool = False, owner: tuple[int, int] | None = None
 ) -> None:
-    """Unpack a tar archive in a directory; the options are those of `swarmpy.archive.unpack`.
+    """Extract a tar archive into a directory. The options are those of `swarmpy.archive.unpack`.
 
     Raises:
-        SwarmError: NOT_FOUND, there is no such directory; INVALID_ARGUMENT, it is not an archive.
+        SwarmError: NOT_FOUND if the directory does not exist; INVALID_ARGUMENT if the input is not an archive.
     """
 
     def work() -> None:
@@ -74,18 +76,18 @@ def unpack(
         if not target.is_dir():
             raise not_found(f"Could not find the directory {path} in container {ref}")
         with open(source, "rb") as file:
-            if file.peek(1):  # Docker takes no bytes at all for an empty archive
+            if file.peek(1):  # Docker treats empty input as an empty archive
                 archive.unpack(file, target, owners=owners, links=True, replace=replace, owner=owner)
 
     _told(ref, work)
 
 
 def changes(upper: str, lower: tuple[str, ...]) -> list[tuple[str, str]]:
-    """Return what a container has changed in its image's files: kind (A, C or D) and path.
+    """Return a container's file changes relative to its image, as pairs of kind (A, C or D) and path.
 
     Args:
-        upper: the directory of the container's own layer.
-        lower: those of the image's layers.
+        upper: the directory of the container's writable layer.
+        lower: the directories of the image's layers.
     """
     found = []
     for directory, folders, files in os.walk(upper):
@@ -96,7 +98,7 @@ def changes(upper: str, lower: tuple[str, ...]) -> list[tuple[str, str]]:
                 status = os.lstat(place)
                 given = inner == _GIVEN_IN and stat.S_ISDIR(status.st_mode) and _has_only_given(place)
             except FileNotFoundError:
-                continue  # by now
+                continue  # deleted in the meantime
             if given or inner in GIVEN:
                 continue
             kind = "C" if any(os.path.lexists(f"{layer}{inner}") for layer in lower) else "A"
@@ -111,14 +113,14 @@ def _has_only_given(etc: str) -> bool:
 
 
 def in_parts(rows: Callable[[], list[_T]], count: int) -> Iterator[list[_T]]:
-    """Yield what `rows` returns in lists of at most so many."""
+    """Yield the result of `rows` in batches of at most `count`."""
     found = rows()
     for start in range(0, len(found), count):
         yield found[start : start + count]
 
 
 def _told(ref: str, work: Callable[[], _T]) -> _T:
-    """Do something, and say of which container the files are that it cannot be done with."""
+    """Run `work`, converting an OSError into a `SwarmError` about container `ref`."""
     try:
         return work()
     except BrokenPipeError as error:
@@ -134,20 +136,20 @@ def is_root(path: str) -> bool:
 
 
 def _rooted(path: str) -> Path:
-    """Return a path from the root. As in Docker, `..` cancels the name before it, even that of a symbolic link."""
+    """Return the normalized absolute path. As in Docker, `..` cancels the preceding name, even a symlink's."""
     return Path(os.path.normpath(f"/{path.lstrip('/')}"))
 
 
 def _means_directory(path: str) -> bool:
-    """Tell whether a path stands for a directory that a link may lead to."""
+    """Return whether the path's ending (`/` or `/.`) demands a directory, so that a symlink must be followed."""
     return path.endswith("/") or archive.means_contents(path)
 
 
 def _base(path: str) -> str:
-    """Return what a file is called in an archive.
+    """Return the name that `path` gets in an archive.
 
-    Clients rename the entries by the last component of the path that they asked for. So it must be `.` wherever theirs
-    is, or they unpack beside their target. The entries of the root begin with a slash.
+    Clients rename entries based on the last component of the path they requested. The name must be `.` whenever theirs
+    is, or they extract next to their target. Entries of the root directory start with a slash.
     """
     return "." if archive.means_contents(path) else _rooted(path).name or "/"
 

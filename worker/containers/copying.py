@@ -1,8 +1,8 @@
-"""Files into containers and out of them, and what a container has changed in its image.
+"""`cp` and `diff`: copying files to and from containers, and listing a container's file changes.
 
-The work is done by a process that lives in the container's root directory, volumes included: of one that runs, as its
-process sees it, but for /proc; of another, as the next run will. So no link in a container, and nothing that its
-programs do meanwhile, leads to a file of the host. Archives come and go through a pipe.
+A helper process does the work inside the container's root directory, volumes included. For a running container it sees
+what the container sees, except /proc; for a stopped one, what the next run will see. Neither symlinks nor concurrent
+changes in the container can therefore reach host files. Archives are streamed through a pipe.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ MOST_CHANGES: Final = 256
 
 
 async def stat_file(api: ContainerApi, ref: str, path: str, *, follow: bool = False) -> FileStat:
-    """Return what a path in a container is.
+    """Stat a path in a container.
 
     Raises:
-        SwarmError: NOT_FOUND, there is no such container, or no such file in it.
+        SwarmError: NOT_FOUND if the container or the file does not exist.
     """
     async with _way(api, ref) as move:
         work = partial(container_files.look_at, ref, path, follow=follow)
@@ -41,9 +41,9 @@ async def stat_file(api: ContainerApi, ref: str, path: str, *, follow: bool = Fa
 async def copy_out(
     api: ContainerApi, ref: str, path: str, send: Callable[[bytes], Awaitable[object]], *, follow: bool = False
 ) -> None:
-    """Send a tar archive with a file of a container, or a directory with all in it.
+    """Send a tar archive of a file or directory tree in a container.
 
-    Of no path it has all files that are the container's own: nothing of what is mounted in it.
+    An empty path exports the whole root file system, without anything mounted into it.
     """
     reading, writing = os.pipe2(os.O_CLOEXEC)
     os.set_blocking(reading, False)
@@ -51,7 +51,7 @@ async def copy_out(
     with os.fdopen(reading, "rb", buffering=0), os.fdopen(writing, "wb", buffering=0) as out:
 
         async def pack() -> None:
-            with out:  # or the other end would never end
+            with out:  # close it, or the reader never sees EOF
                 async with _way(api, ref, bare=not path, devices=not container_files.is_root(path)) as move:
                     work = partial(container_files.pack, ref, path, follow=follow)
                     await api.containers.rootfs.work(move, work, out)
@@ -72,15 +72,15 @@ async def copy_in(
     replace: bool = False,
     as_user: bool = False,
 ) -> None:
-    """Unpack a tar archive in a directory of a container.
+    """Extract a tar archive into a directory of a container.
 
     Args:
-        owners: whether owners are as in the archive, not root.
-        replace: whether a file may take the place of a directory, and a directory that of a file.
-        as_user: whether all files go to the container's user, if it has one.
+        owners: keep the owners in the archive instead of using root.
+        replace: allow a file to replace a directory, and vice versa.
+        as_user: make the container's user, if it has one, the owner of all files.
 
     Raises:
-        SwarmError: NOT_FOUND, there is no such directory; INVALID_ARGUMENT, it is not an archive.
+        SwarmError: NOT_FOUND if the directory does not exist; INVALID_ARGUMENT if the input is not an archive.
     """
     reading, writing = os.pipe2(os.O_CLOEXEC)
     os.set_blocking(writing, False)
@@ -101,11 +101,11 @@ async def copy_in(
                     async for piece in pieces:
                         await write_all(writing, piece)
                 except BrokenPipeError:
-                    pass  # the archive was over before its bytes were, or its unpacking failed and says why
+                    pass  # trailing bytes after the archive, or extraction failed and raises its own error
 
 
 async def _owner(api: ContainerApi, ref: str, move: Move) -> tuple[int, int] | None:
-    """Return the uid and gid that a container runs as; None if neither it nor its image names a user."""
+    """Return the uid and gid that a container runs as, or None if neither it nor its image sets a user."""
     container = api.get(ref)
     name = container.config.task.container.user or container.inherited.user
     if not name:
@@ -115,10 +115,10 @@ async def _owner(api: ContainerApi, ref: str, move: Move) -> tuple[int, int] | N
 
 
 async def changes(api: ContainerApi, ref: str) -> AsyncGenerator[list[tuple[str, str]]]:
-    """Yield what a container has changed in its image's files, in order: kind (A, C or D) and path of each.
+    """Yield a container's file changes in sorted batches, as pairs of kind (A, C or D) and path.
 
     Raises:
-        SwarmError: NOT_SUPPORTED, the storage driver keeps no layer to look into.
+        SwarmError: NOT_SUPPORTED if the storage driver is not overlayfs.
     """
     container = api.get(ref)
     mounts = await (await api.containers.images.open()).mounts(container.id)
@@ -133,7 +133,7 @@ async def changes(api: ContainerApi, ref: str) -> AsyncGenerator[list[tuple[str,
 
 @asynccontextmanager
 async def _way(api: ContainerApi, ref: str, *, bare: bool = False, devices: bool = True) -> AsyncIterator[Move]:
-    """Have a container's root directory where it can be found: with `bare` nothing is mounted in it, to read only."""
+    """Yield a `Move` that enters the container's root directory. With `bare` it is for reading, and has no mounts."""
     container = api.get(ref)
     containers = api.containers
     if container.state.pid:  # overlayfs does not allow a second mount of layers that are being written
@@ -155,7 +155,7 @@ async def _way(api: ContainerApi, ref: str, *, bare: bool = False, devices: bool
 
 
 def _to_read(mount: Mount) -> Mount:
-    """Return an overlay without a layer to write to: the container may be started meanwhile."""
+    """Return the overlay mount without a writable layer, because the container may be started concurrently."""
     options = dict(option.partition("=")[::2] for option in mount.options)
     if mount.type != "overlay" or "upperdir" not in options:
         return mount

@@ -1,4 +1,4 @@
-"""The end of a service's container, waited for or brought about. That of a user's is its keeper's business."""
+"""Stopping service containers and waiting for their exit. `Keeper` does this for standalone containers."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from swarmpy.worker.events import Events
 
 
 async def end_of_task(events: Events, container: Container, *, removed: bool = False) -> int:
-    """Return the exit code once a container has ended.
+    """Wait for a container to exit and return its exit code.
 
     Args:
-        container: as it is now.
-        removed: whether its removal is waited for.
+        container: its current state.
+        removed: also wait until it has been removed.
     """
     ended, code = bool(container.state.finished_at), container.state.exit_code or 0
     if ended and not removed:
@@ -34,9 +34,9 @@ async def end_of_task(events: Events, container: Container, *, removed: bool = F
 
 
 async def end_task(api: ContainerApi, container: Container, number: int, grace_s: float = math.inf) -> None:
-    """End the program of a service's container by a signal, and after the time by SIGKILL; wait until it has ended.
+    """Send signal `number` to a service container, then SIGKILL after `grace_s`, and wait until it has exited.
 
-    Its service makes another in its place, as of one that has ended by itself.
+    Its service replaces it, as if it had exited on its own.
     """
 
     async def send(wanted: int) -> None:
@@ -46,7 +46,7 @@ async def end_task(api: ContainerApi, container: Container, number: int, grace_s
     ended = asyncio.ensure_future(end_of_task(api.keeper.news.events, container))
     patience = asyncio.ensure_future(api.clock.sleep(grace_s))
     try:
-        await asyncio.sleep(0)  # its end is listened for before it can come
+        await asyncio.sleep(0)  # subscribe to the exit event before sending the signal
         await send(number)
         await asyncio.wait((ended, patience), return_when=asyncio.FIRST_COMPLETED)
         if not ended.done():
@@ -58,15 +58,15 @@ async def end_task(api: ContainerApi, container: Container, number: int, grace_s
 
 
 async def forget_task(api: ContainerApi, container: Container) -> None:
-    """Take back what is left of a service's container that has ended.
+    """Clean up an exited service container.
 
-    That is waited for, unless a manager has yet to be told of its end.
+    Waits for the cleanup, unless a manager has not yet acknowledged the exit.
     """
     gone = asyncio.ensure_future(end_of_task(api.keeper.news.events, container, removed=True))
     try:
-        await asyncio.sleep(0)  # the same as above
+        await asyncio.sleep(0)  # subscribe to the event before triggering it
         api.runner.apply(Changes(removed=(container.id,)))
-        is_there = api.runner.status(container.id) is not None  # else the swarm has forgotten it meanwhile
+        is_there = api.runner.status(container.id) is not None  # false if the swarm has already removed it
         if is_there and api.runner.reports.is_acknowledged(container.id):
             await gone
     finally:

@@ -34,12 +34,12 @@ def _as_asked(_container_id: str, asked: Iterable[Mount]) -> tuple[Mount, ...]:
 
 
 class EventFeed:
-    """Tells what records and tasks say, and what users do. What only one worker's life knows is gone with it."""
+    """Publishes events for record changes, task status changes and user actions. Its state is in memory only."""
 
     def __init__(self, events: Events, clock: Clock, mounts: Mounts = _as_asked) -> None:
         """
         Args:
-            mounts: returns all mounts of a container, its image's among them, given its id and those it was asked for.
+            mounts: given a container's id and configured mounts, returns all its mounts, including image volumes.
         """
         self.events = events
         self._clock = clock
@@ -47,11 +47,11 @@ class EventFeed:
         self._manners: dict[str, Manner] = {}
 
     def ends_by(self, container_id: str, signal: str, *, removes: bool = False) -> None:
-        """Take in how a container is about to be stopped."""
+        """Record how a container is about to be stopped, for the events that follow."""
         self._manners[container_id] = Manner(signal, removes)
 
     def changed(self, before: Record | None, after: Record | None) -> None:
-        """Tell what has happened between two records of a container."""
+        """Publish the events implied by a change to a container's record."""
         record = after or before
         assert record is not None, "a change is of something"
         if before is not None and after is not None and after.run > before.run:
@@ -65,7 +65,7 @@ class EventFeed:
             self._manners.pop(record.id, None)
 
     def of_task(self, task: Assignment, before: TaskStatus, after: TaskStatus | None) -> None:
-        """Tell what has happened to a service's container."""
+        """Publish the events implied by a status change of a service container."""
         spec = task.version.task
         networks = attachment_events.networks_of(spec.networks, task.networks)
         self._tell(task.id, spec.container.mounts, task_happenings(task, before, after, self._clock.now()), networks)
@@ -74,11 +74,11 @@ class EventFeed:
         self._tell_all(health_happenings(task, health, self._clock.now()))
 
     def done(self, container: Container, action: str, **more: str) -> None:
-        """Tell what a user has done to a container."""
+        """Publish an event for a user action on a container."""
         self.events.tell(done_to(container, action, self._clock.now(), **more))
 
     def _tell(self, container_id: str, asked: Iterable[Mount], told: Iterable[NodeEvent], networks: Networks) -> None:
-        """Tell events of a container, and around its start and end those of what it is on and what it mounts."""
+        """Publish container events, adding network and volume events before `start` and after `die`."""
         for event in told:
             if event.action == _STARTED:
                 self._tell_all(attachment_events.moved(container_id, NOWHERE, networks, event.at))

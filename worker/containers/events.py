@@ -1,4 +1,4 @@
-"""The events that follow from a container's changes, with Docker's names and in Docker's order. Pure."""
+"""Derivation of Docker-compatible events (same names and order) from container state changes. Pure."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ from swarmpy.worker.containers.record import Record
 
 @dataclass(frozen=True, slots=True)
 class Manner:
-    """What no record says of a change: the signal by which the container is ended, empty for its own, and whether it is
-    ended to be removed, or started again by its user's wish.
+    """Details of a stop that the record does not hold.
+
+    `signal` is the stop signal, empty for the container's default. `removes` and `restarts` say whether the stop is
+    part of a removal or of a user-requested restart.
     """
 
     signal: str = ""
@@ -32,7 +34,7 @@ PLAIN: Final = Manner()
 
 
 def happenings(before: Record | None, after: Record | None, at: float, manner: Manner = PLAIN) -> Iterator[NodeEvent]:
-    """Yield the events between two records of a container; None is before it was made, and after it is gone."""
+    """Yield the events between two versions of a record. `before` is None on creation, `after` on removal."""
     record = after or before
     assert record is not None, "a change is of something"
     container = record.config.task.container
@@ -42,7 +44,7 @@ def happenings(before: Record | None, after: Record | None, at: float, manner: M
 
 
 def done_to(container: Container, action: str, at: float, **more: str) -> NodeEvent:
-    """Return the event of something that a user has done to a container and that changes none of its records."""
+    """Return the event for a user action that does not change the container's record."""
     spec = container.config.task.container
     told = {**spec.labels, "image": without_digest(spec.image), "name": container.name, **more}
     return NodeEvent(kind="container", action=action, id=container.id, at=at, attributes=told)
@@ -63,7 +65,7 @@ def _actions(before: Record | None, after: Record | None, manner: Manner) -> Ite
             yield "oom", {}
         lasted_s = max(0.0, after.finished_at - after.started_at)
         yield "die", {"exitCode": str(after.exit_code or 0), "execDuration": str(int(lasted_s))}
-        if not before.wanted and not manner.removes:  # nobody has stopped one that ended by itself, or was killed
+        if not before.wanted and not manner.removes:  # no `stop` event if it exited on its own or was killed
             yield "stop", {}
     if before.paused is not after.paused and after.is_running:
         yield ("pause" if after.paused else "unpause"), {}
@@ -74,14 +76,14 @@ def _actions(before: Record | None, after: Record | None, manner: Manner) -> Ite
 
 
 def task_happenings(task: Assignment, before: TaskStatus, after: TaskStatus | None, at: float) -> Iterator[NodeEvent]:
-    """Yield the events between two statuses of a service's task, if it is a container; None is after it is gone."""
+    """Yield the container events between two statuses of a service task. `after` is None on removal."""
     if task.version.task.runtime is Runtime.CONTAINER:
         for action, more in _task_actions(before, after):
             yield NodeEvent(kind="container", action=action, id=task.id, at=at, attributes={**_about(task), **more})
 
 
 def health_happenings(task: Assignment, health: HealthState, at: float) -> Iterator[NodeEvent]:
-    """Yield the event of a container, a user's or a service's, whose health check has come to another judgement."""
+    """Yield the `health_status` event for a standalone or service container whose health has changed."""
     if task.version.task.runtime is Runtime.CONTAINER:
         action = f"health_status: {word(health)}"
         yield NodeEvent(kind="container", action=action, id=task.id, at=at, attributes=_about(task))
@@ -106,5 +108,5 @@ def _task_actions(before: TaskStatus, after: TaskStatus | None) -> Iterator[tupl
 
 
 def container_signal(record: Record) -> str:
-    """Return the number of the signal by which a container is stopped, as far as its user named one."""
+    """Return the number of the container's configured stop signal, SIGTERM by default."""
     return str(number_of(record.config.task.container.stop_signal or "SIGTERM"))

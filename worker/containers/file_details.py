@@ -1,4 +1,4 @@
-"""Reads from a container's files the details that are shown of it and that no record has."""
+"""Cached reads of the container details that are stored in its files rather than in its record."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from swarmpy.worker.logs.options import log_options
 from swarmpy.worker.oci.command import program
 
 _SETTLED_NS: Final = 1_000_000_000
-"""A file's time is not exact: two changes may have the same one."""
+"""File timestamps are coarse: two changes can have the same mtime, so newer files are not cached."""
 _MOST_KEPT: Final = 1024
 _kept: Final[OrderedDict[str, tuple[object, Seen]]] = OrderedDict()
 
 
 def see(driver: LogDriver, logs: Path) -> Seen:
-    """Return what the files of a container say: the same object as long as they say the same.
+    """Return the details in a container's files. The result is cached until the files change.
 
     Args:
-        logs: its directory of logs, beside which the others are.
+        logs: the container's log directory; its other files are in sibling directories.
     """
     task, logs_path = str(logs.parent), str(logs)
-    # The image's file is replaced by another one, which shows at the directory; the attachment's is written in place.
+    # The image file is replaced, which changes the directory's mtime; attachment.json is written in place.
     changes_ns = _changed_ns(f"{task}/container"), _changed_ns(f"{task}/container/attachment.json")
     key = (driver, changes_ns, os.path.isdir(logs_path))  # noqa: PTH112 (a list asks it of each container)
     known = _kept.get(task)
@@ -56,10 +56,10 @@ def _changed_ns(path: str) -> int:
 
 def _read(driver: LogDriver, logs: Path) -> Seen:
     files = ContainerFiles(logs.parent)
-    attachment = files.attachment()  # another one for each run
+    attachment = files.attachment()  # differs for each run
     kept = log_options(driver)
     image, image_id = None, ""
-    with contextlib.suppress(SwarmError):  # the file is damaged
+    with contextlib.suppress(SwarmError):  # the file is corrupt
         image, image_id = files.image_config(), files.image_id()
     return Seen(
         address=attachment.address if attachment is not None else "",
@@ -72,9 +72,9 @@ def _read(driver: LogDriver, logs: Path) -> Seen:
 
 
 def see_task(task: Assignment, logs: Path) -> Seen:
-    """Return the same of a service's container, and since when it is there, and what it runs."""
+    """Like `see`, for a service container. Adds its creation time and command."""
     seen = replace(see(task.version.task.log_driver, logs), created_at=ContainerFiles(logs.parent).prepared_at())
     if seen.image is not None:
-        with contextlib.suppress(SwarmError):  # nothing to run
+        with contextlib.suppress(SwarmError):  # no command is configured
             return replace(seen, command=program(task.version.task.container, seen.image))
     return seen

@@ -1,4 +1,4 @@
-"""Puts containers of users on networks, this node's and the cluster's, and keeps what managers know of them true."""
+"""Attachment of standalone containers to local and cluster networks, kept in sync with the managers."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """What the managers answer to the list of all containers: see `KeepAttachedResponse`."""
+    """The managers' response to the full list of attached containers. See `KeepAttachedResponse`."""
 
     revision: int = 0
     again: bool = False
@@ -38,20 +38,20 @@ class Kept:
 
 
 class Managers(Protocol):
-    """The cluster's managers, as a node's containers need them. Calls raise UNAVAILABLE if none answers."""
+    """Manager RPCs for network attachments. Calls raise UNAVAILABLE if no manager responds."""
 
     async def attach(self, container: ContainerAttachment) -> tuple[OnNetwork, ...]:
-        """Put a container on exactly its networks, and return them in their order with its addresses."""
+        """Set a container's cluster networks. Return them in the same order, with its address on each."""
 
     async def keep(self, containers: Sequence[ContainerAttachment], revision: int) -> Kept:
-        """Say all containers that are on networks; `revision` is the newest that was heard of."""
+        """Report all attached containers. `revision` is the latest one received from the managers."""
 
 
 class Joining:
-    """Which containers are on which networks. Changes of that wait for each other.
+    """Manages the network attachments of standalone containers. Changes are serialized by a lock.
 
-    The managers are asked for new addresses only: who leaves a network, or starts again, needs none of them.
-    For networks of this node nobody is asked.
+    The managers are only needed to allocate new addresses on cluster networks. Disconnecting, restarting and using
+    local networks work without them.
     """
 
     def __init__(
@@ -64,8 +64,8 @@ class Joining:
     ) -> None:
         """
         Args:
-            local: this node's networks.
-            rewire: gives a container that runs the links that its assignment says.
+            local: this node's local networks.
+            rewire: updates a running container's network interfaces to match its assignment.
         """
         self._keeper = keeper
         self._local = local
@@ -86,15 +86,15 @@ class Joining:
         self._unwired.set()
 
     def _renew_links(self, container_id: str) -> None:
-        """Have those that are linked to a container know its address on the node's bridge: each run has another."""
+        """Refresh the containers that `--link` to this one, because its bridge address changes with each run."""
         for record in self._keeper.records.values():
             if record.is_running and container_id in networks.linked(record.config):
                 self.name_anew(record.id)
 
     async def look_after_links(self) -> None:
-        """Have containers that run have the links that their records say, in a cluster or not, until cancelled."""
+        """Keep running containers' network interfaces in sync with their records until cancelled. Needs no cluster."""
         await self._keeper.ready.wait()
-        self._to_wire.update(self._keeper.records)  # a former worker may have been killed over it
+        self._to_wire.update(self._keeper.records)  # a previous worker may have died in the middle of a change
         while True:
             self._unwired.clear()
             await self._wire_all()
@@ -106,12 +106,12 @@ class Joining:
                 await self._wire_quietly(container_id)
 
     async def run(self, managers: Managers) -> None:
-        """Have containers on their networks, and the managers of a cluster know of it, as long as the node is in it."""
+        """Keep containers attached and the managers informed, for as long as the node is in the cluster."""
         await self._keeper.ready.wait()
         self._managers = managers
         self.say_again()
         self._to_join = {record.id for record in self._keeper.records.values() if not networks.has_joined(record)}
-        self._to_wire = set(self._keeper.records)  # a former worker may have been killed over it
+        self._to_wire = set(self._keeper.records)  # a previous worker may have died in the middle of a change
         failures = 0
         try:
             while True:
@@ -131,18 +131,18 @@ class Joining:
             self._managers = None
 
     def say_again(self) -> None:
-        """Tell the managers everything once more: others lead now, and what they know may be of an earlier day."""
+        """Resend all attachments to the managers. A new leader may have stale state."""
         self._said, self._revision = None, 0
         self._changed.set()
 
     async def settle(self, container_id: str, *, starts: bool = False) -> Record:
-        """Have a container's addresses on all networks that it is to be on; return its record with them.
+        """Ensure that a container has an address on each of its networks, and return the updated record.
 
         Args:
-            starts: whether it is about to run: then nobody else may run with its address.
+            starts: it is about to start, so no other running container may have its address.
 
         Raises:
-            SwarmError: what the managers say against it; NOT_FOUND, there is no such network; FAILED_PRECONDITION, an
+            SwarmError: any error from the managers; NOT_FOUND if a network does not exist; FAILED_PRECONDITION if an
                 address is in use.
         """
         record = self._keeper.get(container_id)
@@ -159,12 +159,12 @@ class Joining:
         return set(own.values()).issubset(record.networks)
 
     def name_anew(self, container_id: str) -> None:
-        """Have a container found by the name that it has now."""
+        """Schedule a refresh of a container's networking, so that its current name resolves."""
         self._to_wire.add(container_id)
         self._unwired.set()
 
     async def connect(self, container_id: str, joined: NetworkAttachment) -> Record:
-        """Have a container join one more network, at once if it runs."""
+        """Connect a container to another network, immediately if it is running."""
 
         async def change() -> Record:
             async with self._lock:
@@ -180,24 +180,24 @@ class Joining:
                     raise
                 return self._keeper.get(container_id)
 
-        # Who asked may go away meanwhile; it is done all the same, or not at all.
+        # Shielded, so that the change completes or rolls back even if the caller disconnects.
         return await asyncio.shield(change())
 
     async def disconnect(self, container_id: str, name: str) -> Record:
-        """Have a container leave a network, at once if it runs. Without any it is on the bridge alone."""
+        """Disconnect a container from a network, immediately if it is running. With none left it uses the bridge."""
 
         async def change() -> Record:
             async with self._lock:
                 left = self._write(networks.without(self._keeper.get(container_id), name))
                 if not networks.has_joined(left):
-                    self._to_join.add(container_id)  # it may have been that network which kept it from the others
+                    self._to_join.add(container_id)  # that network may have been blocking the others
                 await self._wire(container_id)
                 return self._keeper.get(container_id)
 
         return await asyncio.shield(change())
 
     async def leave(self) -> None:
-        """Take all containers off the cluster's networks: the node leaves it. Never raises."""
+        """Detach all containers from cluster networks when the node leaves the cluster. Never raises."""
         for container_id in [one.id for one in self._keeper.records.values() if networks.cluster_places(one)]:
             async with self._lock:
                 self._take_off(container_id)
@@ -211,10 +211,10 @@ class Joining:
                 _log.warning("managers are not told that containers have left their networks", error=str(error))
 
     async def _catch_up(self, managers: Managers) -> None:
-        """Do what could not be done when it was asked for, and tell the managers, until they know what there is.
+        """Run pending attachments and interface changes, then report to the managers until they are up to date.
 
         Raises:
-            SwarmError: to be called again.
+            SwarmError: the caller should retry.
         """
         while True:
             for container_id in sorted(self._to_join):
@@ -226,9 +226,9 @@ class Joining:
                 return
 
     async def _tell(self, managers: Managers) -> bool:
-        """Say all containers that are on networks, if that is news; return whether nothing is left to do."""
-        # With the lock no address is on its way here, which would not be in what is said. The call itself holds nobody
-        # up: what managers write after it has begun is newer than its revision.
+        """Report the attached containers if they have changed. Return True if there was nothing to report."""
+        # Holding the lock ensures that no address allocation is in flight and missing from the list. The RPC needs no
+        # lock: whatever the managers write after it starts is newer than its revision.
         async with self._lock:
             present = self._present()
         if present == self._said:
@@ -251,10 +251,10 @@ class Joining:
             self._said = None
 
     async def _join(self, wanted: Record, *, starts: bool = False, anew: bool = False) -> Record:
-        """Have a container on the networks that `wanted` says; return its record with its addresses there.
+        """Allocate addresses on the networks in `wanted`, and return the saved record.
 
         Args:
-            anew: whether its managers are asked even if it has addresses on their networks.
+            anew: ask the managers even if the container already has addresses on its cluster networks.
         """
         own = self._places(wanted, starts=starts)
         rest = networks.of_cluster(wanted, own)
@@ -262,7 +262,7 @@ class Joining:
         if not networks.has_joined(rest) or (anew and rest.config.task.networks):
             others = (other for other in self._keeper.records.values() if other.id != wanted.id)
             if not (anew or starts or wanted.is_live) and networks.has_predecessor(rest, others):
-                return self._write(wanted)  # which will be gone when this one starts
+                return self._write(wanted)  # the address's holder will be gone when this one starts
             try:
                 given = await self._ask(rest)
             except SwarmError as error:
@@ -273,7 +273,7 @@ class Joining:
         return self._write(networks.joined(wanted, own, given))
 
     async def _ask(self, asked: Record) -> tuple[OnNetwork, ...]:
-        """Have the managers put a container on their networks."""
+        """Ask the managers to attach a container to its cluster networks."""
         if self._managers is None:
             raise not_found(
                 f"network {asked.config.task.networks[0].target} not found: this node has none of that name, and is in "
@@ -284,7 +284,7 @@ class Joining:
             what = "links" if choosy.links else "a MAC address"
             raise invalid(f"{what} can be chosen on networks of this node only: {choosy.target} is none")
         try:
-            # Who has just gone may have had it, and nobody else can say so as long as we have the lock.
+            # A just-removed container may hold the address. Report that here: we hold the lock, so nothing else can.
             while any(one.address for one in wanted) and (present := self._present()) != self._said:
                 await self._say(self._managers, present)
             given = await self._managers.attach(networks.attachment(asked))
@@ -293,14 +293,14 @@ class Joining:
                     raise precondition(f"the managers' release cannot give the address {one.address}: upgrade them")
             return given
         finally:
-            self._said = None  # whatever was stored and is not had is to be forgotten
+            self._said = None  # report again, so that the managers release addresses we did not keep
             self._changed.set()
 
     def _write(self, wanted: Record) -> Record:
-        """Write down the networks of `wanted`; all else is as it has become meanwhile.
+        """Save the networks of `wanted` into the current record, leaving all other fields as they are now.
 
         Raises:
-            SwarmError: NOT_FOUND, the container was removed; RESOURCE_EXHAUSTED, the disk is full.
+            SwarmError: NOT_FOUND if the container was removed; RESOURCE_EXHAUSTED if the disk is full.
         """
         now = self._keeper.get(wanted.id)
         task = msgspec.structs.replace(now.config.task, networks=wanted.config.task.networks)
@@ -308,9 +308,10 @@ class Joining:
         return self._keeper.change(now, config=config, networks=wanted.networks)
 
     async def _join_anew(self, container_id: str) -> None:
-        """Have a container on its networks that has no address there, or one that the managers do not know as its own.
+        """Reattach a container that lacks an address, or whose address the managers do not recognize.
 
-        It may get others. Where it cannot join any more it is on none until its next start, which says why.
+        Its addresses may change. If it cannot be attached, it stays off all cluster networks until its next start,
+        which reports the error.
         """
         record = self._keeper.records.get(container_id)
         if record is None or record.removing:
@@ -330,7 +331,7 @@ class Joining:
             self._keeper.note(networks.taken_off(record))
 
     async def _wire(self, container_id: str) -> None:
-        """Have a container that runs have the links that its record says; one that is being started a little later."""
+        """Update a running container's network interfaces to match its record. Deferred while it is starting."""
         if self._is_starting(container_id):
             self._to_wire.add(container_id)
             return
@@ -345,7 +346,7 @@ class Joining:
             if now is not None and now.is_running and now.run == record.run:
                 self._to_wire.add(container_id)
                 raise
-            # It has ended over it: its next run has the right links.
+            # It exited in the meantime; its next run gets the right interfaces.
 
     async def _wire_quietly(self, container_id: str) -> None:
         try:

@@ -1,4 +1,4 @@
-"""Keeps the containers of users: gives their runs to the task runner, and takes down what becomes of them."""
+"""Lifecycle of standalone containers: submits their runs to the task runner and records the results."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ START_WITHIN_S: Final = 60.0
 
 
 class Keeper:
-    """All containers of users, by id. What changes one goes through `change`, which writes it down first."""
+    """Holds all standalone containers by id. Updates go through `change`, which persists them first."""
 
     def __init__(
         self,
@@ -45,10 +45,10 @@ class Keeper:
     ) -> None:
         """
         Args:
-            news: told what happens to the containers.
-            delete: removes what a container that never ran has on disk.
+            news: publishes container events.
+            delete: deletes the files of a container that never ran.
             release_volumes: deletes or keeps the anonymous volumes of a container that is being removed.
-            is_new_life: whether the node itself has started anew since its containers were last looked after.
+            is_new_life: whether the node (not just the worker) has restarted since the containers were last managed.
         """
         self._records = records
         self._runner = runner
@@ -76,7 +76,7 @@ class Keeper:
         return self._held
 
     def status(self, container_id: str) -> TaskStatus | None:
-        """Return what the runner says of a container's present run."""
+        """Return the task runner's status for a container's current run, or None if it has none."""
         record = self.get(container_id)
         held = self._runner.local_run(container_id) == record.run
         return self._runner.status(container_id) if held else None
@@ -93,7 +93,7 @@ class Keeper:
         return record
 
     async def run(self) -> None:
-        """Take over what a former worker left, then serve until cancelled; the containers go on."""
+        """Recover the previous worker's containers, then serve until cancelled. Containers survive cancellation."""
         await self._runner.recovered.wait()
         async with asyncio.TaskGroup() as group:
             self._group = group
@@ -123,10 +123,10 @@ class Keeper:
             self._follow(record.id)
 
     def _put(self, record: Record, *, stop: bool, grace_s: float | None = None, stop_signal: str = "") -> None:
-        """Give the runner a container's present run, or have it end that.
+        """Submit a container's current run to the task runner, or with `stop` ask it to stop the run.
 
-        A run that the runner does not know of was begun by a worker that died over it. What the run before has left is
-        taken back first; `_follow` comes back to it then.
+        If the runner does not know the run, a worker died while starting it. The previous run must then be cleaned up
+        first, after which `_follow` submits it.
         """
         if self._runner.local_run(record.id) == record.run or self._runner.may_run_again(record.id):
             put = assignment(record, stop=stop or self._goes_down, grace_s=grace_s, stop_signal=stop_signal)
@@ -141,19 +141,19 @@ class Keeper:
         )
 
     def add(self, record: Record) -> None:
-        """Keep a new container.
+        """Persist and register a new container.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the disk is full.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full.
         """
         self._records.save(record)
         self._hold(record)
 
     def change(self, record: Record, **changes: object) -> Record:
-        """Write a container's record down, with changes, and have those told who wait for it.
+        """Apply `changes` to a record, persist it and notify waiters.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the disk is full; nothing is changed then.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full; nothing is changed.
         """
         changed = msgspec.structs.replace(record, **changes)
         self._records.save(changed)
@@ -166,10 +166,10 @@ class Keeper:
         self.news.changed(before, record)
 
     def note(self, record: Record, **changes: object) -> Record:
-        """Change a record as `change` does, written down if it can be.
+        """Like `change`, but only log a warning if the record cannot be persisted.
 
-        A full disk keeps nothing from ending: it is by removing that it gets space. What is not written is not known to
-        another worker, which may start the container again, or find it there still.
+        A full disk must not block stopping or removal, since removal frees space. The next worker does not see an
+        unsaved change, so it may restart the container or still list it.
         """
         changed = msgspec.structs.replace(record, **changes)
         try:
@@ -181,11 +181,11 @@ class Keeper:
         return changed
 
     def begin(self, container_id: str, *, by_user: bool) -> Record:
-        """Begin a container's next run; the former one must have ended and been released.
+        """Start a container's next run. The previous run must have ended and been cleaned up.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it is being removed; RESOURCE_EXHAUSTED, the disk is full, and a restart
-                that is due stays so.
+            SwarmError: FAILED_PRECONDITION if it is being removed; RESOURCE_EXHAUSTED if the disk is full (a pending
+                restart stays pending).
         """
         record = self.change(begun(self._staying(container_id), by_user=by_user))
         self._cancel_due(container_id)
@@ -195,10 +195,10 @@ class Keeper:
     def withdraw(
         self, container_id: str, *, grace_s: float | None = None, stop_signal: str = "", removes: bool = False
     ) -> Record:
-        """Have a container's run end, and none follow, until its user starts it again.
+        """Stop a container's run and disable restarts until the user starts it again.
 
         Args:
-            removes: whether it ends to be removed.
+            removes: the stop is part of a removal.
         """
         self.news.ends_by(container_id, stop_signal, removes=removes)
         self._cancel_due(container_id)
@@ -209,7 +209,9 @@ class Keeper:
         return record
 
     def end_with_node(self, most_grace_s: float) -> list[Record]:
-        """Have all runs end, and return them. None follows before the node's next life, which goes by their rules."""
+        """Stop all live containers for node shutdown and return them. Restart policies resume at
+        the next node start.
+        """
         self._goes_down = True
         for container_id in tuple(self._due):
             self._cancel_due(container_id)
@@ -220,10 +222,10 @@ class Keeper:
         return live
 
     def restart(self, container_id: str, *, grace_s: float | None = None, stop_signal: str = "") -> Record:
-        """Have a container's present run end and another one follow, by this worker or the next.
+        """Stop a container's current run and schedule another. The request survives a worker restart.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED, the disk is full; the run goes on.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full; the container keeps running.
         """
         self.news.ends_by(container_id, stop_signal)
         record = self.change(self.get(container_id), wanted=False, starts_again=True)
@@ -231,20 +233,20 @@ class Keeper:
         return record
 
     def is_idle(self, container_id: str) -> bool:
-        """Whether no run goes on and nothing of the last one is left to do; of one that is gone, too."""
+        """Return whether the container's last run has ended and been cleaned up. True for a removed container."""
         record = self._held.get(container_id)
         return record is None or (not record.is_live and self._runner.may_run_again(container_id))
 
     def goes_on(self, container_id: str) -> bool:
-        """Whether a run has begun that is to go on."""
+        """Return whether the container is starting or running, and has not been asked to stop."""
         record = self._held.get(container_id)
         return record is not None and record.is_live and record.wanted
 
     async def startable(self, container_id: str) -> None:
-        """Wait until a container may be started, or goes on already.
+        """Wait until a container can be started, or is already starting or running.
 
         Raises:
-            SwarmError: NOT_FOUND; FAILED_PRECONDITION, it is being removed.
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION if it is being removed.
         """
 
         def decided() -> bool:
@@ -260,7 +262,7 @@ class Keeper:
         return record
 
     async def until(self, container_id: str, done: Callable[[], bool]) -> None:
-        """Wait until `done` says so; it is asked whenever something happens to the container."""
+        """Wait until `done` returns True. It is re-evaluated whenever the container changes."""
         changed = asyncio.Event()
         with self.telling(container_id, changed):
             while not done():
@@ -269,7 +271,7 @@ class Keeper:
 
     @contextmanager
     def telling(self, container_id: str, changed: asyncio.Event) -> Iterator[None]:
-        """Have `changed` set whenever something happens to the container."""
+        """Set `changed` whenever the container changes, for the duration of the block."""
         self._waiting.setdefault(container_id, set()).add(changed)
         try:
             yield
@@ -280,10 +282,10 @@ class Keeper:
                 self._waiting.pop(container_id, None)
 
     async def remove(self, container_id: str) -> None:
-        """Delete a container whose run is over, or is ending, with all that it has.
+        """Remove a stopped or stopping container and all its resources.
 
         Raises:
-            SwarmError: UNAVAILABLE, something is busy or containerd is away; to be called again.
+            SwarmError: UNAVAILABLE if a resource is busy or containerd is down; the caller should retry.
         """
         self.note(self.get(container_id), removing=True, wanted=False, by_hand=True, next_run_at=0.0)
         self._cancel_due(container_id)
@@ -293,14 +295,14 @@ class Keeper:
             return
         await self._release_volumes(record)
         if self._runner.local_run(container_id):
-            self._runner.apply(Changes(removed=(container_id,)))  # `_released` is told when that is done
+            self._runner.apply(Changes(removed=(container_id,)))  # calls `_released` when done
             await self.until(container_id, lambda: container_id not in self._held)
         else:
             await self._delete(container_id)
             self._forget(container_id)
 
     def _forget(self, container_id: str) -> None:
-        """Nothing of a container is left but its record."""
+        """Delete the record of a container whose other resources are gone."""
         self._records.remove(container_id)
         record = self._held.pop(container_id, None)
         if record is not None:
@@ -308,10 +310,10 @@ class Keeper:
         self._notify(container_id)
 
     async def end_of(self, container_id: str, run: int | None) -> tuple[int, str]:
-        """Wait until a run has ended, and return its exit code and why it could not be started, if it could not.
+        """Wait until a run has ended. Return its exit code and its error message, if it failed to start.
 
         Args:
-            run: None waits for the container's removal, and is its last run.
+            run: the run number; None waits for the container's removal and reports its last run.
         """
         seen = self.get(container_id)
 
@@ -324,25 +326,25 @@ class Keeper:
         return seen.exit_code or 0, seen.error
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Do something in the background, as long as the worker lives; it must not raise."""
+        """Run `work` as a background task for at most the worker's lifetime. It must not raise."""
         assert self._group is not None, "nothing is asked for before the keeper runs"
         return self._group.create_task(work)
 
     def _hear(self, container_id: str, status: TaskStatus) -> None:
-        """The runner tells of a run. Never raises."""
+        """Handle a status update from the task runner. Never raises."""
         record = self._held.get(container_id)
         if record is None or self._runner.local_run(container_id) != record.run:
             return
         changed = told(record, status, self._clock.now())
         if changed is not record:
-            self.note(changed)  # what happened is in the runner's journal too, and is told again by the next worker
+            self.note(changed)  # if unsaved, the next worker replays it from the runner's journal
             if changed.started_run > record.started_run:
                 self.on_start(container_id)
         else:
             self._notify(container_id)
 
     def _released(self, container_id: str) -> None:
-        """The runner has nothing left to do for a container's last run, or has removed the container."""
+        """Handle the task runner having cleaned up a container's last run, or having removed the container."""
         record = self._held.get(container_id)
         if record is not None and record.removing and not self._runner.local_run(container_id):
             self._forget(container_id)
@@ -350,7 +352,7 @@ class Keeper:
             self._follow(container_id)
 
     def _follow(self, container_id: str) -> None:
-        """Nothing is left to do for the last run: another may follow, or the container go."""
+        """After a run is cleaned up, remove the container, schedule its restart or submit its pending run."""
         record = self._held.get(container_id)
         if record is not None and not record.is_live:
             if record.goes and self.is_idle(container_id):
@@ -398,8 +400,8 @@ class Keeper:
 
 
 def _nobody_knows(_container_id: str) -> None:
-    """What is called when a container's program has been started, until somebody wants to know."""
+    """Default `on_start` callback; does nothing."""
 
 
 def _nobody_listens() -> None:
-    """What is called at each change until somebody wants to know."""
+    """Default `on_change` callback; does nothing."""

@@ -1,4 +1,4 @@
-"""What changes in a container's record: when it is started, when the runner tells of it, when it has ended. Pure."""
+"""State transitions of a container's record on start, status update and exit. Pure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _START_CODES: Final = (
 
 
 def begun(record: Record, *, by_user: bool) -> Record:
-    """Return the record with its next run."""
+    """Return the record advanced to its next run."""
     fresh = {"restarts": 0, "in_a_row": 0} if by_user else {"restarts": record.restarts + 1}
     return msgspec.structs.replace(
         record,
@@ -49,10 +49,10 @@ def begun(record: Record, *, by_user: bool) -> Record:
 
 
 def told(record: Record, status: TaskStatus, now: float) -> Record:
-    """Return the record with what the runner says of its present run; the same one if that is nothing new.
+    """Return the record updated with the task runner's status, or the same object if nothing changed.
 
     Args:
-        now: wall seconds; a restart is due from then on.
+        now: Unix time, from which the restart delay is counted.
     """
     if not record.is_live:
         return record
@@ -73,7 +73,7 @@ def _ended(record: Record, status: TaskStatus, now: float) -> Record:
     plain = started and status.exit_code is not None
     lasted = started and status.at - record.started_at >= LASTED_S
     in_a_row = 0 if lasted or record.starts_again else record.in_a_row
-    first = not started and not record.restarts  # who started it is told why it cannot be
+    first = not started and not record.restarts  # a failed manual start is reported, not retried
     again = record.starts_again or (
         record.wanted
         and not first
@@ -96,25 +96,25 @@ def _ended(record: Record, status: TaskStatus, now: float) -> Record:
 
 
 def start_code(error: str, otherwise: int = EXIT_NOT_STARTED) -> int:
-    """Return the exit code that stands for a program that could not be started, by a shell's and Docker's rule.
+    """Map a start error message to an exit code, following shell and Docker conventions.
 
     Args:
-        otherwise: stands for all that the rule does not know.
+        otherwise: the code for unrecognized errors.
     """
     return next((code for pattern, code in _START_CODES if pattern.search(error)), otherwise)
 
 
 def in_force(bindings: tuple[PortBinding, ...], ports: tuple[HostPort, ...]) -> tuple[PortBinding, ...]:
-    """Return the bindings with the ports that they were given."""
+    """Return the bindings with their allocated host ports filled in."""
     pairs = zip(bindings, ports, strict=False)
     return tuple(msgspec.structs.replace(binding, port=port.port, last=0) for binding, port in pairs)
 
 
 def bindings_of(config: ContainerConfig, exposed: tuple[tuple[int, Transport], ...]) -> tuple[PortBinding, ...]:
-    """Return all bindings of a container, with `publish_all` those of what its image exposes among them.
+    """Return a container's port bindings. With `publish_all`, include the ports that its image exposes.
 
     Args:
-        exposed: target and transport of each port that the image exposes.
+        exposed: port number and protocol of each exposed port.
     """
     bound = {(binding.target, binding.transport) for binding in config.ports}
     rest = [PortBinding(target=t, transport=p) for t, p in exposed if config.publish_all and (t, p) not in bound]
@@ -122,7 +122,7 @@ def bindings_of(config: ContainerConfig, exposed: tuple[tuple[int, Transport], .
 
 
 def exposed(texts: Iterable[str]) -> tuple[tuple[int, Transport], ...]:
-    """Return target and transport of the ports that an image exposes, given as `80/tcp`; others are passed over."""
+    """Parse exposed ports such as `80/tcp` into port number and protocol, skipping unsupported entries."""
     pairs = (text.partition("/") for text in texts)
     return tuple(
         (int(number), _TRANSPORTS[protocol or "tcp"])
@@ -134,12 +134,12 @@ def exposed(texts: Iterable[str]) -> tuple[tuple[int, Transport], ...]:
 def assignment(
     record: Record, *, stop: bool = False, grace_s: float | None = None, stop_signal: str = ""
 ) -> Assignment:
-    """Return a container's present run as the runner takes it.
+    """Return a container's current run as an `Assignment` for the task runner.
 
     Args:
-        stop: whether the run is to end.
-        grace_s: from the stop signal to the kill, None for the container's own; below zero is without end.
-        stop_signal: another one than the container's.
+        stop: whether the run should stop.
+        grace_s: time from the stop signal to SIGKILL. None uses the container's; a negative value waits forever.
+        stop_signal: overrides the container's stop signal.
     """
     task = record.config.task
     container = task.container

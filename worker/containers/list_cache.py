@@ -1,4 +1,4 @@
-"""Caches containers and their messages as they were listed last: most have not changed since."""
+"""Cache of container views and their protobuf messages. Most containers do not change between list calls."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ _T = TypeVar("_T")
 
 
 class ListCache:
-    """Containers of users by id. What one is made of is compared, so nobody has to say that it has changed."""
+    """Caches standalone containers by id. Entries are checked against their inputs, so need no invalidation."""
 
     def __init__(self) -> None:
         self._kept: OrderedDict[str, tuple[tuple[Record, TaskStatus | None, Seen], Container]] = OrderedDict()
         self._messages: OrderedDict[str, tuple[Container, pb.Container]] = OrderedDict()
 
     def of_user(self, record: Record, status: TaskStatus | None, seen: Seen) -> Container:
-        """Return what `view.of_user` does: the same object for the same arguments."""
+        """Return `view.of_user(...)`, reusing the cached object if the arguments are unchanged."""
         made_of = (record, status, seen)
         known = self._kept.get(record.id)
         if known is None or known[0] != made_of:
@@ -33,7 +33,7 @@ class ListCache:
         return known[1]
 
     def message(self, container: Container) -> pb.Container:
-        """Return a container's message, which must not be changed."""
+        """Return a container's cached protobuf message. The caller must not modify it."""
         known = self._messages.get(container.id)
         if known is None or known[0] is not container:
             known = self._messages[container.id] = container, cast(pb.Container, to_proto(container))

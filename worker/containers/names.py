@@ -1,4 +1,4 @@
-"""Names for containers that were given none: `eager_turing`. Pure."""
+"""Container name validation, and random default names such as `eager_turing`. Pure."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _LONGEST: Final = 128
 
 
 def made_up(rng: random.Random, taken: Container[str]) -> str:
-    """Return a name that is not taken."""
+    """Generate a random name that is not in `taken`."""
     name = ""
     for _ in range(_TRIES):
         name = f"{rng.choice(ADJECTIVES)}_{rng.choice(SURNAMES)}"
@@ -53,10 +53,10 @@ def made_up(rng: random.Random, taken: Container[str]) -> str:
 
 
 def check(name: str) -> str:
-    """Return a name that a user gave, without the slash that Docker's habit puts before it.
+    """Validate a container name and return it without Docker's optional leading slash.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it cannot be one.
+        SwarmError: INVALID_ARGUMENT if the name is invalid.
     """
     plain = name.removeprefix("/")
     if _NAME.fullmatch(plain) is None or len(plain) > _LONGEST:

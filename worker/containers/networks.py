@@ -1,7 +1,8 @@
-"""Which networks a container is to be on, and which it is on with an address: the rules. Pure.
+"""Rules for a container's desired and actual network attachments. Pure.
 
-The first is in its configuration, by names until it has joined, then by ids; the second in `Record.networks`. Some are
-this node's own (`local`), the others the cluster's, whose managers are asked.
+The desired networks are in its config: by name until it is attached, then by id. The actual ones, with addresses, are
+in `Record.networks`. A network is either local to this node (see `local`) or a cluster network, whose addresses the
+managers allocate.
 """
 
 from __future__ import annotations
@@ -25,27 +26,27 @@ Networks = tuple[NetworkAttachment, ...]
 
 
 def has_joined(record: Record) -> bool:
-    """Whether a container has an address on each network that it is to be on."""
+    """Return whether a container has an address on each of its configured networks."""
     on = {one.row.id for one in record.networks}
     return all(one.target in on or is_mode(one.target) for one in record.config.task.networks)
 
 
 def excluding(record: Record) -> str:
-    """Return the network of a container that excludes others, empty for none."""
+    """Return the container's network mode if it rules out other networks, otherwise an empty string."""
     return next((one.target for one in record.config.task.networks if excludes_others(one.target)), "")
 
 
 def linked(config: ContainerConfig) -> frozenset[str]:
-    """Return the containers on the node's own bridge that this one knows by names of its own (`--link`)."""
+    """Return the ids of the containers on the default bridge that this one links to with `--link`."""
     links = (link for joined in config.task.networks if joined.target == BRIDGE for link in joined.links)
     return frozenset(link.partition(":")[0] for link in links)
 
 
 def check_neighbour(config: ContainerConfig, status: Callable[[str], TaskStatus | None]) -> None:
-    """Refuse a container that shares something with another one that does not run.
+    """Check that every container this one shares a namespace with, or links to, is running.
 
     Args:
-        status: returns what the runner says of a container.
+        status: returns the task runner's status of a container.
 
     Raises:
         SwarmError: FAILED_PRECONDITION.
@@ -66,10 +67,10 @@ def check_neighbour(config: ContainerConfig, status: Callable[[str], TaskStatus 
 
 
 def with_container_id(config: ContainerConfig, find: Callable[[str], str]) -> ContainerConfig:
-    """Return what a container is to be, with the ids of those that it shares something with.
+    """Return the config with references to other containers (shared namespaces, links) resolved to ids.
 
     Args:
-        find: returns the id of a container.
+        find: resolves a container reference to its id.
     """
     other, fitting = config.task.neighbour, config.fitting
     config = _with_linked_ids(config, find)
@@ -80,7 +81,7 @@ def with_container_id(config: ContainerConfig, find: Callable[[str], str]) -> Co
 
 
 def _with_linked_ids(config: ContainerConfig, find: Callable[[str], str]) -> ContainerConfig:
-    """Return what a container is to be, knowing each that it is linked to by its name, too."""
+    """Return the config with `--link` targets resolved to ids. The original reference is kept as an alias."""
 
     def resolved(joined: NetworkAttachment) -> NetworkAttachment:
         if joined.target != BRIDGE or not joined.links:
@@ -94,10 +95,11 @@ def _with_linked_ids(config: ContainerConfig, find: Callable[[str], str]) -> Con
 
 
 def with_one(record: Record, joined: NetworkAttachment) -> Record:
-    """Return a container that is to be on one more network; one that does not run may be told anew how it is on one.
+    """Return the record with a network added. For a stopped container, an existing attachment is replaced.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION or INVALID_ARGUMENT, it cannot be joined; ALREADY_EXISTS, it is joined.
+        SwarmError: FAILED_PRECONDITION or INVALID_ARGUMENT if it cannot be connected; ALREADY_EXISTS if it is running
+            and already connected.
     """
     has_none = not record.is_live and excluding(record) == NONE
     if not has_none and (other := excluding(record)):
@@ -116,10 +118,10 @@ def with_one(record: Record, joined: NetworkAttachment) -> Record:
 
 
 def without(record: Record, name: str) -> Record:
-    """Return a container that has left a network. One that does not run may leave its last one, to join another.
+    """Return the record with a network removed. A stopped container may leave its last network, to join another.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, it is not on that network, or runs and is on no other.
+        SwarmError: FAILED_PRECONDITION if it is not on that network, or is running and has no other.
     """
     target, present = _id_of(record, name), _networks(record)
     rest = tuple(one for one in present if one.target != target)
@@ -137,11 +139,11 @@ def without(record: Record, name: str) -> Record:
 
 
 def joined(record: Record, own: Mapping[str, OnNetwork], given: Iterable[OnNetwork]) -> Record:
-    """Return a container that has been given addresses on all the networks that it is to be on.
+    """Return the record with the allocated addresses for all its networks filled in.
 
     Args:
-        own: its places on networks of this node, by what it calls them.
-        given: those on the cluster's, in their order.
+        own: addresses on local networks, keyed by the network reference in the config.
+        given: addresses on cluster networks, in config order.
     """
     rest = iter(given)
     networks, places = [], []
@@ -158,31 +160,31 @@ def joined(record: Record, own: Mapping[str, OnNetwork], given: Iterable[OnNetwo
 
 
 def of_cluster(record: Record, own: Container[str]) -> Record:
-    """Return a container without the networks of this node, as its managers are to know it.
+    """Return the record with only its cluster networks, for reporting to the managers.
 
     Args:
-        own: what it calls those, or their ids.
+        own: the references or ids of its local networks.
     """
     there = tuple(one for one in record.config.task.networks if one.target not in own and not is_mode(one.target))
     return msgspec.structs.replace(_to_be_on(record, there), networks=cluster_places(record))
 
 
 def cluster_places(record: Record) -> tuple[OnNetwork, ...]:
-    """Return a container's places on networks of the cluster."""
+    """Return a container's attachments to cluster networks."""
     return tuple(one for one in record.networks if not one.own)
 
 
 def has_predecessor(record: Record, others: Iterable[Record]) -> bool:
-    """Tell whether another container has an address that this one has chosen on the cluster's networks."""
+    """Return whether another container holds one of this container's static addresses on a cluster network."""
     places = [place for other in others for place in cluster_places(other)]
     held = {(name, place.address) for place in places for name in (place.row.id, place.row.name)}
     return any((one.target, one.address) in held for one in record.config.task.networks)
 
 
 def taken_off(record: Record) -> Record:
-    """Return a container that is on none of the cluster's networks.
+    """Return the record detached from all cluster networks.
 
-    By name it may find them again, also in another cluster.
+    Its config then refers to them by name, so it can reattach later, even in another cluster.
     """
     names = {one.row.id: one.row.name for one in cluster_places(record)}
     networks = tuple(
@@ -193,14 +195,14 @@ def taken_off(record: Record) -> Record:
 
 
 def as_linked(record: Record) -> Record:
-    """Return a container that is to be on just those networks on which it has an address."""
+    """Return the record with its configured networks limited to those on which it has an address."""
     on = {one.row.id for one in record.networks}
     networks = (one for one in record.config.task.networks if one.target in on or is_mode(one.target))
     return _to_be_on(record, tuple(networks))
 
 
 def attachment(record: Record) -> ContainerAttachment:
-    """Return a container as the managers are told of it, with the cluster's networks only."""
+    """Return the `ContainerAttachment` to report to the managers. It lists cluster networks only."""
     seen = of_cluster(record, {one.row.id for one in record.networks if one.own})
     return ContainerAttachment(
         id=seen.id,
@@ -216,7 +218,7 @@ def _networks(record: Record) -> Networks:
 
 
 def _id_of(record: Record, name: str) -> str:
-    """Return the id of a network that a container is on; of any other what it was called."""
+    """Resolve `name` to a network id if the container is attached to that network; otherwise return `name`."""
     return next(
         (one.row.id for one in record.networks if name in (one.row.name, one.row.id, short_id(one.row.id))), name
     )

@@ -1,4 +1,4 @@
-"""Whether the node itself has started anew: another boot of the machine, or another swarmpyd."""
+"""Detection of node restarts (a reboot or a new swarmpyd process), as opposed to worker restarts."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _log = structlog.get_logger()
 
 
 def is_new_life(state_dir: Path, boot_id: str) -> bool:
-    """Tell whether what `note_life` wrote last is of another life of the node.
+    """Return whether the node has restarted since `note_life` last ran.
 
-    A worker that is restarted by the same swarmpyd lives the same life; the first one of all begins none.
+    False if the same swarmpyd only restarted the worker, and on the very first start.
     """
     try:
         return (state_dir / _RECORD).read_text() != _life(boot_id)
@@ -29,7 +29,10 @@ def is_new_life(state_dir: Path, boot_id: str) -> bool:
 
 
 async def note_life(state_dir: Path, boot_id: str, looked_after: asyncio.Event) -> None:
-    """Write this life down once the node's containers are looked after: a worker that dies before leaves it new."""
+    """Save the boot id and swarmpyd's identity once the containers are recovered.
+
+    If the worker dies before that, the next one still sees a node restart.
+    """
     await looked_after.wait()
     path = state_dir / _RECORD
     try:

@@ -1,4 +1,4 @@
-"""Ends users' containers when their node shuts down, while the worker can still record how."""
+"""Stops standalone containers at node shutdown, while the worker can still record their exit."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 
 _log = structlog.get_logger()
 MOST_GRACE_S: Final = 60.0
-"""The machine goes down: nobody waits for longer, whatever a container was promised."""
+"""Upper limit on any container's stop grace period during node shutdown."""
 KILL_S: Final = 5.0
 
 
 async def end_containers(api: ContainerApi) -> tuple[str, ...]:
-    """Have all containers end, each by its own signal and grace; return the names of those that had not in time."""
+    """Stop all containers, each with its own signal and grace period. Return the names of those that timed out."""
     keeper = api.keeper
     for record in tuple(keeper.records.values()):
         if record.paused:

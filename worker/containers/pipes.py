@@ -1,4 +1,4 @@
-"""Both ends of what a container's program reads and writes: its input, and the output of commands beside it."""
+"""Non-blocking FIFO I/O for container stdin and exec output."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from swarmpy.worker.logs.tap import Tap
 
 READ_BYTES: Final = 256 * 1024
 PIPE_BYTES: Final = 1024 * 1024
-"""What a pipe of a command holds: the shim goes on while we are busy with what came before."""
+"""Pipe buffer size. Large, so that the shim can keep writing while we process earlier output."""
 _MOST_LEFT: Final = 64
 _BEGIN_WITHIN_S: Final = 5.0
 _LOOK_S: Final = 0.02
 
 
 class Input:
-    """Writes to a FIFO that a shim reads, waiting while it is full. What nobody reads any more is dropped."""
+    """Writes to a stdin FIFO read by a containerd shim. Waits while it is full; drops data once the reader is gone."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -38,7 +38,7 @@ class Input:
                 self._gone = True
 
     async def _open(self) -> int | None:
-        """Open the FIFO once somebody reads it, which the shim does when it makes the container."""
+        """Open the FIFO once it has a reader, or return None on timeout. The shim opens it on container creation."""
         if self._descriptor is None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_BEGIN_WITHIN_S):
@@ -51,7 +51,7 @@ class Input:
         return self._descriptor
 
     def close(self) -> None:
-        """Close our end; the shim has one, too, until it is told to close it."""
+        """Close our write end. The shim keeps its own open until it is told to close it."""
         self._gone = True
         if self._descriptor is not None:
             os.close(self._descriptor)
@@ -59,23 +59,23 @@ class Input:
 
 
 def _opened(path: Path, flags: int) -> int:
-    """Open a FIFO, and have it hold more than usual."""
+    """Open a FIFO in non-blocking mode and enlarge its buffer."""
     descriptor = os.open(path, flags | os.O_NONBLOCK | os.O_CLOEXEC)
     widen(descriptor)
     return descriptor
 
 
 def widen(descriptor: int, size_bytes: int = PIPE_BYTES) -> None:
-    """Have a pipe hold more than usual, so that both ends wake up less often."""
-    with contextlib.suppress(OSError):  # its user has as many such pipes as he may
+    """Enlarge a pipe's buffer, so that both ends wake up less often."""
+    with contextlib.suppress(OSError):  # the per-user pipe buffer limit is reached
         fcntl.fcntl(descriptor, fcntl.F_SETPIPE_SZ, size_bytes)
 
 
 async def write_all(descriptor: int, data: bytes) -> None:
-    """Write to a pipe that does not block, waiting while it is full.
+    """Write all of `data` to a non-blocking pipe, waiting while it is full.
 
     Raises:
-        BrokenPipeError: nobody reads it.
+        BrokenPipeError: if the pipe has no reader.
     """
     view = memoryview(data)
     while view:
@@ -87,7 +87,7 @@ async def write_all(descriptor: int, data: bytes) -> None:
 
 
 async def read_some(descriptor: int, size: int) -> bytes:
-    """Return what comes from a pipe that does not block; nothing at its end."""
+    """Read up to `size` bytes from a non-blocking pipe, waiting for data. Return empty bytes at EOF."""
     while True:
         try:
             return os.read(descriptor, size)
@@ -108,10 +108,10 @@ async def _woken(
 
 
 class Output:
-    """Reads the FIFOs of a command into a tap, or nowhere once its reader has gone.
+    """Reads an exec's output FIFOs into a `Tap`, or discards the output once the client has gone.
 
-    They may be lent to the command's user, who reads them himself. They are held open meanwhile, so nothing in them is
-    lost before he opens them, and the command can go on when he has gone.
+    With `lent`, the client may read the FIFOs directly. They stay open here, so that no output is lost before the
+    client opens them and the command can continue after it disconnects.
     """
 
     def __init__(self, fifos: dict[Stream, Path], *, lent: bool = False) -> None:
@@ -122,15 +122,15 @@ class Output:
         self._settled = asyncio.Event()
         self.tap: Tap | None = Tap(self._go_on)
         for stream, path in fifos.items():
-            # Open for writing too, or it would end between two writers.
+            # Open for writing too, to avoid EOF between two writers.
             self._descriptors[stream] = _opened(path, os.O_RDWR)
             if lent:
-                widen(self._descriptors[stream], PIPE_BYTES // 2)  # the other half is for `flow`
+                widen(self._descriptors[stream], PIPE_BYTES // 2)  # `flow` adds the other half
         if not lent:
             self.settle(has_pipes=False)
 
     def settle(self, *, has_pipes: bool) -> None:
-        """Hear whether the user reads the FIFOs that are lent to him; the first word counts."""
+        """Record whether the client reads the FIFOs directly. Only the first call has an effect."""
         if not self._settled.is_set():
             self._settled.set()
             self._lent = has_pipes
@@ -138,11 +138,11 @@ class Output:
                 self._listen()
 
     async def settled(self) -> None:
-        """Return once it is known who reads: until then nothing may be closed."""
+        """Wait until it is known who reads the FIFOs. They must not be closed before that."""
         await self._settled.wait()
 
     def leave(self) -> None:
-        """Nobody wants the rest: read and drop it, so that the command can go on."""
+        """Discard all further output, so that the command does not block after the client has gone."""
         self.tap = None
         self.settle(has_pipes=False)
         if self._lent:
@@ -151,7 +151,7 @@ class Output:
         self._go_on()
 
     def finish(self) -> None:
-        """The command has ended: read what is left, and end the tap."""
+        """Drain and close the FIFOs after the command has exited, and end the tap."""
         for stream in self._descriptors if not self._lent else ():
             for _ in range(_MOST_LEFT):
                 if not self._read(stream):
@@ -164,7 +164,7 @@ class Output:
             self.tap.end()
 
     def flow(self) -> None:
-        """Wait for the reader no more: the command has ended, and what is left is no more than pipes hold."""
+        """Turn off backpressure after the command has exited. The remaining output is bounded by the pipe buffers."""
         self._flows = True
         self._go_on()
         for descriptor in self._descriptors.values() if self._lent else ():

@@ -1,4 +1,4 @@
-"""What is remembered of each container, one file a container, replaced by rename and synced."""
+"""Persistent container records: one file per container, written atomically and fsynced."""
 
 from __future__ import annotations
 
@@ -20,16 +20,24 @@ _log = structlog.get_logger()
 
 
 class Record(Model, frozen=True):
-    """One container.
+    """The persistent state of a standalone container. Times are Unix timestamps.
 
-    Runs are counted: `run` is the newest one, `started_run` the newest whose program was started, `ended_run` the
-    newest that has ended. `wanted` is whether that run is to go on; `starts_again` that its user wants another one to
-    follow it, whatever comes in between; `by_hand` that he stopped the container since he last started it.
-    `next_run_at` is when a restart is due, 0 for none; `restarts` counts those since the user started it, `in_a_row`
-    those since a run that lasted. `bindings` are what was asked for, exposed ports included; `ports` those in force.
-    `networks` are the cluster's that it is on, with its addresses there. `has_check` is whether it has a health check.
-    `inherited_volumes` are the anonymous volumes that it has by `--volumes-from`. `remove_volumes` is whether its user
-    asked for `rm -v`; None until its removal is asked for. Times are wall seconds.
+    Attributes:
+        run: the number of the latest run.
+        started_run: the latest run whose process started.
+        ended_run: the latest run that ended.
+        wanted: whether the latest run should keep running.
+        starts_again: the user requested a restart, so another run follows whatever happens.
+        by_hand: the user has stopped the container since last starting it.
+        next_run_at: when the next restart is due, 0 for none.
+        restarts: restarts since the user started it.
+        in_a_row: restarts since the last run that lasted long enough to reset the backoff.
+        bindings: the requested port bindings, including exposed ports.
+        ports: the port bindings in effect.
+        networks: the attached networks, with the container's addresses.
+        has_check: whether it has a health check.
+        inherited_volumes: anonymous volumes inherited through `--volumes-from`.
+        remove_volumes: whether the user asked for `rm -v`; None until removal is requested.
     """
 
     id: str
@@ -64,7 +72,7 @@ class Record(Model, frozen=True):
 
     @property
     def is_unmade(self) -> bool:
-        """Whether it is still being made: who asked for it has not been told of it."""
+        """Whether creation is incomplete, so the container has not yet been returned to the client."""
         return not self.image_id and not self.run
 
     @property
@@ -74,12 +82,12 @@ class Record(Model, frozen=True):
 
     @property
     def is_running(self) -> bool:
-        """Whether the program runs."""
+        """Whether the container's process is running."""
         return self.is_live and self.started_run == self.run
 
     @property
     def goes(self) -> bool:
-        """Whether it is removed once nothing is left to do for its last run."""
+        """Whether the container will be removed once its last run is cleaned up."""
         spent = bool(self.run) and not self.is_live and not self.next_run_at
         return self.removing or (self.config.auto_remove and spent)
 
@@ -88,18 +96,18 @@ _DECODER: Final = msgspec.msgpack.Decoder(Record)
 
 
 class Records:
-    """Records in `<directory>/<id>.msgpack`."""
+    """Stores container records in `<directory>/<id>.msgpack`."""
 
     def __init__(self, directory: Path) -> None:
         """
         Args:
-            directory: made if it is missing; nothing else may write to it.
+            directory: created if missing. Nothing else may write to it.
         """
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def load(self) -> list[Record]:
-        """Return all records. One that cannot be read is said and stays: a later release may be able to."""
+        """Load all records. An unreadable one is logged and left in place, since a later release may read it."""
         records = []
         for path in sorted(self._directory.glob(f"*{_SUFFIX}")):
             try:
@@ -114,7 +122,7 @@ class Records:
         return records
 
     def holds(self, container_id: str) -> bool:
-        """Tell whether a container has a record, be it one that cannot be read: what it has is its user's."""
+        """Return whether a container has a record file, even an unreadable one. If so, its data must be kept."""
         return self._path(container_id).exists()
 
     def save(self, record: Record) -> None:

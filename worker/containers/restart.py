@@ -1,4 +1,4 @@
-"""When a container that has ended runs again, and how soon. Pure."""
+"""Restart policy and backoff for standalone containers. Pure."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from typing import Final
 from swarmpy.model.container import RestartKind, RestartRule
 
 LASTED_S: Final = 10.0
-"""A run of this length was a success: the restarts before it no longer count."""
+"""A run that lasts this long resets the count of consecutive restarts."""
 _FIRST_S: Final = 1.0
 _LONGEST_S: Final = 30.0
 
 
 def runs_again(rule: RestartRule, *, exit_code: int, by_hand: bool, in_a_row: int) -> bool:
-    """Tell whether a container is started again after it has ended.
+    """Return whether the restart policy restarts a container that has exited.
 
     Args:
-        by_hand: whether its user stopped it.
-        in_a_row: restarts so far, since the last run that lasted.
+        by_hand: whether the user stopped it.
+        in_a_row: restarts since the last run of at least `LASTED_S`.
     """
     if by_hand:
         return False
@@ -31,9 +31,9 @@ def runs_again(rule: RestartRule, *, exit_code: int, by_hand: bool, in_a_row: in
 
 
 def comes_back(rule: RestartRule, *, exit_code: int, by_hand: bool, in_a_row: int) -> bool:
-    """Tell whether a container that does not run is started when the node itself starts anew.
+    """Return whether a stopped container is started when the node restarts.
 
-    One of ALWAYS is, even if its user had stopped it: that is what UNLESS_STOPPED is for.
+    With ALWAYS it is started even if the user stopped it; that is the difference from UNLESS_STOPPED.
     """
     if rule.kind is RestartKind.ALWAYS:
         return True
@@ -41,15 +41,15 @@ def comes_back(rule: RestartRule, *, exit_code: int, by_hand: bool, in_a_row: in
 
 
 def due_in_s(next_run_at: float, now: float) -> float:
-    """Return the seconds until a run that is due at a wall time; the clock may have been set back since."""
+    """Return the seconds until the Unix time `next_run_at`, capped in case the clock was set back."""
     return min(_LONGEST_S, max(0.0, next_run_at - now))
 
 
 def retry_delay_s(overdue_s: float) -> float:
-    """Return the seconds before the next try at a run that could not be begun: as long again as it is overdue."""
+    """Return the delay before retrying a restart that could not begin: the time it is overdue, within 1 to 30 s."""
     return min(_LONGEST_S, max(_FIRST_S, overdue_s))
 
 
 def delay_s(in_a_row: int) -> float:
-    """Return the seconds before the next run after so many restarts in a row: 0, 1, 2, 4, ... up to 30."""
+    """Return the backoff in seconds after `in_a_row` consecutive restarts: 0, 1, 2, 4, ... up to 30."""
     return min(_LONGEST_S, _FIRST_S * float(2 ** min(in_a_row - 1, 16))) if in_a_row else 0.0

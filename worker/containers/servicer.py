@@ -1,4 +1,4 @@
-"""The Containers service on node.sock: translates between messages and `api`."""
+"""The Containers gRPC service on node.sock: a thin adapter over `api`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _PULL = {pb.PULL_POLICY_MISSING: None, pb.PULL_POLICY_ALWAYS: True, pb.PULL_POLI
 
 
 class ContainersServicer(containers_pb2_grpc.ContainersServicer):
-    """`memory_bytes` is the machine's: the limit of a container that has none."""
+    """The Containers gRPC service. `memory_bytes` is the host's memory, reported for containers without a limit."""
 
     def __init__(self, api: ContainerApi, memory_bytes: int) -> None:
         self._opened = api
@@ -45,7 +45,7 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
 
     async def Create(self, request: pb.CreateContainerRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its answers is as good
         api = await self._api()
-        await context.send_initial_metadata(())  # now, as the first answer may take long
+        await context.send_initial_metadata(())  # send headers now: the first response may be slow
 
         async def tell(event: PullEvent) -> None:
             await context.write(pb.CreateContainerResponse(step=_step(event)))
@@ -171,12 +171,12 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
         )
 
     async def Stats(self, request: pb.ContainerStatsRequest, context: Any) -> AsyncGenerator[pb.ContainerStatsResponse]:
-        await context.send_initial_metadata(())  # now, as the first answer may take long
+        await context.send_initial_metadata(())  # send headers now: the first response may be slow
         async for answer in stats(await self._api(), request, self._memory_bytes):
             yield answer
 
     async def Logs(self, request: pb.ContainerLogsRequest, context: Any) -> AsyncGenerator[pb.ContainerLogsResponse]:
-        await context.send_initial_metadata(())  # now, as the first answer may take long
+        await context.send_initial_metadata(())  # send headers now: the first response may be slow
         async for answer in logs(await self._api(), request):
             yield answer
 
@@ -224,7 +224,7 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
 
     async def Events(self, request: pb.EventsRequest, context: Any) -> AsyncGenerator[pb.EventsResponse]:
         api = await self._api()
-        await context.send_initial_metadata(())  # nothing may happen for long
+        await context.send_initial_metadata(())  # send headers now: the first event may be far off
         async for event in api.keeper.news.events.follow(request.since, request.until):
             yield pb.EventsResponse(event=cast(pb.NodeEvent, to_proto(event)))
 

@@ -1,4 +1,4 @@
-"""A terminal, or a pipe, at a container: what comes from it, what goes to it, and how it ends."""
+"""Interactive attach and exec sessions: input, output, resizing, signals and exit status."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from swarmpy.worker.logs.tap import Tap
 
 EXIT_OURS = 125
 MOST_TYPED: Final = 16
-"""Pieces of input that are taken before the program has read them."""
+"""Maximum number of input chunks buffered before the process reads them."""
 
 _log = structlog.get_logger()
 
 
 async def _nobody_asks() -> None:
-    """What is called for input that nobody counts."""
+    """Default `taken` callback, for input without flow control."""
 
 
 @dataclass(frozen=True, slots=True)
 class Typed:
-    """Bytes for standard input; none at all is its end. `taken` is called when they are passed on."""
+    """A chunk of stdin; empty `data` means EOF. `taken` is called once the chunk has been forwarded."""
 
     data: bytes
     taken: Callable[[], Awaitable[None]] = _nobody_asks
@@ -49,12 +49,12 @@ class Signalled:
 
 @dataclass(frozen=True, slots=True)
 class Detached:
-    """The user leaves; what runs goes on."""
+    """The client detached; the process keeps running."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """Whether the user of a command has opened its pipes, which were lent to him."""
+    """The client's report of whether it opened the exec's FIFOs to read them directly."""
 
     has_pipes: bool
 
@@ -64,7 +64,7 @@ Event = Typed | Resized | Signalled | Detached | Settled
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """`exit_code` None: detached."""
+    """The result of a session. `exit_code` is None if the client detached."""
 
     exit_code: int | None = None
     error: str = ""
@@ -72,7 +72,7 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class Attaching:
-    """`awaits`: a container that does not run is attached to for its next run, which somebody else begins."""
+    """Parameters of an attach. With `awaits`, a stopped container is attached for its next run, started elsewhere."""
 
     ref: str
     start: bool = False
@@ -84,7 +84,7 @@ class Attaching:
 
 
 class Process(Protocol):
-    """What a session is at: the container's own program, or a command beside it."""
+    """The target of a session: a container's main process or an exec process."""
 
     async def resize(self, width: int, height: int) -> None: ...
     async def signal(self, number_or_name: str) -> None: ...
@@ -95,7 +95,7 @@ Send = Callable[[Stream, bytes], Awaitable[None]]
 
 
 class Session:
-    """One user at one process: `serve` passes output until its end, or until he leaves; returns whether he left."""
+    """Connects a client to a process. `serve` forwards output until EOF or detach, and returns True on detach."""
 
     def __init__(self, process: Process, stdin: Input | None, events: AsyncIterator[Event]) -> None:
         self._process = process
@@ -117,7 +117,7 @@ class Session:
         return self._left
 
     async def _take(self) -> None:
-        """Take what comes. A signal does not wait for the program to read what was typed before it."""
+        """Dispatch client events. Signals and resizes bypass the input queue."""
         async for event in self._events:
             match event:
                 case Resized(width=width, height=height):
@@ -128,7 +128,7 @@ class Session:
                     await self._typed.put(event)
 
     async def _type(self, tap: Tap) -> None:
-        """Pass on what was typed as fast as it is read, until its user leaves."""
+        """Forward queued input as fast as the process reads it, until the client detaches."""
         while isinstance(event := await self._typed.get(), Typed):
             if self._stdin is not None and event.data:
                 await self._stdin.write(event.data)
@@ -141,7 +141,7 @@ class Session:
 
 
 class OwnProgram:
-    """The container's own program."""
+    """The `Process` implementation for a container's main process."""
 
     def __init__(self, api: ContainerApi, container_id: str, config: ContainerConfig) -> None:
         self._api = api
@@ -156,7 +156,7 @@ class OwnProgram:
         await self._api.kill(self._id, number_or_name)
 
     async def close_stdin(self) -> None:
-        """End the program's input, unless others may attach to it later."""
+        """Close the process's stdin, unless other clients may attach to it later."""
         if self._stdin_ends:
             await self._api.containers.client.tasks.close_stdin(self._id)
 
@@ -168,15 +168,15 @@ async def attach(
     begin: Callable[[bool], Awaitable[None]],
     send: Send,
 ) -> End:
-    """Attach to a container, starting it first if that is asked for; return how it ended, once it has gone if it goes.
+    """Attach to a container, optionally starting it, and return the result after it exits and any auto-removal.
 
     Args:
-        begin: called, with whether it has a terminal, once everything that comes is listened to.
+        begin: called once the output is being captured, with whether the container has a TTY.
 
     Raises:
-        SwarmError: NOT_FOUND; FAILED_PRECONDITION, it does not run and is not to be started, or is being removed.
+        SwarmError: NOT_FOUND; FAILED_PRECONDITION if it is neither running nor to be started, or is being removed.
     """
-    if asked.start:  # what is listened to ends with the run before, if that is still being released
+    if asked.start:  # a tap opened during the previous run's cleanup would end with that run
         await api.keeper.startable(api.own(asked.ref, "start").id)
     container = api.get(asked.ref)
     config = container.config
@@ -223,13 +223,13 @@ async def attach(
 
 
 async def _gone(api: ContainerApi, container_id: str) -> None:
-    """Wait for the removal of a container that goes at its end: who was at it may want its name and ports again."""
+    """Wait for a container's pending removal, so that the client can reuse its name and ports right away."""
     records = api.keeper.records
     await api.keeper.until(container_id, lambda: container_id not in records or not records[container_id].goes)
 
 
 class NotStartedError(Exception):
-    """A container could not be started; `exit_code` is what stands for that."""
+    """A container failed to start. `exit_code` is the exit code to report for the failure."""
 
     def __init__(self, error: SwarmError) -> None:
         super().__init__(error.message)
@@ -238,7 +238,7 @@ class NotStartedError(Exception):
 
 
 async def _bring_up(api: ContainerApi, asked: Attaching, program: OwnProgram) -> None:
-    """Start the container, if that is asked for, with a window of the right size."""
+    """Set the terminal size and, if requested, start the container."""
     container = api.get(asked.ref)
     size = asked.size if container.config.task.container.tty else None
     if not asked.start:
@@ -254,7 +254,7 @@ async def _bring_up(api: ContainerApi, asked: Attaching, program: OwnProgram) ->
 
 
 async def _end_of(api: ContainerApi, container_id: str, *, starts: bool) -> End:
-    """Return how a user's container ends, in its present run or in the one that is about to start."""
+    """Wait for the result of a standalone container's current run, or with `starts` of the one about to start."""
     record = api.keeper.records.get(container_id)
     if record is None:
         return End()
@@ -268,7 +268,7 @@ def _of_task(api: ContainerApi, asked: Attaching) -> End:
 
 
 async def _quietly(work: Awaitable[None]) -> None:
-    """Do something to a process that may have ended in between; its end is told otherwise."""
+    """Await `work`, ignoring a `SwarmError`. The process may have exited, which is reported separately."""
     try:
         await work
     except SwarmError as error:
@@ -276,10 +276,10 @@ async def _quietly(work: Awaitable[None]) -> None:
 
 
 def window(width: int, height: int) -> tuple[int, int] | None:
-    """Return a window's size, None if it is not known.
+    """Validate a terminal size and return it, or None if it is unknown (zero).
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, no window is that large.
+        SwarmError: INVALID_ARGUMENT if it is too large.
     """
     if max(width, height) > 0xFFFF:
         raise invalid(f"no window has {width} columns and {height} lines")

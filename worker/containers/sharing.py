@@ -1,4 +1,4 @@
-"""Containers that share a namespace with another one start after it, also where both are restarted at once."""
+"""Start ordering: a container starts after those whose namespaces it shares, even if all restart at once."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.worker.containers.record import Record
 
 
 def comes_back(record: Record | None) -> bool:
-    """Tell whether a container does not run now, or not for long, and will again."""
+    """Return whether a container is starting or restarting."""
     if record is None:
         return False
     return (
@@ -20,11 +20,11 @@ def comes_back(record: Record | None) -> bool:
 
 
 async def until_back(keeper: Keeper, config: ContainerConfig) -> None:
-    """Wait for those that a container shares something with, as long as a start may take."""
+    """Wait for starting containers that this one shares a namespace with or links to, up to the start timeout."""
     others = {config.task.neighbour, config.fitting.pid_of, config.fitting.ipc_of, *linked(config)} - {""}
     for other in sorted(others):
         try:
             async with asyncio.timeout(START_WITHIN_S):
                 await keeper.until(other, lambda other=other: not comes_back(keeper.records.get(other)))  # type: ignore[misc]  # bound at once
         except TimeoutError:
-            return  # its own start says why
+            return  # the subsequent start reports the error

@@ -1,4 +1,4 @@
-"""What the containers of a node use now (`stats`), and which processes run in them (`top`)."""
+"""Container resource usage (`stats`) and process lists (`top`)."""
 
 from __future__ import annotations
 
@@ -28,29 +28,29 @@ _TRAFFIC: Final = {
     "sent_errors": 10,
     "sent_dropped": 11,
 }
-"""Where /proc/net/dev has which counter."""
+"""Column index of each counter in /proc/net/dev."""
 
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """The counters of containers, by id, at a monotonic time."""
+    """A sample of container metrics by id, taken at monotonic time `at_s`."""
 
     at_s: float
     metrics: Mapping[str, TaskMetrics]
 
 
 async def look(api: ContainerApi, containers: Sequence[Container], clock: Clock) -> Look:
-    """Read the counters of the containers that run."""
+    """Sample the metrics of those containers that are running."""
     running = [one.id for one in containers if one.state.pid]
     metrics = await api.containers.client.tasks.metrics(*running) if running else {}
     return Look(clock.monotonic(), metrics)
 
 
 def figures(container: Container, before: Look, now: Look, memory_bytes: int) -> ContainerFigures:
-    """Return a container's figures between two looks, all zero for one that does not run.
+    """Compute a container's stats from two samples. They are all zero if it is not running.
 
     Args:
-        memory_bytes: what the machine has: the limit of a container without one.
+        memory_bytes: the host's memory, reported as the limit of a container that has none.
     """
     found, earlier = now.metrics.get(container.id), before.metrics.get(container.id)
     if found is None:
@@ -82,7 +82,7 @@ def figures(container: Container, before: Look, now: Look, memory_bytes: int) ->
 
 
 def traffic(pid: int) -> dict[str, int]:
-    """Return what a process's network namespace has received and sent, its loopback left out."""
+    """Return the traffic counters of a process's network namespace, excluding loopback."""
     try:
         lines = Path(f"/proc/{pid}/net/dev").read_text().splitlines()[2:]
     except OSError:
@@ -99,7 +99,7 @@ def traffic(pid: int) -> dict[str, int]:
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """A process in a container, by its numbers on the node. `started_at` is wall seconds."""
+    """A process in a container, with host pids. `started_at` is Unix time."""
 
     pid: int
     parent_pid: int
@@ -110,10 +110,10 @@ class Running:
 
 
 def processes(pids: Sequence[int], now: float) -> list[Running]:
-    """Return what is known of processes; those that have gone meanwhile are left out.
+    """Read details of the given processes from /proc, skipping those that have exited.
 
     Args:
-        now: wall seconds.
+        now: Unix time.
     """
     up_s = float(Path("/proc/uptime").read_text().split()[0])
     found = (_process(pid, now - up_s) for pid in sorted(pids))

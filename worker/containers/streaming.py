@@ -1,4 +1,4 @@
-"""The streams of the Containers service: sessions at a container, its log, its figures."""
+"""Streaming RPCs of the Containers service: attach and exec sessions, logs and stats."""
 
 from __future__ import annotations
 
@@ -34,23 +34,23 @@ from swarmpy.worker.loop_turns import spread
 FIRST_LOOK_S: Final = 0.5
 
 LAST_WORDS_S: Final = 5.0
-"""How long who asks for a log waits for its end, if that is about to come."""
+"""How long a log request waits for the final output of a container that has just exited."""
 
 LEAVING_S: Final = 10.0
-"""How long a session that is over waits for its user to end the call."""
+"""How long a finished session waits for the client to close the call."""
 
 Write = Callable[[pb.StreamResponse], Awaitable[None]]
 
 
 async def stream(api: ContainerApi, requests: AsyncIterator[pb.StreamRequest], write: Write) -> None:
-    """Serve one session until its user leaves: the first request says of what kind."""
+    """Serve one session until the client disconnects. The first request selects attach or exec."""
     first = await anext(requests, None)
     kind = first.WhichOneof("request") if first is not None else None
     alone = asyncio.Lock()
     room = MOST_TYPED
 
     async def answer(response: pb.StreamResponse) -> None:
-        async with alone:  # output and word of the input come from two sides
+        async with alone:  # output and input acknowledgements are written concurrently
             await write(response)
 
     async def begin(tty: bool, pid: int = 0, pipes: str = "") -> None:
@@ -60,7 +60,7 @@ async def stream(api: ContainerApi, requests: AsyncIterator[pb.StreamRequest], w
     async def taken() -> None:
         nonlocal room
         room += 1
-        # The session may end over it, and a message that is half sent leaves no place for its last one.
+        # Shielded: if the session ends during this write, a half-sent message would block the final one.
         await asyncio.shield(answer(pb.StreamResponse(room=room)))
 
     async def send(source: Stream, data: bytes) -> None:
@@ -74,7 +74,7 @@ async def stream(api: ContainerApi, requests: AsyncIterator[pb.StreamRequest], w
     else:
         raise invalid("the call begins without saying what to attach to")
     await answer(pb.StreamResponse(end=_end(end)))
-    # A message that the user is just sending when the call ends fails, and costs him the end that he was told.
+    # Let the client close the call. If it ends while the client is sending, the client loses the exit status.
     await api.clock.sleep(LEAVING_S)
 
 
@@ -156,16 +156,16 @@ async def logs(api: ContainerApi, request: pb.ContainerLogsRequest) -> AsyncGene
 
 
 async def _last_words(api: ContainerApi, container_id: str) -> None:
-    """Wait until the log has all that was said by a program that has just ended.
+    """Wait until the log has all the output of a process that has just exited.
 
-    Its end is told before the pipes are read to theirs, and a last line without an end is written down only then.
+    The exit is reported before the pipes reach EOF, and a final line without a newline is written only at EOF.
     """
 
     def is_whole() -> bool:
         record = api.keeper.records.get(container_id)
         return record is None or record.is_live or api.logs.get(container_id) is None
 
-    with suppress(TimeoutError):  # what is there is told in any case
+    with suppress(TimeoutError):  # on timeout, return the log as it is
         async with asyncio.timeout(LAST_WORDS_S):
             await api.keeper.until(container_id, is_whole)
 
@@ -173,7 +173,7 @@ async def _last_words(api: ContainerApi, container_id: str) -> None:
 async def stats(
     api: ContainerApi, request: pb.ContainerStatsRequest, memory_bytes: int
 ) -> AsyncGenerator[pb.ContainerStatsResponse]:
-    """Yield figures of containers, once or every so many seconds."""
+    """Yield container stats, once or every `interval_s` seconds."""
 
     async def chosen() -> list[Container]:
         if request.refs:
@@ -187,7 +187,7 @@ async def stats(
         try:
             containers = await chosen()
         except SwarmError:
-            return  # what was looked at has been removed
+            return  # a requested container has been removed
         now = await look(api, containers, api.clock)
         rows = [to_proto(figures(one, before, now, memory_bytes)) async for one in spread(containers)]
         yield pb.ContainerStatsResponse(figures=cast("list[pb.ContainerFigures]", rows))

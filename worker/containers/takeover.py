@@ -1,4 +1,4 @@
-"""Finishes what a killed worker left half done in containers, besides their runs: commands and pauses."""
+"""Recovery of the exec processes and pauses that a crashed worker left behind."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ _FROZEN: Final = (ProcessStatus.PAUSED, ProcessStatus.PAUSING)
 
 
 async def take_over(api: ContainerApi) -> None:
-    """Look after it, once the containers themselves are taken over."""
-    # Looked at before anything is waited for: later there is what this worker's users have asked for, too.
+    """Adopt leftover execs and reconcile pauses, once the containers themselves have been recovered."""
+    # Take the snapshot before the first await, so that it excludes execs and pauses requested from this worker.
     before = dict(api.keeper.records)
     containers = (*before, *api.runner.assignments)
     found = [(container_id, exec_id) for container_id in containers for exec_id in api.files(container_id).commands()]
@@ -29,7 +29,7 @@ async def take_over(api: ContainerApi) -> None:
 
 
 async def _settle_pauses(api: ContainerApi, before: Mapping[str, Record]) -> None:
-    """Thaw what no user has paused: it was being committed. Who was to be paused, and is not yet, goes on."""
+    """Resume containers frozen by an interrupted commit, and clear `paused` where the pause never took effect."""
     tasks = api.containers.client.tasks
     for process in await answered(tasks.list) or ():
         record = api.keeper.records.get(process.container_id)

@@ -1,4 +1,4 @@
-"""Containers as they are shown: a user's from its record, a service's from its task. Pure."""
+"""API views of containers, built from a standalone container's record or from a service task. Pure."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ from swarmpy.worker.image.config import ImageConfig
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What is asked of the node where it is wanted: the container's address and gateway, its image, where its log is.
+    """Container details that are read from the node on demand, such as address, gateway, image and log path.
 
-    `created_at` is when a service's container was prepared, 0 before that; `command` is what it runs.
+    For a service container, `created_at` is when it was prepared (0 before that) and `command` is what it runs.
     """
 
     address: str = ""
@@ -52,10 +52,10 @@ class Seen:
 
 
 def of_user(record: Record, status: TaskStatus | None, seen: Seen) -> Container:
-    """Return a user's container.
+    """Build the API view of a standalone container.
 
     Args:
-        status: what the runner says of its present run.
+        status: the task runner's status for its current run.
     """
     config = record.config
     passes = status is not None and status.state is TaskState.RUNNING and status.ready
@@ -94,12 +94,12 @@ def of_user(record: Record, status: TaskStatus | None, seen: Seen) -> Container:
 
 
 def mounts_of(container_id: str, asked: Iterable[Mount], image: ImageConfig | None) -> tuple[Mount, ...]:
-    """Return a container's mounts, the image's among them; volumes that nobody gave a name have the node's."""
+    """Return a container's mounts, including image volumes. Anonymous volumes get their generated names."""
     return named_mounts(container_id, asked, image.volumes if image is not None else ())
 
 
 def inherited(image: ImageConfig | None) -> Inherited:
-    """Return what a container has from its image; nothing before it has one."""
+    """Return the settings that a container inherits from its image; empty if it has no image yet."""
     if image is None:
         return Inherited()
     check = image.healthcheck
@@ -133,7 +133,7 @@ def _networks(given: Iterable[OnNetwork], joined: Iterable[NetworkAttachment]) -
 
 
 def status_of(record: Record) -> ContainerStatus:
-    """Return Docker's word for what a container does."""
+    """Return the Docker status of a container."""
     if record.removing:
         return ContainerStatus.REMOVING
     if record.is_running:
@@ -146,10 +146,10 @@ def status_of(record: Record) -> ContainerStatus:
 def health_of(
     status: TaskStatus | None, *, has_check: bool, passes: bool, ended: bool = False
 ) -> tuple[HealthState, str]:
-    """Return what the health check of a container says, and its last words if it fails for good.
+    """Return a container's health state and, if the check has marked it unhealthy, the check's last output.
 
     Args:
-        passes: whether it has passed, and has not failed for good since.
+        passes: whether the check has passed and the container has not become unhealthy since.
         ended: whether the container has exited; Docker reports every such container as unhealthy.
     """
     if not has_check:
@@ -162,8 +162,8 @@ def health_of(
 
 
 def of_service(task: Assignment, status: TaskStatus, seen: Seen) -> Container:
-    """Return the container of a service's task."""
-    ended = status.state.is_stopped and bool(status.pid)  # else it never ran: it was refused, or stopped before
+    """Build the API view of a service task's container."""
+    ended = status.state.is_stopped and bool(status.pid)  # without a pid it was rejected or stopped before it ran
     running = not status.state.is_stopped and bool(status.pid)
     mode = ContainerStatus.RUNNING if running else ContainerStatus.EXITED if ended else ContainerStatus.CREATED
     labels = {**task.version.task.container.labels, **swarm_labels(task)}
@@ -212,13 +212,13 @@ def _published(task: Assignment, status: TaskStatus) -> tuple[PortBinding, ...]:
 
 
 def resolve(ref: str, names: Mapping[str, str]) -> str:
-    """Return the id that a reference stands for: an id, a name, or the unique beginning of an id of either form.
+    """Resolve an id, a name, or a unique prefix of the native or Docker-format id to a container id.
 
     Args:
-        names: name of each container by id.
+        names: the name of each container, by id.
 
     Raises:
-        SwarmError: NOT_FOUND; INVALID_ARGUMENT, several ids begin with it.
+        SwarmError: NOT_FOUND; INVALID_ARGUMENT if the prefix is ambiguous.
     """
     if ref in names:
         return ref

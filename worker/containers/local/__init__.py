@@ -1,5 +1,6 @@
-"""Networks of this node alone, as Docker's driver `bridge` makes them: users create them, and single containers join.
+"""Node-local networks for standalone containers, like those of Docker's `bridge` driver.
 
-Owns `worker/networks/`, a file a network. Who is on one, and with which address, is in the containers' records: an
-address is free as soon as no record has it. The links are made by `swarmpy.worker.network`, as the cluster's are.
+Owns `worker/networks/`, with one file per network. Attachments and addresses are stored in the containers' records, so
+an address is free as soon as no record holds it. `swarmpy.worker.network` creates the interfaces, as it does for
+cluster networks.
 """

@@ -1,4 +1,4 @@
-"""The rules for networks of this node: what one is, and which addresses containers get. Pure."""
+"""Subnet validation and IP address allocation for local networks. Pure."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from swarmpy.worker.containers.record import Record
 
 
 def with_subnet(network: Network, subnet: IPv4Network) -> Network:
-    """Return a network with the range that it is to have, and a gateway there."""
+    """Return the network with its subnet set. The gateway defaults to the subnet's first address."""
     return msgspec.structs.replace(network, subnet=str(subnet), gateway=network.spec.gateway or str(subnet[1]))
 
 
 def check_apart(spec: NetworkSpec, networks: Iterable[Network], occupied: Iterable[IPv4Network]) -> None:
-    """Check the subnet that a user has chosen.
+    """Check that a user-specified subnet overlaps no other.
 
     Args:
-        occupied: what containers of this node, or the machine itself, reach by other links.
+        occupied: subnets that the host or its containers already reach through other interfaces.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it overlaps with another one.
+        SwarmError: INVALID_ARGUMENT if it overlaps.
     """
     subnet = IPv4Network(spec.subnet)
     for other in networks:
@@ -46,20 +46,20 @@ def places(
     *,
     starts: bool,
 ) -> dict[str, OnNetwork]:
-    """Return a container's places on networks of this node, by what it calls each.
+    """Allocate a container's addresses on local networks, keyed by the network reference in its config.
 
-    It keeps the addresses that it has. One that a user has chosen may be that of several containers, of which one runs:
-    so a container is replaced by another with the same address.
+    Existing addresses are kept. Several containers may have the same static address as long as only one runs, so that a
+    container can be replaced by another with the same address.
 
     Args:
-        find: returns the network of an id or a name; None if this node has none.
+        find: looks up a local network by id or name; returns None if there is none.
         others: all other containers.
-        last: the address that was given last, by network.
-        starts: whether the container runs, or is about to.
+        last: the most recently allocated address of each network.
+        starts: whether the container is running or about to start.
 
     Raises:
-        SwarmError: NOT_FOUND, a network was removed; INVALID_ARGUMENT, an address that it does not have;
-            FAILED_PRECONDITION, the address is in use; RESOURCE_EXHAUSTED, no address is free.
+        SwarmError: NOT_FOUND if a network was removed; INVALID_ARGUMENT if an address is invalid for its network;
+            FAILED_PRECONDITION if the address is in use; RESOURCE_EXHAUSTED if no address is free.
     """
     others = tuple(others)
     before = {one.row.id: one for one in record.networks if one.own}
@@ -68,7 +68,7 @@ def places(
         former = before.get(joined.target)
         network = None if is_mode(joined.target) else find(joined.target)
         if network is None and former is not None:
-            network = find(former.row.name)  # another one by now
+            network = find(former.row.name)  # it may have been recreated
             if network is None:
                 raise not_found(f"network {former.row.name} not found: it was removed; have the container leave it")
         if network is not None and network.spec.config_only:
@@ -106,7 +106,7 @@ def _address(
 
 
 def next_address(network: Network, held: Iterable[str], last: str) -> str:
-    """Return the free address that comes next after the last one, so that each rests as long as can be.
+    """Return the first free address after `last`, wrapping around, so that addresses are reused as late as possible.
 
     Raises:
         SwarmError: RESOURCE_EXHAUSTED.

@@ -1,4 +1,4 @@
-"""What users may do with the networks of this node."""
+"""Create, list, inspect and remove operations for local networks."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from swarmpy.worker.events import Events
 
 
 class Surroundings(Protocol):
-    """The machine's side of networks: see `swarmpy.worker.network.networks.NodeNetworks`."""
+    """Host networking operations. See `swarmpy.worker.network.networks.NodeNetworks`."""
 
     async def occupied(self) -> Collection[IPv4Network]: ...
 
@@ -34,7 +34,7 @@ class Surroundings(Protocol):
 
 
 class NetworkApi:
-    """The networks of this node for its users. A `ref` is an id, a name, or a unique prefix of an id."""
+    """User operations on local networks. A `ref` is an id, a name, or a unique id prefix."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class NetworkApi:
     ) -> None:
         """
         Args:
-            tasks: returns all containers of this node, as the runner takes them.
+            tasks: returns the assignments of all containers on this node.
         """
         self._networks = networks
         self._tasks = tasks
@@ -55,23 +55,23 @@ class NetworkApi:
         self._around = around
         self._events = events
         self._clock = clock
-        self._creating = asyncio.Lock()  # two that are made at once get different subnets
+        self._creating = asyncio.Lock()  # so that concurrent creates get different subnets
 
     def list(self) -> list[Network]:
-        """Return all networks by name."""
+        """Return all local networks, sorted by name."""
         return sorted(self._networks.rows.values(), key=lambda row: row.name)
 
     def joined(self) -> tuple[NetworkRow, ...]:
-        """Return the cluster's networks that containers of this node are on, by name."""
+        """Return the cluster networks that this node's containers are attached to, sorted by name."""
         found = {one.row.id: one.row for task in self._tasks() for one in task.networks if not one.own}
         return tuple(sorted(found.values(), key=lambda row: row.name))
 
     async def create(self, spec: NetworkSpec) -> Network:
-        """Make a network. On the machine there is nothing of it but its gateway before a container runs there.
+        """Create a network. Until a container runs on it, only its gateway address exists on the host.
 
         Raises:
-            SwarmError: ALREADY_EXISTS, the name is taken; INVALID_ARGUMENT, what is wrong with the rest;
-                RESOURCE_EXHAUSTED, no subnet is free, or the disk is full.
+            SwarmError: ALREADY_EXISTS if the name is taken; INVALID_ARGUMENT if the spec is invalid; RESOURCE_EXHAUSTED
+                if no subnet is free or the disk is full.
         """
         if spec.driver is NetworkDriver.OVERLAY:
             raise invalid("a network of one node has the driver bridge or macvlan: an overlay needs a swarm")
@@ -95,21 +95,21 @@ class NetworkApi:
                 f"the subnet {spec.subnet} overlaps with {own}, this node's own range: take another, "
                 "or move that range with address-pools in [network] of node.toml"
             )
-        # The node is on its LAN itself, as it should be.
+        # A LAN network is expected to overlap the host's own subnet.
         check_apart(spec, self._networks.rows.values(), () if spec.is_lan else await self._around.occupied())
         return IPv4Network(spec.subnet)
 
     async def bridge(self) -> Network:
-        """Return the network of containers that are on no other, which every node has."""
+        """Return the node's default `bridge` network."""
         at = await self._around.bridge()
         spec = NetworkSpec(name=BRIDGE, driver=NetworkDriver.BRIDGE)
         return Network(id=BRIDGE, spec=spec, subnet=str(at.network), gateway=str(at.ip))
 
     def get(self, ref: str) -> Network:
-        """Return a network.
+        """Return the local network that `ref` refers to.
 
         Raises:
-            SwarmError: NOT_FOUND; INVALID_ARGUMENT, several ids begin so.
+            SwarmError: NOT_FOUND; INVALID_ARGUMENT if the id prefix is ambiguous.
         """
         found = self._networks.find(ref)
         begun = [row for row in self._networks.rows.values() if ref and row.id.startswith(ref)]
@@ -120,10 +120,10 @@ class NetworkApi:
         return found or begun[0]
 
     async def remove(self, ref: str) -> Network:
-        """Forget a network on which no container runs; one that is stopped there cannot start again without it.
+        """Remove a network that has no running containers. Stopped containers attached to it can no longer start.
 
         Raises:
-            SwarmError: NOT_FOUND; FAILED_PRECONDITION, containers run there.
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION if containers are running on it.
         """
         network = self.get(ref)
         users = [

@@ -1,4 +1,4 @@
-"""The networks of this node, one file each, replaced by rename and synced."""
+"""On-disk store of local networks: one file each, written atomically and fsynced."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _log = structlog.get_logger()
 
 
 class LocalNetworks:
-    """Networks in `<directory>/<id>.msgpack`; read once, then kept. Nothing else may write there."""
+    """Networks in `<directory>/<id>.msgpack`, loaded once and cached. Nothing else may write to the directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -50,22 +50,23 @@ class LocalNetworks:
         return tuple(IPv4Network(row.subnet) for row in self._rows.values() if row.subnet)
 
     def gateways(self) -> tuple[IPv4Interface, ...]:
-        """Return the address that the node has on each network, with its subnet; on a LAN it has what it has."""
-        rows = [row for row in [*self._rows.values()] if row.gateway and not row.spec.is_lan]  # threads ask, too
+        """Return the node's gateway address and prefix length on each network, except LAN networks."""
+        # copied: threads call this
+        rows = [row for row in [*self._rows.values()] if row.gateway and not row.spec.is_lan]
         return tuple(IPv4Interface(f"{row.gateway}/{IPv4Network(row.subnet).prefixlen}") for row in rows)
 
     def find(self, ref: str, min_prefix: int = SHORT_ID_LENGTH) -> Network | None:
-        """Return the network of an id, a name or a unique id prefix; None if there is none.
+        """Look up a network by id, name or unique id prefix. Return None if there is no match.
 
         Args:
-            min_prefix: the shortest prefix that counts. A very short one may be the name of a cluster network.
+            min_prefix: the minimum prefix length. A very short prefix could be the name of a cluster network.
         """
         exact = self._rows.get(ref) or next((row for row in self._rows.values() if row.name == ref), None)
         prefixed = [row for row in self._rows.values() if len(ref) >= min_prefix and row.id.startswith(ref)]
         return exact or (prefixed[0] if len(prefixed) == 1 else None)
 
     def with_full_ids(self, record: Record) -> Record:
-        """Return a container in which every prefix of the id of one of these networks is replaced by the id."""
+        """Return the record with id prefixes of local networks expanded to full ids."""
         task = record.config.task
         networks = tuple(
             msgspec.structs.replace(joined, target=found.id)
@@ -77,15 +78,15 @@ class LocalNetworks:
         return msgspec.structs.replace(record, config=config)
 
     def parent_of(self, configuration: str) -> str:
-        """Return the link that a configuration of this node names for LANs; empty if there is none."""
+        """Return the `parent` interface of a config-only network, or an empty string if there is none."""
         found = self.find(configuration)
         return found.spec.options.get(PARENT, "") if found is not None and found.spec.config_only else ""
 
     def add(self, network: Network) -> None:
-        """Keep a new network.
+        """Persist a new network.
 
         Raises:
-            SwarmError: ALREADY_EXISTS, there is one of that name; RESOURCE_EXHAUSTED, the disk is full.
+            SwarmError: ALREADY_EXISTS if the name is taken; RESOURCE_EXHAUSTED if the disk is full.
         """
         if any(row.name == network.name for row in self._rows.values()):
             raise SwarmError(Code.ALREADY_EXISTS, f"network with name {network.name} already exists")
@@ -99,7 +100,7 @@ class LocalNetworks:
         self._last.pop(network_id, None)
 
     def places(self, record: Record, others: Iterable[Record], *, starts: bool) -> dict[str, OnNetwork]:
-        """Return a container's places on these networks (`places.places`), to be written into its record at once."""
+        """Allocate a container's addresses with `addresses.places`. The caller must save them in its record at once."""
         found = places(record, self.find, others, self._last, starts=starts)
         had = {one.address for one in record.networks}
         self._last.update((one.row.id, one.address) for one in found.values() if one.address not in had)

@@ -1,4 +1,4 @@
-"""The LocalNetworks service on node.sock: translates between messages and `api`."""
+"""The LocalNetworks gRPC service on node.sock: a thin adapter over `api`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,6 @@ from swarmpy.worker.containers.local.api import NetworkApi
 
 
 class LocalNetworksServicer(local_networks_pb2_grpc.LocalNetworksServicer):
-    """Serves the networks of one node."""
-
     def __init__(self, api: NetworkApi) -> None:
         self._api = api
 
