@@ -1,6 +1,6 @@
-"""The volumes of this node: kept, mounted while tasks use them, and served to users.
+"""Volumes on this node: storage, mounting for tasks, and the user API.
 
-Owns `volumes/`, `plugin-volumes/` and `run/volumes/` below the state directory. `catalog` resolves names across drivers
-and decides each volume's lifetime, `users` finds the containers that use one, `store` keeps the local directories,
-`mounts` mounts what a volume's options name (a file server, a disk), and `api` and `servicer` serve them on node.sock.
+Owns `volumes/`, `plugin-volumes/` and `run/volumes/` in the state directory. `catalog` resolves names across drivers
+and decides each volume's lifetime, `users` finds the containers that use one, `store` manages the local directories,
+`mounts` mounts volumes with driver options (a file server, a disk), and `api` and `servicer` expose them on node.sock.
 """

@@ -1,4 +1,4 @@
-"""What users may do with the volumes of this node."""
+"""Create, list, inspect, remove and prune operations for this node's volumes."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ _log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class PrunedVolumes:
-    """The volumes that are gone, and what they took on the disk."""
+    """The result of a prune: the removed volumes and the disk space freed."""
 
     names: tuple[str, ...]
     reclaimed_bytes: int
 
 
 class VolumeApi:
-    """The volumes of one node for its users."""
+    """User operations on a node's volumes."""
 
     def __init__(self, catalog: VolumeCatalog, random_bytes: Callable[[int], bytes] = os.urandom) -> None:
         self._catalog = catalog
@@ -46,11 +46,11 @@ class VolumeApi:
     async def create(
         self, name: str, labels: Mapping[str, str], options: Mapping[str, str], driver: str = ""
     ) -> LocalVolume:
-        """Create a volume, an anonymous one if `name` is empty; return an existing one as it is.
+        """Create a volume, anonymous if `name` is empty. An existing volume is returned unchanged.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, invalid name or options; NOT_FOUND, the node has no such driver;
-                ALREADY_EXISTS or FAILED_PRECONDITION, it exists with other options or another driver.
+            SwarmError: INVALID_ARGUMENT for an invalid name or options; NOT_FOUND if the driver does not exist;
+                ALREADY_EXISTS or FAILED_PRECONDITION if the volume exists with other options or another driver.
         """
         if driver in ("", LOCAL) and (fault := option_fault(options)):
             raise invalid(f"invalid options of a volume: {fault}")
@@ -60,7 +60,7 @@ class VolumeApi:
         return await self.get(name)
 
     async def list(self, *, sizes: bool = False) -> list[LocalVolume]:
-        """Return all volumes by name; those of a driver that does not answer are missing."""
+        """Return all volumes sorted by name, omitting those of unresponsive drivers."""
         usage = await self._catalog.users.usage()
         volumes = [*await self._local(usage)]
         if sizes:
@@ -89,10 +89,10 @@ class VolumeApi:
         return [_described(one, usage, is_global=is_global) for one in found]
 
     async def get(self, name: str) -> LocalVolume:
-        """Return one volume.
+        """Return the volume with this name.
 
         Raises:
-            SwarmError: NOT_FOUND; UNAVAILABLE, it may be one of a driver that does not answer.
+            SwarmError: NOT_FOUND; UNAVAILABLE if it may belong to an unresponsive driver.
         """
         found = await self._catalog.find(name)
         if found is None:
@@ -102,13 +102,13 @@ class VolumeApi:
         return _described(found, await self._catalog.users.usage(), is_global=is_global)
 
     async def remove(self, name: str, *, force: bool = False) -> None:
-        """Delete a volume with what is in it.
+        """Delete a volume and its data.
 
         Args:
-            force: a missing volume is no error, and one whose plugin does not respond is forgotten.
+            force: ignore a missing volume, and drop the record of one whose plugin does not respond.
 
         Raises:
-            SwarmError: NOT_FOUND; FAILED_PRECONDITION, containers use it.
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION if containers use it.
         """
         try:
             await self._catalog.remove(name, force=force)
@@ -117,7 +117,10 @@ class VolumeApi:
                 raise
 
     async def prune(self, asked: Pruning, *, every: bool) -> PrunedVolumes:
-        """Delete unused anonymous volumes, with `every` also named ones. Like Docker, spare plugins and options."""
+        """Delete unused anonymous volumes, with `every` also named ones.
+
+        Like Docker, skips plugin volumes and volumes with driver options.
+        """
         gone = []
         reclaimed_bytes = 0
         for volume in await self._local(await self._catalog.users.usage()):
@@ -126,7 +129,7 @@ class VolumeApi:
                 continue
             size_bytes = await over_tree(_size_bytes, Path(volume.mountpoint))
             try:
-                await self.remove(volume.name)  # which asks again who uses it
+                await self.remove(volume.name)  # checks for users again
             except SwarmError as error:
                 if error.code not in (Code.NOT_FOUND, Code.FAILED_PRECONDITION):
                     raise
@@ -152,14 +155,14 @@ def _described(found: Located, usage: Usage, *, is_global: bool = False) -> Loca
 
 
 def _measured(volume: LocalVolume) -> LocalVolume:
-    """Return a volume of the node's own with its size; one with options is somewhere else."""
+    """Return a local volume with its size filled in. One with options is skipped: its data is stored elsewhere."""
     if volume.options:
         return volume
     return msgspec.structs.replace(volume, size_bytes=_size_bytes(Path(volume.mountpoint)))
 
 
 def _size_bytes(directory: Path) -> int:
-    """Return what the files of a directory take on the disk."""
+    """Return the disk usage of all files under a directory."""
     total = 0
     for place, _, names in os.walk(directory):
         for name in names:

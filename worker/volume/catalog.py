@@ -40,7 +40,7 @@ class Located(NamedTuple):
 
 
 class VolumeCatalog:
-    """Used from one event loop."""
+    """Looks up, creates and removes volumes across all drivers. Must be used from a single event loop."""
 
     def __init__(self, local: Volumes, drivers: VolumeDrivers, users: VolumeUsers, clock: Clock) -> None:
         self.local = local
@@ -123,7 +123,7 @@ class VolumeCatalog:
         if wanted.driver not in ("", LOCAL):
             return await self._ensure_in_plugin(self.drivers.get(wanted.driver), wanted)
         if wanted.task_id:
-            return await self._ensure_local(wanted)  # no plugin can have a name that this node has just made up
+            return await self._ensure_local(wanted)  # no plugin can have a name that this node just generated
         if wanted.driver == LOCAL and await asyncio.to_thread(self.records.get, wanted.name) is None:
             return await self._ensure_local(wanted)
         found = await self.find(wanted.name)
@@ -167,7 +167,7 @@ class VolumeCatalog:
             return new
         if record is None:
             return await self._recorded(new)
-        if wanted.options and not record.options:  # the first that this node learns of them
+        if wanted.options and not record.options:  # this node sees its options for the first time
             record = replace(record, options=wanted.options)
             await asyncio.to_thread(self.records.save, record)
         return record
@@ -184,7 +184,7 @@ class VolumeCatalog:
         return volume
 
     async def _with_options(self, found: Volume, wanted: Volume, *, update: bool) -> Volume:
-        """Return a local volume with the options of a mount. Containers that run with the former ones keep them."""
+        """Return a local volume with the mount's options applied. Running containers keep the old options."""
         if wanted.options == found.options:
             return found
         if not wanted.options:
@@ -241,7 +241,7 @@ class VolumeCatalog:
             raise precondition(f"volume {found.volume.name} is in use by {_some(users)}: remove what uses it first")
 
     async def remove_unused(self, names: Iterable[str], *, ignoring: Collection[str]) -> None:
-        """Delete the anonymous volumes of a container that is being removed. One that cannot be deleted stays."""
+        """Delete the anonymous volumes of a container that is being removed, skipping those that cannot be deleted."""
         for name in names:
             try:
                 await self.remove(name, ignoring=ignoring)
@@ -250,7 +250,7 @@ class VolumeCatalog:
                     _log.info("anonymous_volume_kept", volume=name, reason=error.message)
 
     async def remove_of(self, task_id: str) -> None:
-        """Delete the anonymous volumes of a service's task; those that other containers use stay for good."""
+        """Delete the anonymous volumes of a service task. Those that other containers use are kept permanently."""
         if owned := await asyncio.to_thread(self._owned_by, task_id):
             await self.remove_unused([volume.name for volume in owned], ignoring=(task_id,))
             await self.keep_of(task_id)

@@ -36,9 +36,9 @@ async def report_local_volumes(volumes: Volumes, events: Events, clock: Clock, r
 
 
 def local_names(volumes: Volumes, candidates: Iterable[Volume], mountinfo: str) -> set[str]:
-    """Return the names of those named volumes that are on neither a plugin nor a network file system.
+    """Return the names of the named volumes that use neither a plugin nor a network file system.
 
-    No path is touched, so a file server that is down blocks nothing.
+    Accesses no paths, so an unreachable file server cannot block it.
     """
     lines = reversed(mountinfo.splitlines())
     types = (line.partition(" - ")[2].partition(" ")[0].removeprefix("fuse.") for line in lines)

@@ -1,4 +1,4 @@
-"""File systems of this node, in the words of mount(8) and of the kernel."""
+"""Low-level mount helpers: mount(8) option parsing, mount system calls and mountinfo parsing."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ _FLAGS: Final = {
     "nolazytime": 0,
 }
 _OF_FSTAB: Final = re.compile(r"(no)?(auto|fail|user|users|owner|group)|_netdev|x-.*|comment=.*")
-"""What mount(8) takes for itself: no file system knows it."""
+"""Options that only mount(8) interprets. They must not be passed to the file system."""
 _ESCAPED: Final = re.compile(r"\\([0-7]{3})")
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def split_options(options: Iterable[str]) -> tuple[int, list[str]]:
-    """Return the kernel's flags among the options of a mount, and the others, which are the file system's own."""
+    """Split mount options into kernel flags and file-system-specific options."""
     flags = 0
     own = []
     for option in options:
@@ -67,7 +67,7 @@ def split_options(options: Iterable[str]) -> tuple[int, list[str]]:
 
 
 def mount(source: str, target: str, kind: str, flags: int, data: str) -> None:
-    """Mount a file system where this thread sees it; raises OSError."""
+    """Mount a file system in the calling thread's mount namespace. Raises OSError."""
     words = (os.fsencode(source), os.fsencode(target), kind.encode(), ctypes.c_ulong(flags), os.fsencode(data))
     if _libc.mount(*words):
         number = ctypes.get_errno()
@@ -75,33 +75,36 @@ def mount(source: str, target: str, kind: str, flags: int, data: str) -> None:
 
 
 def mount_points(mountinfo: str) -> list[str]:
-    """Return all mount points, the one on top first.
+    """Return all mount points, topmost first.
 
     Args:
-        mountinfo: text of `/proc/self/mountinfo`.
+        mountinfo: the contents of `/proc/self/mountinfo`.
     """
     return [_point(line) for line in reversed(mountinfo.splitlines())]
 
 
 def _point(line: str) -> str:
-    """Return the mount point of a line. Without a codec: Python would load that from a container's files, if in one."""
+    """Return the mount point in a mountinfo line.
+
+    Unescapes without a codec: inside a container's root, Python would import the codec from the container's files.
+    """
     return _ESCAPED.sub(lambda found: chr(int(found[1], 8)), line.split(" ", 5)[4])
 
 
 def mounts_below(directory: Path, mountinfo: str) -> list[str]:
-    """Return the mount points below a directory, the one on top first."""
+    """Return the mount points under a directory, topmost first."""
     return [point for point in mount_points(mountinfo) if point.startswith(f"{directory}/")]
 
 
 def is_shared(path: str, mountinfo: str) -> bool:
-    """Return whether the mount that holds a path without symbolic links propagates mount events to its peers."""
+    """Return whether the mount containing `path` has shared propagation. The path must not contain symlinks."""
     above = [line for line in mountinfo.splitlines() if f"{path}/".startswith(f"{_point(line).rstrip('/')}/")]
     on_top = max(reversed(above), key=lambda line: len(_point(line)), default="")
     return any(tag.startswith("shared:") for tag in on_top.partition(" - ")[0].split(" ")[6:])
 
 
 def make_read_only(point: str, *, recursive: bool) -> None:
-    """Make a bind mount read-only, and the mounts below it if asked and the kernel can (5.12); raises OSError."""
+    """Make a bind mount read-only, with `recursive` also its submounts (on Linux 5.12+). Raises OSError."""
     if recursive:
         attributes = (ctypes.c_uint64 * 4)(_MOUNT_ATTR_RDONLY)
         arguments = (
@@ -119,27 +122,27 @@ def make_read_only(point: str, *, recursive: bool) -> None:
 
 
 def unmount(point: str) -> str:
-    """Unmount what is on top there, whoever uses it; return a sentence if it could not be."""
+    """Lazily unmount the topmost mount at `point`. Return an error message, or an empty string on success."""
     if _libc.umount2(os.fsencode(point), _MNT_DETACH) == 0:
         return ""
     return f"cannot unmount {point}: {os.strerror(ctypes.get_errno()).lower()}"
 
 
 def unmount_below(directory: Path) -> list[str]:
-    """Unmount all below a directory, whoever uses it; return a sentence for each that could not be."""
+    """Lazily unmount everything under a directory. Return an error message for each failure."""
     points = mounts_below(directory, Path("/proc/self/mountinfo").read_text())
     return [sentence for point in points if (sentence := unmount(point))]
 
 
 def unmount_all(kind: str, mountinfo: Path, *, at: str = "") -> None:
-    """Unmount every file system of a kind to which a path leads; what other mounts hide stays.
+    """Unmount every reachable file system of type `kind`. Those hidden by other mounts remain.
 
     Args:
-        mountinfo: where this thread's `mountinfo` is read; a relative path may lead out of its root.
-        at: the one mount point that is meant; empty for all.
+        mountinfo: path of this thread's `mountinfo`; a relative path may point outside the thread's root.
+        at: only unmount at this mount point; empty for all.
 
     Raises:
-        OSError: one cannot be unmounted.
+        OSError: if an unmount fails.
     """
     while point := _seen(kind, os.fsdecode(mountinfo.read_bytes()), at):
         if problem := unmount(point):
@@ -147,7 +150,7 @@ def unmount_all(kind: str, mountinfo: Path, *, at: str = "") -> None:
 
 
 def _seen(kind: str, mountinfo: str, at: str) -> str:
-    """Return a mount point at which a file system of that kind is on top; empty if there is none."""
+    """Return a mount point whose topmost file system has type `kind`, or an empty string if there is none."""
     for line in mountinfo.splitlines():
         if line.partition(" - ")[2].startswith(f"{kind} ") and at in ("", _point(line)):
             major, minor = line.split(" ", 3)[2].split(":")

@@ -1,12 +1,12 @@
-"""Mounts volumes with options while tasks use them.
+"""Mounting of volumes with driver options (NFS, CIFS, disks) while tasks use them.
 
-Owns `run/volumes/`, which ends with the boot of the machine, as mounts do:
+Owns `run/volumes/`, which like the mounts does not survive a reboot:
 
-- `mounted/<name>`, where a volume is mounted: apart from the node's own volumes, so that removing one of those never
-  reaches a server's data;
-- `used/<task id>/<name>`, written before the volume is mounted and removed before it is unmounted. So whatever a
-  killed worker leaves is known to the next one;
-- `parts/`, see `swarmpy.worker.volume.parts`.
+- `mounted/<name>`: a volume's mount point. It is separate from the local volume directories, so that removing one of
+  those can never delete a server's data.
+- `used/<task id>/<name>`: a marker, written before mounting and removed before unmounting, so that the next worker can
+  clean up after a crash.
+- `parts/`: see `swarmpy.worker.volume.parts`.
 """
 
 from __future__ import annotations
@@ -35,47 +35,47 @@ from swarmpy.worker.volume.plugins.mounts import PluginMounts
 from swarmpy.worker.volume.store import Volume, Volumes
 
 MOUNT_S: Final = 30.0
-"""How long a task waits for a file server."""
+"""Timeout for mounting a volume, which may involve a file server."""
 
 UNMOUNT_S: Final = 5.0
 _log = structlog.get_logger()
 
 
 class Kernel:
-    """This machine's own. Blocking, as long as a file server likes."""
+    """Mounts file systems on the host. Calls block, possibly indefinitely if a file server hangs."""
 
     def mount(self, wanted: Wanted, place: Path) -> None:
         """Mount a file system; raises OSError."""
         data = list(wanted.data)
         if wanted.server:
             found = socket.getaddrinfo(wanted.server, None, type=socket.SOCK_STREAM)
-            # IPv4 first, as Docker has it: what a share is exported to is most often one of its networks.
+            # Prefer IPv4, as Docker does: shares are usually exported to IPv4 networks.
             _, _, _, _, address = min(found, key=lambda place: place[0] is not socket.AF_INET)
             data.append(f"addr={address[0]}")
         mounting.mount(wanted.device, str(place), wanted.kind, wanted.flags, ",".join(data))
         if wanted.flags & mounting.MS_BIND:
-            # What is unmounted here must not be unmounted where the directory comes from.
+            # Keep unmounts here from propagating to the bind source.
             mounting.mount("none", str(place), "", mounting.MS_REC | mounting.MS_SLAVE, "")
             if further := wanted.flags & ~(mounting.MS_BIND | mounting.MS_REC):
                 mounting.mount("none", str(place), "", mounting.MS_REMOUNT | mounting.MS_BIND | further, "")
 
     def unmount(self, place: Path) -> str:
-        """Unmount what is on top, whoever uses it; return a sentence if it could not be."""
+        """Lazily unmount the topmost mount. Return an error message, or an empty string on success."""
         return mounting.unmount(str(place))
 
     def is_mounted(self, place: Path) -> bool:
-        """Tell it without asking the file system, whose server may be away."""
+        """Return whether `place` is a mount point, without accessing the file system, whose server may be down."""
         points = mounting.mount_points(Path("/proc/self/mountinfo").read_text())
         return str(place.parent.resolve() / place.name) in points
 
 
 class VolumeMounts:
-    """The volumes with options of one node. Used from one event loop."""
+    """Mounts and unmounts a node's volumes with driver options. Must be used from a single event loop."""
 
     def __init__(
         self, volumes: Volumes, machine: Machine | None = None, *, plugged: PluginMounts | None = None
     ) -> None:
-        """`plugged` are the volumes of other drivers, which come and go with the same tasks."""
+        """`plugged` handles plugin volumes, which are released together with the same tasks."""
         self.volumes = volumes
         self.plugged = plugged or PluginMounts(volumes.mounted.parent, VolumeDrivers((), SystemClock()))
         self._machine = machine or Kernel()
@@ -84,10 +84,12 @@ class VolumeMounts:
         self._alone: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
 
     async def use(self, volume: Volume, task_id: str) -> None:
-        """Mount a volume unless it is mounted, until the task leaves it. Nobody looks into it: root may not be let.
+        """Mount a volume, if it is not mounted yet, until the task calls `leave`.
+
+        Its contents are never accessed, because the server may deny root.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it cannot be mounted, or does not answer.
+            SwarmError: FAILED_PRECONDITION if the mount fails or times out.
         """
         mark = self._used / task_id / volume.mount_name
         try:
@@ -103,7 +105,7 @@ class VolumeMounts:
             raise precondition(f"{sentence} within {MOUNT_S:g} s") from error
 
     async def leave(self, task_id: str) -> None:
-        """Unmount what only this task has used. What does not go at once goes when it can."""
+        """Unmount the volumes that only this task used. A slow unmount continues in the background."""
         await self.parts.leave(task_id)
         await self.plugged.leave(task_id)
         directory = self._used / task_id
@@ -115,7 +117,7 @@ class VolumeMounts:
             await self._settle(name)
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Unmount what no held task uses."""
+        """Unmount the volumes that are not used by any task for which `is_held` is true."""
         await self.parts.sweep(is_held)
         await self.plugged.sweep(is_held)
         for directory in _entries(self._used):
@@ -138,7 +140,7 @@ class VolumeMounts:
         place = self.volumes.place(volume)
         with alone:
             if not mark.exists():
-                return  # the task has given up while another one's mount was under way
+                return  # the task gave up while waiting for another task's mount
             try:
                 if not self._machine.is_mounted(place):
                     place.mkdir(parents=True, exist_ok=True)
@@ -155,7 +157,7 @@ class VolumeMounts:
                 if problem := self._machine.unmount(place):
                     _log.warning("volume stays mounted", volume=name, error=problem)
                     return
-            with contextlib.suppress(OSError):  # not there, or somebody has put something there: that is his
+            with contextlib.suppress(OSError):  # already gone, or contains files that are not ours
                 place.rmdir()
 
 

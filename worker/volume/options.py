@@ -1,4 +1,4 @@
-"""What a volume's options have the kernel mount, and what it says when it will not. Pure."""
+"""Translation of volume driver options to mount arguments, and of mount failures to error messages. Pure."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ _CIFS: Final = ("cifs", "smb3")
 _CREDENTIALS: Final = ("credentials=", "cred=")
 _ADDRESS: Final = ("addr=", "ip=")
 _WORD: Final = re.compile(r"pass(?:word2?)?=(?:[^,]|,,)*|[^,]+")
-"""An option in `o`. In a password a comma is written twice: so the kernel knows it from the end."""
+"""Matches one option in `o`. A comma inside a password is escaped by doubling it, as the kernel expects."""
 _SECRET: Final = re.compile(r"^(pass(?:word2?)?|secret)=.*", re.DOTALL)
 _NO_ANSWER: Final = (errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN)
 
 
 class Wanted(NamedTuple):
-    """A mount. The kernel is told the address of `server`, which may be a name; empty where none is asked."""
+    """Arguments for a mount. `server` is a host name or address to resolve for the kernel; empty if not remote."""
 
     device: str
     kind: str
@@ -31,7 +31,7 @@ class Wanted(NamedTuple):
 
 
 def wanted_mount(options: Mapping[str, str]) -> Wanted:
-    """Return what `type`, `device` and `o` ask for; a server that `o` does not name is the device's."""
+    """Build mount arguments from `type`, `device` and `o`. If `o` names no server, it is taken from `device`."""
     kind, device = options["type"], options["device"]
     flags, data = split_options(_WORD.findall(options.get("o", "")))
     if kind not in (*_NFS, *_CIFS):
@@ -48,16 +48,16 @@ def _host(kind: str, device: str) -> str:
 
 
 def _shown(o: str) -> str:
-    """Return options as others than their user may see them."""
+    """Return the mount options with passwords and secrets redacted."""
     return ",".join(_SECRET.sub(r"\1=***", word) for word in _WORD.findall(o)) or "(none)"
 
 
 def refusal(name: str, options: Mapping[str, str], number: int, reason: str) -> SwarmError:
-    """Return the error of a volume that cannot be mounted.
+    """Return the error for a volume that failed to mount.
 
     Args:
-        number: the kernel's error number.
-        reason: what it says itself, for numbers that have no better words here.
+        number: the errno.
+        reason: the system's message, used if there is no better explanation for that errno.
     """
     return precondition(f"volume {name} cannot be mounted: {_why(wanted_mount(options), options, number) or reason}")
 
@@ -66,7 +66,7 @@ def _why(mount: Wanted, options: Mapping[str, str], number: int) -> str:
     remote = mount.kind in (*_NFS, *_CIFS)
     there = f"the server {mount.server}" if remote else "this node"
     if number < 0:
-        return f"this node finds no address of {there}"  # getaddrinfo's numbers
+        return f"this node finds no address of {there}"  # getaddrinfo's error codes are negative
     if number == errno.ENODEV:
         return f"the kernel of this node knows no file system {mount.kind}: load its module (modprobe {mount.kind})"
     if number == errno.ENOENT:
@@ -84,7 +84,7 @@ def _why(mount: Wanted, options: Mapping[str, str], number: int) -> str:
     if number == errno.EPROTONOSUPPORT:
         return f"{there} does not speak this version of {mount.kind}: give another one in o"
     if number == errno.ECONNREFUSED and mount.kind in _NFS:
-        # The kernel's lock manager for version 3 registers with this node's own rpcbind, and is refused there, too.
+        # The NFSv3 lock manager registers with the local rpcbind, so a missing rpcbind gives the same errno.
         cause = "or locks of NFS 3 lack rpcbind on this node: install nfs-common, or add nfsvers=4"
         return f"{there} has no NFS at that port, {cause}"
     return ""

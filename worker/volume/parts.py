@@ -1,8 +1,8 @@
-"""Parts of volumes: a directory or file of one, which a task sees instead of the whole.
+"""Volume subpaths: mounting one file or directory of a volume instead of the whole volume.
 
-Owns `run/volumes/parts/<task id>/`, where each part is mounted while its task uses it. What a volume holds is the work
-of tasks, and one may put a link where a directory was. So each step on the way is opened by itself, links are refused,
-and what was opened is what is mounted, wherever its name leads by then.
+Owns `run/volumes/parts/<task id>/`, where each subpath is mounted while its task uses it. Tasks control a volume's
+contents and could replace a directory with a symlink. So each path component is opened separately, symlinks are
+rejected, and the open descriptor is mounted rather than the path.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _log = structlog.get_logger()
 
 
 class Machine(Protocol):
-    """What mounts: see `swarmpy.worker.volume.mounts.Kernel`."""
+    """Mount operations. See `swarmpy.worker.volume.mounts.Kernel`."""
 
     def mount(self, wanted: Wanted, place: Path) -> None: ...
     def unmount(self, place: Path) -> str: ...
@@ -38,21 +38,21 @@ class Machine(Protocol):
 
 
 class VolumeParts:
-    """The parts of one node's volumes that tasks use."""
+    """Manages the volume subpath mounts of a node's tasks."""
 
     def __init__(self, root: Path, machine: Machine) -> None:
         self._root = root
         self._machine = machine
 
     async def use(self, volume: Path, part: str, task_id: str, target: str) -> Path:
-        """Mount what is at `part` in a volume until the task leaves it; return where.
+        """Bind-mount subpath `part` of a volume until the task calls `leave`. Return the mount point.
 
         Args:
-            volume: where all of the volume is.
-            target: where the task sees the part.
+            volume: the volume's root directory.
+            target: the mount's path inside the container.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the volume has no such part, or does not answer.
+            SwarmError: FAILED_PRECONDITION if the subpath cannot be mounted or the volume does not respond.
         """
         place = self._root / task_id / hashlib.sha256(target.encode()).hexdigest()[:16]
         try:
@@ -65,7 +65,7 @@ class VolumeParts:
         return place
 
     async def leave(self, task_id: str) -> None:
-        """Unmount the parts that a task has used. What does not go at once goes with the next sweep."""
+        """Unmount a task's subpaths. Failures are retried by the next sweep."""
         if not (self._root / task_id).is_dir():
             return
         try:
@@ -74,7 +74,7 @@ class VolumeParts:
             _log.warning("parts of volumes are still being unmounted", task=task_id)
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Unmount what no held task uses."""
+        """Unmount the subpaths of every task for which `is_held` is false."""
         for directory in sorted(self._root.iterdir()) if self._root.is_dir() else ():
             if not is_held(directory.name):
                 await self.leave(directory.name)
@@ -101,17 +101,17 @@ class VolumeParts:
                     _log.warning("part of a volume stays mounted", task=task_id, error=problem)
                     return
             if place.is_dir():
-                place.rmdir()  # nothing more: below it was a volume
+                place.rmdir()  # never recursive: a volume was mounted here
             else:
                 place.unlink()
         directory.rmdir()
 
 
 def open_part(volume: Path, part: str) -> int:
-    """Return a descriptor of what is at a relative path in a volume, to which no link leads.
+    """Open a relative path in a volume without following symlinks, and return an O_PATH descriptor.
 
     Raises:
-        OSError: it is not there, or a step on the way is a link, or leads up.
+        OSError: if the path does not exist, is absolute, or contains a symlink or `..`.
     """
     steps = Path(part).parts
     if part.startswith("/") or ".." in steps:

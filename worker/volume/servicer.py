@@ -1,4 +1,4 @@
-"""The Volumes service on node.sock: translates between messages and the use cases."""
+"""The Volumes gRPC service on node.sock: a thin adapter over `api`."""
 
 from __future__ import annotations
 
@@ -16,8 +16,6 @@ from swarmpy.worker.volume.api import VolumeApi
 
 
 class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
-    """Serves the volumes of one node."""
-
     def __init__(self, api: VolumeApi) -> None:
         self._api = api
 

@@ -1,12 +1,12 @@
 """The node's local volumes: directories `volumes/<name>/_data` that outlive containers.
 
-Owns `volumes/` below the state directory. `volume.json` beside the data is the volume's record. One with options has
-its data elsewhere, and is mounted by `swarmpy.worker.volume.mounts`. `swarmpy.worker.volume.catalog` decides when a
-volume is created, changed or removed.
+Owns `volumes/` in the state directory. `volume.json` next to the data is the volume's record. A volume with driver
+options has its data elsewhere and is mounted by `swarmpy.worker.volume.mounts`. `swarmpy.worker.volume.catalog` decides
+when a volume is created, changed or removed.
 
-A new volume's first content is copied to `_copy`, which is called `_whole` once it is that, and moved into `_data`. So
-nothing in `_data` ever has to be deleted because a filling was interrupted: it may be what somebody else has put there.
-`_data` itself stays the same directory, which containers may have mounted.
+A new volume is populated in stages: the content is copied to `_copy`, which is renamed to `_whole` when complete, and
+its entries are then moved into `_data`. An interrupted copy thus never requires deleting from `_data`, which may hold
+user data. The `_data` directory itself is never replaced, because containers may have it mounted.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _WHOLE: Final = "_whole"
 _RECORD: Final = "volume.json"
 _REMOVED: Final = ".removed-"
 _MARK_DIGITS: Final = 16
-_OURS_ALONE: Final = 0o700  # containers may leave programs there that make who runs them root
+_OURS_ALONE: Final = 0o700  # containers may leave setuid-root programs there
 _log = structlog.get_logger()
 
 
@@ -51,11 +51,11 @@ class Volume(Model, frozen=True):
 
     Attributes:
         task_id: the task or container that an anonymous volume was created for.
-        filled: it has had its chance to get the image's files. Not kept for volumes with options.
+        filled: populating it from the image has been done or ruled out. Not tracked for volumes with options.
         shared: it is not deleted with `task_id`. Always set for the volumes of standalone containers.
-        driver: the plugin that has it; empty for a local volume.
-        named: a user chose the name. Older records lack it, so their name's form decides.
-        first_options: the options that it had before they first changed.
+        driver: the plugin that owns it; empty for a local volume.
+        named: a user chose the name. Older records lack this field, so the name's format decides.
+        first_options: its options before they were first changed.
     """
 
     name: str
@@ -87,12 +87,12 @@ class Volume(Model, frozen=True):
 
 
 def anonymous_name(task_id: str, target: str) -> str:
-    """Return the name of a task's anonymous volume: the same for each try at preparing the task."""
+    """Return the name of a task's anonymous volume. It is deterministic, so that retries reuse the volume."""
     return f"{task_id}-{hashlib.sha256(target.encode()).hexdigest()[:_MARK_DIGITS]}"
 
 
 class Volumes:
-    """All volumes of a node, for any thread. Blocking, but quick, except for `remove` of a large one."""
+    """Thread-safe store of a node's local volumes. Calls block, but only `remove` of a large volume is slow."""
 
     def __init__(self, state_dir: Path, clock: Clock) -> None:
         self.state_dir = state_dir
@@ -102,19 +102,19 @@ class Volumes:
         self._writing = threading.Lock()
         self.on_change: Changed = nobody_listens
         with contextlib.suppress(FileNotFoundError):
-            self._root.chmod(_OURS_ALONE)  # earlier releases let others pass
+            self._root.chmod(_OURS_ALONE)  # earlier releases let other users traverse it
 
     def directory(self) -> Path:
-        """Return the directory of all volumes; it is there from now on."""
+        """Return the root directory of all volumes, creating it if needed."""
         self._root.mkdir(parents=True, exist_ok=True, mode=_OURS_ALONE)
         return self._root
 
     def data(self, name: str) -> Path:
-        """Return where a volume without options has its data."""
+        """Return the data directory of a volume without options."""
         return self._root / name / _DATA
 
     def place(self, volume: Volume) -> Path:
-        """Return the directory that containers see."""
+        """Return the host directory that is mounted into containers."""
         return self.mounted / volume.mount_name if volume.options else self.data(volume.name)
 
     def ensure(
@@ -126,10 +126,10 @@ class Volumes:
         task_id: str = "",
         shared: bool = False,
     ) -> Volume:
-        """Return the volume, made if there is none; one that is there keeps its labels and options.
+        """Return the volume, creating it if needed. An existing volume keeps its labels and options.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, the name cannot be one; RESOURCE_EXHAUSTED, the disk cannot be written.
+            SwarmError: INVALID_ARGUMENT if the name is invalid; RESOURCE_EXHAUSTED if the disk cannot be written.
         """
         if NAME.fullmatch(name) is None or len(name) > _LONGEST_NAME:
             raise invalid(
@@ -175,12 +175,12 @@ class Volumes:
                 self._write(msgspec.structs.replace(found, shared=True))
 
     def begin_to_fill(self, name: str, *, again: bool = False) -> Path | None:
-        """Return an empty directory to put a volume's first content in; None if it is to get none.
+        """Return an empty staging directory for a volume's initial content, or None if it should not be populated.
 
-        A volume that holds anything is as somebody wants it, and so is one that somebody has mounted there.
+        A volume that has content, or has something mounted on it, is left alone.
 
         Args:
-            again: whether it is filled if it is empty now, although it has been in use before.
+            again: populate it if it is empty, even if it has been used before.
         """
         with self._writing:
             volume, data = self.get(name), self.data(name)
@@ -199,10 +199,10 @@ class Volumes:
             return copy
 
     def end_to_fill(self, name: str) -> None:
-        """Give a volume its first content, which is whole now, and stays so if the machine goes down.
+        """Sync the staged initial content to disk and move it into the volume.
 
         Raises:
-            OSError: the disk is full, or broken.
+            OSError: if the disk is full or failing.
         """
         data = self.data(name)
         if next(data.with_name(_COPY).iterdir(), None) is not None:
@@ -222,7 +222,7 @@ class Volumes:
         shutil.rmtree(whole)
 
     def list(self, pattern: str = "*") -> list[Volume]:
-        """Return the volumes whose names match a glob pattern, by name."""
+        """Return the volumes whose names match a glob pattern, sorted by name."""
         names = sorted(path.name for path in self._root.glob(pattern) if not path.name.startswith(_REMOVED))
         found = map(self._read, names)
         return [volume for volume in found if volume is not None]
@@ -232,7 +232,7 @@ class Volumes:
         return self._read(name) if NAME.fullmatch(name) and len(name) <= _LONGEST_NAME else None
 
     def get(self, name: str) -> Volume:
-        """Return one volume.
+        """Return the volume with this name.
 
         Raises:
             SwarmError: NOT_FOUND.
@@ -243,9 +243,9 @@ class Volumes:
         return found
 
     def remove(self, name: str) -> None:
-        """Delete a volume with its data; what cannot be deleted is said and left.
+        """Delete a volume and its data. Files that cannot be deleted are logged and left behind.
 
-        A large one takes its time. Its name is free at once: whoever has it meanwhile has a new volume.
+        This is slow for a large volume, but the name can be reused for a new volume immediately.
 
         Raises:
             SwarmError: NOT_FOUND.
@@ -253,25 +253,25 @@ class Volumes:
         with self._writing:
             self.get(name)
             place = self._set_aside(name)
-        # The record goes last: what is interrupted on a full disk is still a volume, and can be removed again.
+        # Delete the record last, so that a removal interrupted on a full disk can be retried.
         shutil.rmtree(place / _DATA, onerror=_say)
         shutil.rmtree(place, onerror=_say)
         self.on_change("destroy", name, LOCAL)
 
     def _set_aside(self, name: str) -> Path:
-        """Give a volume's directory a name that is no volume's, and return where it is; on a full disk it stays."""
+        """Rename a volume's directory to a temporary name and return its path. On a full disk it stays in place."""
         place = self._root / name
         with contextlib.suppress(OSError):
             return place.rename(tempfile.mkdtemp(prefix=_REMOVED, dir=self._root))
         return place
 
     def sweep(self) -> None:
-        """Delete what is left of removed volumes: a former worker was killed over it."""
+        """Delete the leftovers of removals that a worker crash interrupted."""
         for left in self._root.glob(f"{_REMOVED}*"):
             shutil.rmtree(left, onerror=_say)
 
     def _read(self, name: str) -> Volume | None:
-        """Return the record; None if there is no volume. One without a whole record is taken as new again."""
+        """Return a volume's record, or None if there is none. A corrupt record is replaced by a default one."""
         path = self._root / name / _RECORD
         try:
             return msgspec.json.decode(read_record(path), type=Volume)
@@ -292,7 +292,7 @@ def _say(_function: object, path: str, problem: tuple[type[BaseException], BaseE
 
 
 def _mark(directory: Path, like: Path) -> None:
-    """Give a directory the owner, mode, attributes and times of another."""
+    """Copy the owner, mode, extended attributes and timestamps of `like` to `directory`."""
     about = like.stat()
     os.chown(directory, about.st_uid, about.st_gid)
     shutil.copystat(like, directory)

@@ -25,7 +25,7 @@ class ContainerRecords(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """Container ids by the directory that they mount and by the volume name that they ask for, and all ids."""
+    """Container ids indexed by mount source path and by requested volume name, plus the set of all ids."""
 
     by_path: Mapping[str, Collection[str]]
     by_name: Mapping[str, Collection[str]]
@@ -45,7 +45,7 @@ class VolumeUsers:
     ) -> None:
         """
         Args:
-            tasks: returns the containers that this node is to have, of services and of users, started or not.
+            tasks: returns all service and standalone containers assigned to this node, started or not.
         """
         self._containers = containers
         self._tasks = tasks

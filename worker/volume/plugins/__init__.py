@@ -1,5 +1,5 @@
-"""Volumes of other drivers than `local`: programs on this node that speak Docker's protocol for volume plugins.
+"""Volume plugins: drivers other than `local`, run as programs that speak Docker's volume plugin protocol.
 
-`discovery` finds them, `protocol` asks one of them, `drivers` knows which there are, and `mounts` has them mount what
-tasks use. The plugins know which volumes exist; `records` adds what their protocol does not carry.
+`discovery` finds them, `protocol` is the client, `drivers` tracks which are available, and `mounts` mounts their
+volumes for tasks. The plugins know which volumes exist; `records` stores the metadata that the protocol does not carry.
 """

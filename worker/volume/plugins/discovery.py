@@ -1,7 +1,7 @@
-"""Where the plugins of this node listen: by the sockets and files in the folders that Docker looks into.
+"""Discovery of plugins through the sockets and spec files in Docker's plugin directories.
 
-`nas.sock` is the socket of the driver `nas` itself; `nas.spec` holds an address, and `nas.json` one with the
-certificates to use. Each may lie in a folder of the driver's name, and `vieux/sshfs.sock` is the driver `vieux/sshfs`.
+`nas.sock` is the socket of the driver `nas`; `nas.spec` holds an address, and `nas.json` an address with TLS settings.
+Each may be in a subdirectory named after the driver. `vieux/sshfs.sock` is the driver `vieux/sshfs`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _KINDS: Final = (".sock", ".spec", ".json")
 _SCHEMES: Final = ("unix", "tcp", "http", "https")
 _DEPTH: Final = 2
 _DOCKERS_OWN: Final = re.compile("[0-9a-f]{64}")
-"""Folders of the plugins that an engine of Docker's runs in containers of its own, for itself."""
+"""Matches the directories of Docker Engine's managed plugins, which are private to that engine."""
 
 _log = structlog.get_logger()
 
@@ -34,7 +34,7 @@ def _go_key(field: str) -> str:
 
 
 class Certificates(msgspec.Struct, frozen=True, rename=_go_key):
-    """`TLSConfig` of a plugin's file: paths of files, all empty for an address without TLS."""
+    """The `TLSConfig` section of a plugin's JSON file. The file paths may be empty."""
 
     insecure_skip_verify: bool = False
     ca_file: str = ""
@@ -42,13 +42,13 @@ class Certificates(msgspec.Struct, frozen=True, rename=_go_key):
     key_file: str = ""
 
     def context(self) -> ssl.SSLContext:
-        """Return how to connect; raises OSError where a file cannot be read."""
+        """Build the client SSL context. Raises OSError if a file cannot be read."""
         verify = not self.insecure_skip_verify
         return client_context(verify=verify, ca_file=self.ca_file, cert_file=self.cert_file, key_file=self.key_file)
 
 
 class Address(NamedTuple):
-    """Where a plugin listens: a UNIX socket at `path`, or `host` and `port` with what else `path` begins with."""
+    """A plugin's address: a Unix socket at `path`, or `host` and `port` with `path` as the URL prefix."""
 
     path: str
     host: str = ""
@@ -62,7 +62,7 @@ class _File(msgspec.Struct, frozen=True, rename=_go_key):
 
 
 def find_plugins(folders: Iterable[Path]) -> dict[str, Address]:
-    """Return the addresses of plugins by name; of several of a name the first one counts, sockets before files."""
+    """Return plugin addresses by name. For duplicate names the first wins; in a directory, sockets come first."""
     found: dict[str, Address] = {}
     for folder in folders:
         for path in sorted(_files(folder, _DEPTH), key=lambda one: (_KINDS.index(one.suffix), one)):
@@ -89,16 +89,16 @@ def _files(folder: Path, depth: int) -> Iterator[Path]:
 
 
 def _name(path: Path) -> str:
-    """Return the driver's name: `nas` of `nas.sock` and `nas/nas.sock`, `vieux/sshfs` of `vieux/sshfs.sock`."""
+    """Return the driver name: `nas` for `nas.sock` or `nas/nas.sock`, `vieux/sshfs` for `vieux/sshfs.sock`."""
     named = path.with_suffix("")
     return named.name if named.parent.name in ("", named.name) else str(named)
 
 
 def _address(path: Path) -> Address:
-    """Return where the plugin of a file listens.
+    """Return the plugin address for a `.sock`, `.spec` or `.json` file.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the file has no address.
+        SwarmError: INVALID_ARGUMENT if the file holds no valid address.
     """
     if path.suffix == ".sock":
         return Address(str(path))
@@ -110,7 +110,7 @@ def _address(path: Path) -> Address:
 
 
 def parse_address(text: str, certificates: Certificates | None) -> Address:
-    """Return the address of `unix:///run/nas.sock`, `tcp://host:port` or `https://host/path`.
+    """Parse an address such as `unix:///run/nas.sock`, `tcp://host:port` or `https://host/path`.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.

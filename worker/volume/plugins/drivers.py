@@ -1,4 +1,4 @@
-"""Which volume drivers this node has beside `local`, as of now."""
+"""Registry of the volume plugins currently available on this node."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from swarmpy.worker.volume.plugins.protocol import VolumePlugin
 
 LOOK_S: Final = 5.0
-"""How often the folders are looked into: nothing tells of a socket that begins to answer."""
+"""Poll interval for the plugin directories. There is no notification when a socket starts responding."""
 
 _KIND: Final = "VolumeDriver"
 
 
 class VolumeDrivers:
-    """The plugins of a node that are volume drivers."""
+    """Finds a node's volume plugins and caches a client for each."""
 
     def __init__(self, folders: Sequence[Path], clock: Clock) -> None:
         self._folders = folders
@@ -33,17 +33,17 @@ class VolumeDrivers:
         self.on_change: Changed = nobody_listens
 
     async def names(self) -> tuple[str, ...]:
-        """Return the names of the drivers that answer."""
+        """Return the names of the drivers that respond."""
         plugins = await self.all()
         return tuple(sorted(plugin.name for plugin in plugins))
 
     async def tell(self) -> tuple[str, ...]:
-        """Return the names for the managers, who know them from then on."""
+        """Return the driver names to report to the managers, and remember them as reported."""
         self._told = await self.names()
         return self._told
 
     async def all(self) -> list[VolumePlugin]:
-        """Return the drivers that answer."""
+        """Return the drivers that respond."""
         return [plugin for plugin, kinds in await self._activate() if _KIND in kinds]
 
     async def silent(self) -> list[str]:
@@ -55,10 +55,10 @@ class VolumeDrivers:
         return list(zip(plugins, await asyncio.gather(*(plugin.implements() for plugin in plugins)), strict=True))
 
     def get(self, name: str) -> VolumePlugin:
-        """Return a driver, whether it answers or not.
+        """Return a driver by name, without checking that it responds.
 
         Raises:
-            SwarmError: NOT_FOUND, there is none of that name.
+            SwarmError: NOT_FOUND if there is no such driver.
         """
         name = name.removesuffix(LATEST)
         address = find_plugins(self._folders).get(name)
@@ -68,7 +68,7 @@ class VolumeDrivers:
         return self._plugin(name, address)
 
     async def changes(self) -> AsyncGenerator[tuple[str, ...], None]:
-        """Yield the names at every look at which they are not those that were told last."""
+        """Poll the drivers, and yield their names whenever they differ from those that `tell` last returned."""
         while True:
             await self._clock.sleep(LOOK_S)
             names = await self.names()
@@ -79,7 +79,7 @@ class VolumeDrivers:
         self.on_change(action, volume, driver)
 
     def _plugin(self, name: str, address: Address) -> VolumePlugin:
-        # Loaded on nodes that have plugins only.
+        # Imported lazily: only nodes with plugins need it.
         from swarmpy.worker.volume.plugins.protocol import VolumePlugin
 
         key = (name, address)

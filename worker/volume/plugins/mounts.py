@@ -1,8 +1,8 @@
-"""Has volume drivers mount what tasks use, and unmount it after them.
+"""Mounting and unmounting of plugin volumes for tasks.
 
-Owns `run/volumes/plugged/<task id>/`: a file for each volume that a task uses, written before the driver is asked to
-mount it and deleted once it has unmounted it. So the next worker finds what a killed one has left, and where a
-volume is that is mounted: a driver that counts its users must be asked once for each.
+Owns `run/volumes/plugged/<task id>/`, with one file per volume that the task uses. The file is written before the Mount
+call and deleted after Unmount. The next worker can thus clean up after a crash, and find a mount point without calling
+Mount again, which matters for drivers that count references.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _log = structlog.get_logger()
 
 
 class Use(Model, frozen=True):
-    """A task's use of a volume. `place` is where that is mounted, empty until the driver has said it."""
+    """A task's use of a plugin volume. `place` is the mount point, empty until the driver has returned it."""
 
     driver: str
     volume: str
@@ -38,21 +38,21 @@ class Use(Model, frozen=True):
 
 
 class PluginMounts:
-    """The volumes of other drivers that the tasks of one node use. Used from one event loop."""
+    """Tracks the plugin volumes mounted for a node's tasks. Must be used from a single event loop."""
 
     def __init__(self, run_dir: Path, drivers: VolumeDrivers) -> None:
-        """`run_dir` is `run/volumes` below the state directory, which ends with the boot of the machine."""
+        """`run_dir` is `run/volumes` in the state directory, which does not survive a reboot."""
         self.drivers = drivers
         self._root = run_dir / "plugged"
 
     async def use(self, use: Use, task_id: str) -> Path:
-        """Have a volume mounted for a task; return where it is.
+        """Mount a plugin volume for a task and return the mount point.
 
-        What the driver has begun it ends, also for a task that is stopped meanwhile: `leave` has it unmounted then.
+        The Mount call completes even if the task is stopped meanwhile; `leave` then unmounts the volume.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the node has no such driver, or that says what is wrong; UNAVAILABLE, it
-                does not answer.
+            SwarmError: FAILED_PRECONDITION if the driver reports an error; NOT_FOUND if there is no such driver;
+                UNAVAILABLE if it does not respond.
         """
         mark = self._mark(task_id, use)
         if (known := _read(mark)) is not None and known.place:
@@ -62,7 +62,7 @@ class PluginMounts:
         return await finish(_mount(plugin, use, task_id, mark))
 
     async def leave(self, task_id: str) -> None:
-        """Have the drivers unmount what a task has used. One that does not answer is asked again by a later sweep."""
+        """Unmount a task's plugin volumes. If a driver does not respond, a later sweep retries."""
         for mark in _marks(self._root / task_id):
             use = _read(mark)
             if use is not None and use.volume:
@@ -76,7 +76,7 @@ class PluginMounts:
         self._tidy(task_id)
 
     async def sweep(self, is_held: Callable[[str], bool]) -> None:
-        """Leave what no held task uses."""
+        """Unmount the plugin volumes of every task for which `is_held` is false."""
         for directory in sorted(self._root.iterdir()) if self._root.is_dir() else ():
             if not is_held(directory.name):
                 await self.leave(directory.name)

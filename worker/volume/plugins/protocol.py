@@ -1,6 +1,6 @@
-"""Asks a volume plugin, in Docker's protocol: a POST for each call, with JSON both ways, and `Err` for what went wrong.
+"""Client for Docker's volume plugin protocol: one JSON POST per call, with errors in the `Err` field.
 
-Limits of time and tries are those of Docker's own client: plugins are written for them.
+Timeouts and retries match Docker's own client, since plugins are written against it.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from swarmpy.worker.volume.plugins.volume import PluginVolume, go_fields
 
 SHORT_S: Final = 60.0
 LONG_S: Final = 120.0
-"""For calls that may prepare something: Create and Mount."""
+"""Timeout for Create and Mount, which may have to provision storage."""
 TRIES_S: Final = 30.0
-"""How long a plugin that cannot be reached is tried again."""
+"""How long to keep retrying an unreachable plugin."""
 LOOK_S: Final = 5.0
-"""How long one may take that is asked beside others: a user waits for all of them."""
+"""Timeout for calls that go to all plugins while a user waits."""
 ACTIVATE_S: Final = 2.0
-"""How long one may take to say what it is, when a node lists its drivers."""
+"""Timeout for the Plugin.Activate handshake, made when the node lists its drivers."""
 
 _BRIEFLY: Final = {"within_s": LOOK_S, "tries_s": 0.0}
 _TYPE: Final = "application/vnd.docker.plugins.v1.2+json"
@@ -36,7 +36,7 @@ _MOST_BYTES: Final = 16 << 20
 
 
 class _Connection(http.client.HTTPConnection):
-    """HTTP to a plugin's socket."""
+    """An HTTP connection to a plugin, over a Unix socket, TCP or TLS."""
 
     def __init__(self, address: Address, timeout_s: float) -> None:
         super().__init__(address.host or "plugin", address.port or None, timeout=timeout_s)
@@ -55,7 +55,7 @@ class _Connection(http.client.HTTPConnection):
 
 
 class VolumePlugin:
-    """One plugin of this node."""
+    """Client for one volume plugin."""
 
     def __init__(self, name: str, address: Address, clock: Clock, changed: Changed = nobody_listens) -> None:
         self.name = name
@@ -66,7 +66,9 @@ class VolumePlugin:
         self._is_global: bool | None = None
 
     async def implements(self) -> tuple[str, ...]:
-        """Return what the plugin says that it is, which is asked once; nothing while it does not answer at once."""
+        """Return the interfaces that the plugin implements (cached), or an empty tuple if it does
+        not respond in time.
+        """
         if not self._kinds:
             try:
                 said = (await self._ask("Plugin.Activate", {}, ACTIVATE_S)).get("implements")
@@ -84,7 +86,7 @@ class VolumePlugin:
         self._changed("destroy", volume, self.name)
 
     async def mount(self, volume: str, user: str) -> str:
-        """Have a volume mounted for a user of our naming; return where it is then."""
+        """Mount a volume and return the mount point. `user` is the caller ID sent to the plugin."""
         answer = await self._call("Mount", {"Name": volume, "ID": user}, LONG_S)
         place = str(answer.get("mountpoint") or "")
         if not place.startswith("/"):
@@ -92,14 +94,14 @@ class VolumePlugin:
         return place
 
     async def unmount(self, volume: str, user: str) -> None:
-        """End what `mount` began for this user."""
+        """Release the mount that `mount` made for this caller ID."""
         await self._call("Unmount", {"Name": volume, "ID": user})
 
     async def get(self, volume: str, *, briefly: bool = False) -> PluginVolume | None:
-        """Return a volume; None if the plugin has none of that name, which it says as an error of its own words.
+        """Return a volume, or None if the plugin reports an error, which is how it signals a missing volume.
 
         Args:
-            briefly: give a plugin up that does not answer at once.
+            briefly: use a short timeout and no retries.
         """
         try:
             answer = await self._call("Get", {"Name": volume}, **(_BRIEFLY if briefly else {}))
@@ -110,11 +112,11 @@ class VolumePlugin:
         return _volume(answer["volume"]) if answer.get("volume") else None
 
     async def list(self) -> list[PluginVolume]:
-        """Return all volumes; a plugin that does not answer at once is given up."""
+        """Return all the plugin's volumes, using a short timeout and no retries."""
         return [_volume(one) for one in (await self._call("List", {}, **_BRIEFLY)).get("volumes") or []]
 
     async def is_global(self) -> bool:
-        """Tell whether all nodes see the same volumes; not of a plugin that does not know the question. Asked once."""
+        """Return whether the plugin's scope is global (cached). False if it does not implement Capabilities."""
         if self._is_global is None:
             try:
                 said = (await self._call("Capabilities", {})).get("capabilities")
@@ -128,11 +130,11 @@ class VolumePlugin:
     async def _call(
         self, method: str, body: Mapping[str, object], within_s: float = SHORT_S, tries_s: float = TRIES_S
     ) -> dict[str, Any]:
-        """Return the response to a call, with its keys in lower case.
+        """Call a `VolumeDriver` method and return the response, with its keys in lower case.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the plugin says what is wrong; UNAVAILABLE, it cannot be reached, or does
-                not answer in time.
+            SwarmError: FAILED_PRECONDITION if the plugin reports an error; UNAVAILABLE if it is unreachable or times
+                out.
         """
         began_s, wait_s = self._clock.monotonic(), 1.0
         while True:
@@ -163,7 +165,7 @@ class VolumePlugin:
         return answer
 
     def _post(self, method: str, body: Mapping[str, object], timeout_s: float) -> tuple[int, bytes]:
-        """Return status and body of the answer; raises OSError. Blocking."""
+        """Send a blocking POST and return the response status and body. Raises OSError."""
         connection = _Connection(self._address, timeout_s)
         prefix = self._address.path if self._address.host else ""
         try:

@@ -21,7 +21,7 @@ _log = structlog.get_logger()
 
 
 class PluginRecords:
-    """Blocking, but all files are small."""
+    """Stores the records of plugin volumes. Calls block, but all files are small."""
 
     def __init__(self, state_dir: Path) -> None:
         self._root = state_dir / "plugin-volumes"
@@ -48,7 +48,7 @@ class PluginRecords:
         self._path(name).unlink(missing_ok=True)
 
     def _path(self, name: str) -> Path:
-        """Hash the name: a plugin may allow any, such as a path."""
+        """Return a record's path. The name is hashed because plugins may allow any name, even one with slashes."""
         return self._root / f"{hashlib.sha256(name.encode()).hexdigest()}.json"
 
 

@@ -1,4 +1,4 @@
-"""What a volume plugin says of a volume."""
+"""The volume description returned by plugins, and Go-style JSON key handling."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 
 
 class PluginVolume(msgspec.Struct, frozen=True):
-    """A volume as its plugin describes it; `mountpoint` is empty while it is not mounted, of some plugins."""
+    """A volume as its plugin describes it. Some plugins leave `mountpoint` empty while it is not mounted."""
 
     name: str
     mountpoint: str = ""
