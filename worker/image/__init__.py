@@ -1,6 +1,6 @@
-"""The node's images: fetched from registries into containerd, unpacked into snapshots, listed, tagged, removed, moved.
+"""Image management on this node: pull, unpack, list, tag, remove, push, import and export.
 
-Owns what containerd keeps in the node's namespace as content, image records and committed snapshots, and the snapshots
-of containers (`Images.snapshot`), which others name but do not make. Reads registries through `swarmpy.registry`.
-Nothing is kept in files of our own: all of it can be found in containerd again after a kill.
+Owns the content, image records and committed snapshots in the node's containerd namespace, and the containers'
+snapshots (`Images.snapshot`), which other packages refer to but never create. Accesses registries through
+`swarmpy.registry`. All state lives in containerd, so none is lost when the worker is killed.
 """

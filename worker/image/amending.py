@@ -1,6 +1,6 @@
-"""The configuration of an image made of a container: its image's, what it ran with, and what is asked for. Pure.
+"""Image config for `commit`: the base image's config, merged with container settings and requested changes. Pure.
 
-`--change` takes those instructions of a Dockerfile that say how an image runs, as Docker's `commit` does.
+As in Docker's `commit`, `--change` accepts the Dockerfile instructions that affect how an image runs.
 """
 
 from __future__ import annotations
@@ -21,27 +21,27 @@ from swarmpy.units import is_whole_number, parse_duration_s
 Document = dict[str, Any]
 MAX_CHANGE_CHARACTERS: Final = 32 * 1024
 _COMMANDS: Final = ("CMD", "ENTRYPOINT", "HEALTHCHECK")
-"""In these a variable is for the shell, if there is one."""
+"""Instructions whose variables are not expanded here, but left to the shell, if there is one."""
 _VARIABLE: Final = re.compile(r"\\.|\$(?:(\w+)|\{(\w+)\})")
-"""Or what is none: a character that has a backslash before it."""
+"""Matches a variable reference, or a backslash-escaped character so that it is skipped."""
 _PART: Final = re.compile(r"""'[^']*'|(?:"(?:\\.|[^"\\])*(?:"|\\?\Z)|\\.|[^'"\\])+""", re.DOTALL)
-"""A text in single quotes, in which no variable is filled in, or what is between two of these."""
+"""Matches a single-quoted string, in which variables are not expanded, or the text between two such strings."""
 _MARK: Final = re.compile("\0(\\w+)\0")
 _OF_CHECKS: Final = {option: name for name, option in CHECK_OPTIONS.items()}
 _OF_A_BUILD: Final = ("container", "container_config", "id", "parent")
-"""What older Dockers wrote of the container that an image was built in: not true of another image."""
+"""Fields in which older Docker versions describe the build container. They do not apply to a derived image."""
 
 
 @dataclass(frozen=True, slots=True)
 class Amendment:
-    """What makes an image of a container.
+    """The inputs for the config of a committed image.
 
     Args:
-        container: what the container was asked to be.
-        command: what it ran, for the image's history.
-        changes: instructions such as `CMD ["httpd", "-f"]`.
-        created: when, as RFC 3339 has it.
-        ports: those that it was published with, such as `80/tcp`.
+        container: the container's spec.
+        command: the command it ran, for the image history.
+        changes: Dockerfile instructions such as `CMD ["httpd", "-f"]`.
+        created: an RFC 3339 timestamp.
+        ports: its published ports, such as `80/tcp`.
     """
 
     container: ContainerSpec
@@ -54,20 +54,21 @@ class Amendment:
 
 
 def amended(raw: bytes, diff_id: str, amendment: Amendment) -> bytes:
-    """Return an image's configuration with one more layer.
+    """Return the image config with the amendment applied and one layer added.
 
     Args:
-        raw: the configuration of the container's image, which has been read before.
-        diff_id: digest of the new layer, uncompressed.
+        raw: the base image's config, already validated.
+        diff_id: the digest of the new layer, uncompressed.
+
     Raises:
-        SwarmError: INVALID_ARGUMENT, a change cannot be read.
+        SwarmError: INVALID_ARGUMENT if a change cannot be parsed.
     """
     document: Document = msgspec.json.decode(raw)
     config: Document = document.get("config") or {}
     _take_over(config, amendment.container)
     if amendment.ports:
         config["ExposedPorts"] = {**(config.get("ExposedPorts") or {}), **{port: {} for port in amendment.ports}}
-    # An entry point drops the arguments of the one before it, but not a CMD that is asked for together with it.
+    # Apply ENTRYPOINT first: it resets the inherited CMD, but must not reset a CMD given in the same commit.
     for change in sorted(amendment.changes, key=lambda line: not line.lstrip().upper().startswith("ENTRYPOINT ")):
         _change(config, change)
     history = {"created": amendment.created, "created_by": shlex.join(amendment.command)}
@@ -89,7 +90,7 @@ def amended(raw: bytes, diff_id: str, amendment: Amendment) -> bytes:
 
 
 def _take_over(config: Document, container: ContainerSpec) -> None:
-    """Have the image run as the container did."""
+    """Merge the container's runtime settings into the image config."""
     if container.command:
         config["Entrypoint"], config["Cmd"] = list(container.command), list(container.args) or None
     elif container.args:
@@ -102,7 +103,7 @@ def _take_over(config: Document, container: ContainerSpec) -> None:
             config["Env"] = [one for one in config.get("Env") or () if one.partition("=")[0] != name]
     wanted = {"User": container.user, "WorkingDir": container.workdir, "StopSignal": container.stop_signal}
     config.update({key: value for key, value in wanted.items() if value})
-    if (check := healthcheck_document(container.healthcheck)) is not None:  # what it leaves open is as its image has it
+    if (check := healthcheck_document(container.healthcheck)) is not None:  # unset fields keep the image's values
         config["Healthcheck"] = {**(config.get("Healthcheck") or {}), **check}
     if container.labels:
         config["Labels"] = {**(config.get("Labels") or {}), **container.labels}
@@ -127,7 +128,7 @@ def _change(config: Document, line: str) -> None:
 
 
 def _with_marks(text: str) -> str:
-    """Put marks in the place of variables until words have been told apart: their values may have spaces."""
+    """Replace variable references with placeholders, so that spaces in their values do not affect word splitting."""
 
     def marked(part: str) -> str:
         return _VARIABLE.sub(lambda one: f"\0{one[1] or one[2]}\0" if one.lastindex else one[0], part)
@@ -136,19 +137,19 @@ def _with_marks(text: str) -> str:
 
 
 def _filled(config: Document, text: str) -> str:
-    """Return a text with the values of the variables in it, as the image has them; of others nothing."""
+    """Replace placeholders with the image's environment variables. Undefined variables become empty."""
     values = dict(pair.partition("=")[::2] for pair in config.get("Env") or ())
     return _MARK.sub(lambda found: values.get(found[1], ""), text)
 
 
 def _command(text: str) -> list[str]:
-    """Return the words of a JSON list, or a shell's of any other text."""
+    """Parse a command in exec form (a JSON array) or shell form into an argument list."""
     words = _listed(text)
     return ["/bin/sh", "-c", text] if words is None else words
 
 
 def _listed(text: str) -> list[str] | None:
-    """Return the words of a JSON list; None of a text for the shell, which may begin with a condition: `[ -f /x ]`."""
+    """Parse a JSON array of strings. Return None for shell form, which may also start with a bracket: `[ -f /x ]`."""
     if not text.startswith("["):
         return None
     try:
@@ -160,7 +161,7 @@ def _listed(text: str) -> list[str] | None:
 
 
 def _pairs(config: Document, text: str) -> list[tuple[str, str]]:
-    """Return `NAME=value NAME="other value"`, or the older `NAME value`, with the values of the variables in them."""
+    """Parse `NAME=value NAME="other value"` or the legacy `NAME value` into pairs, expanding variables."""
     words = shlex.split(text)
     if "=" not in words[0]:
         name, _, value = text.partition(" ")
@@ -212,7 +213,10 @@ def _add_volumes(config: Document, text: str) -> None:
 
 
 def _set_check(config: Document, text: str) -> None:
-    """Take `NONE`, or `CMD` with a command, and `--interval=10s` and the like before it, or alone: the rest stays."""
+    """Apply a HEALTHCHECK instruction: `NONE`, or `CMD` and a command after options such as `--interval=10s`.
+
+    Options without a command update the existing check.
+    """
     check: Document = {}
     while text.startswith("--"):
         option, _, text = text.partition(" ")

@@ -1,4 +1,4 @@
-"""What users may do with the images of this node, beyond what `ImageRoom` offers as it is."""
+"""User-facing image operations (list, inspect, pull, load) built on `ImageRoom`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ MAX_SIZES: Final = 4096
 
 @dataclass(frozen=True, slots=True)
 class Detail:
-    """An image with its configuration as it came, its layers from the lowest, and the driver that keeps them."""
+    """An inspected image: its raw config, its layers from the bottom up, and the storage driver."""
 
     image: LocalImage
     raw_config: bytes
@@ -39,20 +39,20 @@ class Detail:
 
 @dataclass(frozen=True, slots=True)
 class Pulled:
-    """What a pull brought. `is_new`: the name stood for nothing or something else before."""
+    """The result of a pull. `is_new` is true if the name was absent or pointed to another image before."""
 
     image: Image
     is_new: bool
 
 
 class ImageApi:
-    """The images of one node for its users."""
+    """User operations on a node's images."""
 
     def __init__(self, client: Containerd, room: Callable[[], Awaitable[ImageRoom]], scratch: Path) -> None:
         """
         Args:
-            room: opens the room; raises SwarmError while containerd is away.
-            scratch: directory for an archive that is being loaded; nothing stays in it.
+            room: returns the `ImageRoom`; raises SwarmError while containerd is unavailable.
+            scratch: directory for the temporary file of an archive being loaded.
         """
         self.room = room
         self._client = client
@@ -65,11 +65,11 @@ class ImageApi:
         return [await self._described(room, row) async for row in spread(await room.catalog.list())]
 
     async def get(self, text: str, platform: Platform | None = None) -> Detail:
-        """Return one image, by name, digest or the beginning of its ID.
+        """Inspect an image by name, digest or ID prefix.
 
         Raises:
-            SwarmError: NOT_FOUND, also for one of which something is missing; FAILED_PRECONDITION, the name has no
-                image for `platform`.
+            SwarmError: NOT_FOUND, also if the image is incomplete; FAILED_PRECONDITION if it is not available for
+                `platform`.
         """
         room = await self.room()
         row = await room.catalog.find(text)
@@ -83,7 +83,7 @@ class ImageApi:
     async def pull(
         self, reference: str, *, platform: Platform | None, auth: Credentials | None, watch: Watch | None
     ) -> Pulled:
-        """Bring a name to what its registry has under it now."""
+        """Pull the registry's current image for a reference, even if a local one exists."""
         room = await self.room()
         name = parse_reference(reference)
         record = str(name.at(name.digest) if name.digest else name)
@@ -94,15 +94,15 @@ class ImageApi:
     async def load(
         self, pieces: AsyncIterator[bytes], *, name: str, called: str, tree: Tree | None = None
     ) -> list[Image]:
-        """Import an archive; return its images.
+        """Import an archive and return its images.
 
         Args:
-            name: what to call an archive's only image; empty for as the archive says.
-            called: what to call the archive in sentences.
-            tree: what to make of one that holds the files of an image alone.
+            name: the name for the archive's only image; empty to use the names in the archive.
+            called: how to refer to the archive in error messages.
+            tree: if set, the archive is a plain root file system, to be imported with these settings.
         """
         room = await self.room()
-        # It has no name in the file system, so nothing is left of it whatever happens to us.
+        # The file is unlinked, so it is cleaned up even after a crash.
         with tempfile.TemporaryFile(dir=self._scratch) as file:
             await _store(file, pieces)
             path = Path(f"/proc/self/fd/{file.fileno()}")
@@ -147,7 +147,7 @@ class ImageApi:
         )
 
     async def _size_bytes(self, room: ImageRoom, chain_id: str) -> int:
-        """Return what an unpacked layer takes, which never changes; 0 if it is not unpacked."""
+        """Return the size of an unpacked layer (cached, since it never changes), or 0 if it is not unpacked."""
         known = self._sizes.get(chain_id)
         if known is not None:
             return known
@@ -164,10 +164,10 @@ class ImageApi:
 
 
 async def _store(file: IO[bytes], pieces: AsyncIterator[bytes]) -> None:
-    """Write what comes to a file.
+    """Write a stream of chunks to a file.
 
     Raises:
-        SwarmError: RESOURCE_EXHAUSTED, it does not fit on the disk.
+        SwarmError: RESOURCE_EXHAUSTED if the disk is full.
     """
     try:
         async for piece in pieces:
@@ -179,7 +179,7 @@ async def _store(file: IO[bytes], pieces: AsyncIterator[bytes]) -> None:
 
 
 def _wall_s(created: str) -> float:
-    """Return when an image was built by its configuration; 0 if that says nothing that can be read."""
+    """Parse an image's `created` field into Unix time. Return 0 if it is missing or invalid."""
     try:
         return max(0.0, datetime.fromisoformat(created).timestamp()) if created else 0.0
     except (ValueError, OverflowError):

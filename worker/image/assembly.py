@@ -1,4 +1,4 @@
-"""Puts together all that looks after a node's images, over one client."""
+"""Wiring of a node's image components around one containerd client."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarmpy.worker.image.task_images import TaskImages
 
 @dataclass(frozen=True, slots=True)
 class ImageRoom:
-    """What the executor (`images`, `tasks`) and the commands of a user (the others) need."""
+    """A node's image components. The executor uses `images` and `tasks`; the others serve user commands."""
 
     images: Images
     catalog: Catalog
@@ -42,7 +42,7 @@ def image_room(
     platform: Platform | None = None,
     patience: Patience | None = None,
 ) -> ImageRoom:
-    """Return the room over a client, which stays its caller's to close. `driver` is the storage driver."""
+    """Build the image components for storage driver `driver`. The caller remains responsible for closing `client`."""
     images = Images(client, driver, settings, clock=clock, rng=rng, platform=platform, patience=patience)
     exporter = Exporter(client, images.local, images.catalog, images.platform)
     importer = Importer(client, driver, images.unpacker, clock, images.platform, images.catalog.holds)

@@ -1,4 +1,4 @@
-"""The node's images for people: listed, inspected, named, removed, and what nobody uses reclaimed."""
+"""Listing, lookup, tagging, removal and pruning of the node's images."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from swarmpy.worker.image.local import LocalImages
 from swarmpy.worker.image.types import IMAGE_LABEL, SERVICE_LABEL, Image, as_registry
 from swarmpy.worker.loop_turns import spread
 
-IMAGE_ID: Final = re.compile("(?:sha256:)?([0-9a-f]{4,64})")  # or its beginning
+IMAGE_ID: Final = re.compile("(?:sha256:)?([0-9a-f]{4,64})")  # or an ID prefix
 
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """An image with all its names, the familiar ones sorted. `created_at_s` is when this node got it, wall seconds.
+    """An image with all its names, in short form and sorted. `created_at_s` is the Unix time it reached this node.
 
-    `image` is None where it is damaged or incomplete: `problem` then says what is wrong. `for_service` is set if all
-    its names come from pulls for services.
+    `image` is None if it is corrupt or incomplete, and `problem` then gives the reason. `for_service` is set if all its
+    names come from pulls for services.
     """
 
     digest: str
@@ -50,9 +50,9 @@ class Listed:
 
 @dataclass(frozen=True, slots=True)
 class Removed:
-    """What a removal did: names that are gone, and IDs of images that nothing names any more.
+    """The result of a removal: the removed names, and the IDs of images that have no names left.
 
-    `ids` are those of the images that had the names, in their order.
+    `ids` holds the image ID for each name in `untagged`, in the same order.
     """
 
     untagged: tuple[str, ...]
@@ -62,7 +62,7 @@ class Removed:
 
 
 class Catalog:
-    """Looks after the image records of one namespace."""
+    """Manages the image records of one containerd namespace."""
 
     def __init__(self, client: Containerd, local: LocalImages, platform: Platform) -> None:
         self.holds = ImageHolds()
@@ -78,10 +78,10 @@ class Catalog:
         return tuple(sorted(_by_id(found), key=lambda row: (-row.created_at_s, row.names)))
 
     async def find(self, text: str) -> Listed:
-        """Return the image that a name, a digest, or the beginning of an image's ID stands for.
+        """Look up an image by name, digest or ID prefix.
 
         Raises:
-            SwarmError: NOT_FOUND; INVALID_ARGUMENT, several begin so.
+            SwarmError: NOT_FOUND; INVALID_ARGUMENT if the prefix is ambiguous.
         """
         rows = await self.list()
         if (row := _by_name(rows, text)) is not None:
@@ -96,7 +96,7 @@ class Catalog:
         raise not_found(f"there is no image {text} on this node: see `swarmpy image ls`, or pull it")
 
     async def name_of(self, text: str) -> str:
-        """Return a name of the image that has this ID, or one that begins so; any other text as it is."""
+        """Resolve an image ID or ID prefix to one of the image's names. Return any other text unchanged."""
         if not IMAGE_ID.fullmatch(text):
             return text
         try:
@@ -108,10 +108,10 @@ class Catalog:
         return text if _by_name((row,), text) is not None else row.names[0]
 
     async def tag(self, source: str, target: str) -> tuple[str, str]:
-        """Give an image another name; return it in full, and the image's ID. A name that another image had moves.
+        """Tag an image, moving the tag if another image has it. Return the full name and the image ID.
 
         Raises:
-            SwarmError: NOT_FOUND; INVALID_ARGUMENT, the name has a digest, which nobody can choose.
+            SwarmError: NOT_FOUND; INVALID_ARGUMENT if the new name contains a digest.
         """
         async with self.holds.lock:
             row = await self.find(source)
@@ -121,26 +121,27 @@ class Catalog:
             record = await self._client.images.get(str(parse_reference(known)))
             await self._client.images.put(ImageRecord(str(name), record.target))
             if row.for_service:
-                # The image is the user's from now on, also if a service's pull moves the new tag away from it.
+                # The image now belongs to the user, even if a service's pull later moves the new tag to another image.
                 exact = parse_reference(known).at(record.target.digest)
                 await self._client.images.put(ImageRecord(str(exact), record.target))
         return str(name), row.id
 
     async def remove(self, text: str, *, force: bool = False) -> Removed:
-        """Remove one name of an image, and the image with its last name. By ID, all its names.
+        """Remove one name of an image, or all its names if given an ID. Removing the last name deletes the image.
 
         Args:
-            force: removes names though containers use the image (which is kept as long as they do), or though an ID
-                has several names.
+            force: remove names even if containers use the image (its data is kept while they do), or if the ID has
+                several tags.
+
         Raises:
-            SwarmError: NOT_FOUND; FAILED_PRECONDITION, containers use it.
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION if containers use it.
         """
         row = await self.find(text)
         named = _by_name((row,), text) is not None
         names = (_familiar(text),) if named else row.names
         left = tuple(name for name in row.names if name not in names)
         if named and not [name for name in left if "@" not in name] and "@" not in names[0]:
-            names, left = row.names, ()  # the digest's own name goes with the last tag
+            names, left = row.names, ()  # removing the last tag also removes the digest references
         if not named and len(row.tags) > 1 and not force:
             raise precondition(f"image {text} has the names {', '.join(row.tags)}: remove them, or use --force")
         if not left and row.used_by and not force:
@@ -191,7 +192,7 @@ class Catalog:
     async def _delete_names(self, names: Sequence[str]) -> None:
         for place, name in enumerate(names, 1):
             try:
-                # What nothing refers to any more is collected once, with the last of them.
+                # Run containerd's garbage collection only once, with the last deletion.
                 await self._client.images.delete(str(parse_reference(name)), sync=place == len(names))
             except SwarmError as error:
                 if error.code is not Code.NOT_FOUND:
@@ -217,7 +218,7 @@ class Catalog:
 
 
 def by_digest(records: Iterable[ImageRecord]) -> list[list[ImageRecord]]:
-    """Return the records of each image, images and names in order."""
+    """Group image records by target digest. Groups are sorted by digest, and their records by name."""
     groups: dict[str, list[ImageRecord]] = {}
     for record in sorted(records, key=lambda record: record.name):
         groups.setdefault(record.target.digest, []).append(record)
@@ -225,7 +226,7 @@ def by_digest(records: Iterable[ImageRecord]) -> list[list[ImageRecord]]:
 
 
 def _by_id(rows: Iterable[Listed]) -> list[Listed]:
-    """Join what is one image under several digests: that of an index, and that of the manifest in it."""
+    """Merge rows with the same image ID, such as one for an index and one for a manifest in that index."""
     groups: dict[str, list[Listed]] = {}
     for row in sorted(rows, key=lambda row: (not row.tags, row.digest)):
         groups.setdefault(row.id, []).append(row)
@@ -242,7 +243,7 @@ def _by_id(rows: Iterable[Listed]) -> list[Listed]:
 
 
 def users_of(containers: Iterable[Container]) -> dict[str, tuple[str, ...]]:
-    """Return the containers of each image: by its manifest's digest, or its record's name where that is not noted."""
+    """Return container ids by image: keyed by manifest digest, or by image name if the container lacks that label."""
     found: dict[str, tuple[str, ...]] = {}
     for container in containers:
         key = container.labels.get(IMAGE_LABEL) or container.image
@@ -251,10 +252,10 @@ def users_of(containers: Iterable[Container]) -> dict[str, tuple[str, ...]]:
 
 
 def new_name(text: str) -> Reference:
-    """Return a name that a user chooses for an image.
+    """Parse and validate a user-chosen image name.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is none, or has a digest, which nobody can choose.
+        SwarmError: INVALID_ARGUMENT if it is malformed or contains a digest.
     """
     name = parse_reference(text)
     if name.digest:
@@ -270,7 +271,7 @@ def _by_name(rows: Iterable[Listed], text: str) -> Listed | None:
 
 
 def _familiar(text: str) -> str:
-    """Return a name in its short form; what is no name stays as it is, and is found nowhere."""
+    """Return the short form of an image name. Invalid input is returned unchanged and matches no image."""
     try:
         found: Reference = parse_reference(text)
     except SwarmError:

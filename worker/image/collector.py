@@ -149,7 +149,7 @@ async def query_service_images(managers: ManagerConnection, names: Sequence[str]
 
 
 async def containerd_disk_use(client: Containerd, driver: str) -> float:
-    """Implement `DiskUse` as `df` counts, for the fuller of the disks of containerd's content and its snapshots."""
+    """Implement `DiskUse`: the usage, as `df` computes it, of the fuller of the content and snapshot disks."""
     plugins = await client.introspection.plugins(
         "type==io.containerd.content.v1", f"type==io.containerd.snapshotter.v1,id=={driver}"
     )

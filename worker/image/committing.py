@@ -1,4 +1,4 @@
-"""Images made of containers: what one has written becomes a layer on top of its image."""
+"""Image creation from containers: the writable layer becomes a new layer on top of the base image."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Still = Callable[[], AbstractAsyncContextManager[None]]
 
 
 class Committer:
-    """Makes images in one namespace under one storage driver."""
+    """Commits containers to images, for one containerd namespace and storage driver."""
 
     def __init__(self, client: Containerd, driver: str, importer: Importer, clock: Clock, platform: Platform) -> None:
         self._client = client
@@ -42,19 +42,19 @@ class Committer:
         self._one_at_a_time = asyncio.Lock()
 
     async def commit(self, key: str, base: Image, name: str, amendment: Amendment, still: Still) -> Image:
-        """Store what a container's snapshot `key` has on top of `base` as a new image, and name it.
+        """Store the changes in container snapshot `key` as a new image on top of `base`.
 
         Args:
-            name: empty for none: by its ID the image can be used and removed.
-            still: holds the container's processes, so that its files fit each other; entered for as short as can be.
+            name: the image's name. If empty, it can be used and removed by ID.
+            still: pauses the container so that its files are consistent; entered as briefly as possible.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, the name or a change; RESOURCE_EXHAUSTED, the disk is full; NOT_FOUND, the
-                image that the container was made from is not whole any more. No image is left of a failure.
+            SwarmError: INVALID_ARGUMENT for an invalid name or change; RESOURCE_EXHAUSTED if the disk is full;
+                NOT_FOUND if the base image is no longer complete. A failure leaves no image behind.
         """
         named = new_name(name) if name else None
         what = named.familiar() if named else f"the image of container {short_id(key)}"
-        amended(base.raw_config, base.config_digest, amendment)  # what is wrong is said before any work
+        amended(base.raw_config, base.config_digest, amendment)  # validate the changes before doing any work
         async with self._one_at_a_time, leased(self._client, f"swarmpy-commit-{key}", self._clock) as (_, client):
             try:
                 manifest = await self._manifest(client, base)
@@ -81,7 +81,7 @@ class Committer:
     async def _layer(
         self, client: Containerd, key: str, base: Image, manifest: Manifest, still: Still
     ) -> tuple[Descriptor, str]:
-        """Return the container's own layer, and the digest of what it is uncompressed."""
+        """Create a layer from the container's changes. Return its descriptor and uncompressed digest (diff ID)."""
         snapshots = client.snapshots(self._driver)
         below = f"{key}-below"
         try:
@@ -89,7 +89,7 @@ class Committer:
         except SwarmError as error:
             if error.code is not Code.ALREADY_EXISTS:
                 raise
-            lower = await snapshots.mounts(below)  # a former attempt was cut
+            lower = await snapshots.mounts(below)  # left by an interrupted attempt
         try:
             upper = await snapshots.mounts(key)
             async with still():

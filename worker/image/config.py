@@ -1,4 +1,4 @@
-"""The configuration document of an image, as OCI and Docker write it, to a frozen dataclass. Pure."""
+"""Parsing of OCI and Docker image configs into frozen dataclasses. Pure."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _NANO: Final = 1e9
 
 @dataclass(frozen=True, slots=True)
 class HealthCheck:
-    """The image's own health check. Durations in seconds; 0 where the image leaves them to whoever runs it.
+    """An image's health check. Durations are in seconds; 0 means unset.
 
-    `test` begins with NONE, CMD or CMD-SHELL; empty inherits, which for an image means none.
+    `test` starts with NONE, CMD or CMD-SHELL. Empty means inherit, which for an image means no check.
     """
 
     test: tuple[str, ...]
@@ -33,7 +33,7 @@ class HealthCheck:
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """How one step of the build came about."""
+    """One build step in an image's history."""
 
     created: str
     created_by: str
@@ -43,7 +43,7 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class ImageConfig:
-    """What an image says of itself. `entrypoint`, `cmd` and `shell` are None where it says nothing."""
+    """A parsed image config. `entrypoint`, `cmd` and `shell` are None if unset."""
 
     platform: Platform
     user: str
@@ -64,7 +64,7 @@ class ImageConfig:
 
     @classmethod
     def decode(cls, raw: bytes, where: str) -> ImageConfig:
-        """Return the configuration in a document; `where` names it in errors.
+        """Parse an image config from JSON. `where` names the image in error messages.
 
         Raises:
             SwarmError: CORRUPT.
@@ -99,7 +99,7 @@ class ImageConfig:
         )
 
 
-# None is what the image says nothing of.
+# None means that the image does not set the field.
 class _Health(msgspec.Struct, rename="pascal"):
     test: tuple[str, ...] | None = None
     interval: int | None = None
@@ -112,7 +112,7 @@ class _Health(msgspec.Struct, rename="pascal"):
 class _Inner(msgspec.Struct, rename="pascal"):
     user: str | None = None
     env: tuple[str, ...] | None = None
-    # Docker's oldest images hold a text here.
+    # The oldest Docker images have a string here.
     entrypoint: tuple[str, ...] | str | None = None
     cmd: tuple[str, ...] | str | None = None
     working_dir: str | None = None
@@ -166,10 +166,10 @@ def _health(found: _Health | None) -> HealthCheck | None:
 
 
 def _test(words: tuple[str, ...]) -> tuple[str, ...]:
-    """Return a test as Docker takes it: it does not run an image any less for one that it does not know."""
+    """Normalize a health check test. As in Docker, an unknown form is ignored and does not stop the image running."""
     match words:
         case ("CMD", _, *_) | ("NONE",):
             return words
         case ("CMD-SHELL", line, *_):
-            return ("CMD-SHELL", line)  # to a shell the rest are arguments of the line
+            return ("CMD-SHELL", line)  # the shell would treat the rest as positional parameters
     return ()

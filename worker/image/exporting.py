@@ -1,4 +1,4 @@
-"""Images as tar files: an OCI layout, with the file beside it by which older Dockers find images."""
+"""Image export (`save`) as a tar archive: an OCI layout, plus `manifest.json` for older Docker versions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Named = tuple[Parts, list[Reference]]
 
 
 class Exporter:
-    """Writes images of one namespace, each for one platform: by default this node's, or else one that is here."""
+    """Exports images, one platform each: by default this node's, otherwise one that is available locally."""
 
     def __init__(self, client: Containerd, local: LocalImages, catalog: Catalog, platform: Platform) -> None:
         self._client = client
@@ -34,12 +34,12 @@ class Exporter:
         self._platform = platform
 
     async def save(self, names: Sequence[str], platform: Platform | None = None) -> AsyncGenerator[bytes, None]:
-        """Yield an archive of images in pieces of any size. By name, which goes with them, or by ID, without a name.
+        """Yield a tar archive of images in chunks. Images given by name keep it; those given by ID get no name.
 
-        A name without a tag stands for all tags that it has here.
+        A name without a tag selects all local tags of that repository.
 
         Raises:
-            SwarmError: NOT_FOUND, also before the first piece, if part of an image is missing.
+            SwarmError: NOT_FOUND, before the first chunk, if an image or part of it is missing.
         """
         if not names:
             raise invalid("no image is named to be saved")
@@ -63,7 +63,7 @@ class Exporter:
         return self._catalog.holds.holding(parts.manifest.config.digest for parts in images)
 
     async def _chosen(self, texts: Sequence[str], platform: Platform | None) -> list[Named]:
-        """Return each image once, with the names that it was asked for by: none for an ID."""
+        """Return each image once, with the names it was requested by (none if requested by ID)."""
         found: dict[str, Named] = {}
         for text in texts:
             name, parts = await self.find(text, platform)
@@ -73,13 +73,13 @@ class Exporter:
         return list(found.values())
 
     async def _tags(self, text: str) -> Sequence[str]:
-        """Return what a text stands for."""
+        """Expand a repository name to all its local tags. Any other text is returned as the only item."""
         if not is_repository(text) or _decided(text) is None:
             return [text]
         return tags_in(text, (tag for row in await self._catalog.list() for tag in row.tags)) or [text]
 
     async def find(self, text: str, platform: Platform | None = None) -> tuple[Reference, Parts]:
-        """Return an image that is here, under the name that was asked for if it has it."""
+        """Look up a local image. Return a name for it, preferably the requested one, and its documents."""
         row = await self._catalog.find(text)
         name = parse_reference(row.tags[0] if row.tags else row.names[0])
         asked = _decided(text)
@@ -93,7 +93,7 @@ class Exporter:
 
 
 def _decided(text: str) -> Reference | None:
-    """Return the name that a text is, None of one that can only be an ID."""
+    """Parse `text` as an image reference. Return None if it can only be an ID."""
     try:
         found: Reference = parse_reference(text)
     except SwarmError as error:
@@ -104,7 +104,7 @@ def _decided(text: str) -> Reference | None:
 
 
 def blobs_of(parts: Parts) -> tuple[Descriptor, ...]:
-    """Return what an image consists of, the manifest last."""
+    """Return an image's blobs: its distinct layers, its config and finally its manifest."""
     layers = dict.fromkeys(layer.digest for layer in parts.manifest.layers)
     by_digest = {layer.digest: layer for layer in parts.manifest.layers}
     return (*(by_digest[digest] for digest in layers), parts.manifest.config, parts.chosen)
@@ -126,7 +126,7 @@ def _index(chosen: Sequence[Named]) -> bytes:
 
 
 def _marks(found: Reference, parts: Parts) -> dict[str, str]:
-    # An image of several platforms has the digest of all of them, and one is saved.
+    # A multi-platform image is named by its index digest, but only one platform's manifest is saved.
     name = found.at(parts.chosen.digest) if found.digest else found
     return {"io.containerd.image.name": str(name), "org.opencontainers.image.ref.name": name.tag or str(name)}
 

@@ -1,4 +1,4 @@
-"""Blobs from a registry straight into containerd's content store, resumed where a former attempt was cut."""
+"""Resumable blob downloads from a registry directly into containerd's content store."""
 
 from __future__ import annotations
 
@@ -25,26 +25,26 @@ HELD_ATTEMPTS: Final = 20
 HELD_PAUSE_S: Final = 0.25
 
 Progress = Callable[[int], None]
-"""Is told how many bytes of a blob are here."""
+"""Progress callback that receives the number of bytes of a blob stored so far."""
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Where an image's content comes from."""
+    """The registry client and the reference to pull from."""
 
     registry: Registry
     name: Reference
 
 
 def ingest_ref(digest: str) -> str:
-    """Return the one name under which pulls write a blob, so that it is written once and found after a restart."""
+    """Return a blob's ingest ref. All pulls use it, so the blob is written once and can resume after a restart."""
     return f"swarmpy-{digest}"
 
 
 async def when_free(attempt: Callable[[], Awaitable[None]], clock: Clock) -> None:
-    """Write what one writer at a time may: while another has the ref, `attempt` is repeated for some seconds.
+    """Run `attempt`, retrying for a few seconds while another writer has the ingest ref locked.
 
-    The writer of a worker that was killed holds it until containerd sees that its connection is gone.
+    A killed worker's lock persists until containerd notices that its connection is gone.
     """
     await tenacity.AsyncRetrying(
         retry=tenacity.retry_if_exception(_is_held),
@@ -63,11 +63,11 @@ async def fetch_blob(
     progress: Progress,
     clock: Clock,
 ) -> bool:
-    """Make the content store have a blob, under the client's lease; return whether any of it had to be fetched.
+    """Ensure that a blob is in the content store, under the client's lease. Return whether it was downloaded.
 
     Raises:
-        SwarmError: of the registry or of containerd; CORRUPT if the registry sent something else; RESOURCE_EXHAUSTED
-            if the disk is full. What may pass leaves what has come, to go on from; anything else leaves nothing.
+        SwarmError: registry or containerd errors; CORRUPT on a digest mismatch; RESOURCE_EXHAUSTED if the disk is full.
+            Partial data is kept for resuming after a retryable error, and discarded otherwise.
     """
     ref = ingest_ref(blob.digest)
 
@@ -93,7 +93,7 @@ async def fetch_blob(
 
 
 async def _fill(writer: ContentWriter, source: Source, blob: Descriptor, progress: Progress) -> None:
-    """Write the rest of a blob. The content store checks the digest itself, so it is not computed twice."""
+    """Download the rest of a blob. The content store verifies the digest, so it is not also computed here."""
     if writer.offset >= blob.size:
         return
     waiting: list[bytes] = []
@@ -110,7 +110,7 @@ async def _fill(writer: ContentWriter, source: Source, blob: Descriptor, progres
 
 
 async def _given_up(client: Containerd, ref: str, blob: Descriptor, source: Source, error: SwarmError) -> SwarmError:
-    """Return the error to raise, and forget what was written if going on from it makes no sense."""
+    """Return the error to raise for a failed download, discarding the partial data unless it is retryable."""
     found = understood(error, f"layer {blob.digest} of {source.name.familiar()}")
     if "unexpected commit digest" in error.message:
         got = error.message.partition("unexpected commit digest")[2].strip().partition(",")[0]
@@ -122,7 +122,7 @@ async def _given_up(client: Containerd, ref: str, blob: Descriptor, source: Sour
 
 
 async def forget(client: Containerd, ref: str) -> None:
-    """Drop what was written under a ref; nothing is no error."""
+    """Abort the ingest with this ref, if there is one."""
     try:
         await client.content.abort(ref)
     except SwarmError as error:

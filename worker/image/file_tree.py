@@ -1,4 +1,4 @@
-"""An image made of a bare file tree: the archive is its only layer, and its configuration is made here."""
+"""Image import from a root file system archive: the archive is the only layer, and the config is generated."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _FROM_TREE: Final = "Imported from a file tree"
 
 @dataclass(frozen=True, slots=True)
 class Tree:
-    """What an image is to be beside its files: `changes` are instructions of a Dockerfile, `created` RFC 3339."""
+    """Settings for an imported root file system. `changes` are Dockerfile instructions; `created` is RFC 3339."""
 
     platform: Platform
     created: str
@@ -32,10 +32,10 @@ class Tree:
 
 
 class FileTree:
-    """Reads like a `Tarball` with one image. Blocking: use it in a thread.
+    """Presents a root file system archive as a `Tarball` with one image. Blocking: use it in a thread.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is no archive, or a change cannot be read.
+        SwarmError: INVALID_ARGUMENT if it is not a tar archive or a change cannot be parsed.
     """
 
     def __init__(self, path: Path, tree: Tree, called: str) -> None:
@@ -61,7 +61,7 @@ class FileTree:
         return (Found(self._target, ()),)
 
     def has(self, digest: str) -> bool:
-        """Return whether `read` has this document."""
+        """Return whether `read` can return this digest."""
         return digest in self._made
 
     def read(self, digest: str) -> bytes:
@@ -75,4 +75,4 @@ class FileTree:
                 yield piece
 
     def close(self) -> None:
-        """Nothing is kept open."""
+        """Do nothing; no file is kept open."""

@@ -1,4 +1,4 @@
-"""The images that containers are made from: pulled when they are not here, and the containers' snapshots on them."""
+"""Pulling images on demand, and creating container snapshots from them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from swarmpy.worker.image.types import ROOT_LABEL, Image, PullEvent, Root, Stage
 from swarmpy.worker.image.unpack import Limits, Unpacker
 
 OWNER_LABEL: Final = "swarmpy.snapshot"
-"""On the snapshots that `snapshot` and `view` make, by which `snapshots` finds them."""
+"""Label on the snapshots created by `snapshot` and `view`, which `snapshots` filters by."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +44,9 @@ class _PullRequest:
 
 
 class Images:
-    """The images of one containerd namespace under one storage driver.
+    """Provides images and container snapshots for one containerd namespace and storage driver.
 
-    Any number of tasks may ask at a time. Nothing is kept in memory that matters: another worker goes on from what
-    containerd has.
+    Safe for concurrent tasks. No essential state is in memory, so a new worker continues from what containerd has.
     """
 
     def __init__(
@@ -88,7 +87,7 @@ class Images:
         )
         self._pulls: SingleFlight[Image] = SingleFlight()
         self._looks: SingleFlight[Image | None] = SingleFlight(share_failures=False)
-        # Pulls of one name share a lease, so those with other credentials or for another platform wait their turn.
+        # Pulls of one name share a lease, so those with different credentials or platforms are serialized.
         self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._watchers: dict[str, list[Watch]] = {}
 
@@ -103,18 +102,19 @@ class Images:
         for_service: bool = False,
         patience: Patience | None = None,
     ) -> Image:
-        """Return the image, pulled and unpacked if it is not here. One pull at a time however many ask for it.
+        """Return the image, pulling and unpacking it if it is missing. Concurrent identical requests share one pull.
 
-        A caller that is cancelled leaves the pull to the others that wait. `refresh` asks the registry again what the
-        tag stands for. An image that is here is given to whoever asks, with or without credentials.
+        If the pulling caller is cancelled, another waiter takes over. A local image is returned to any caller, with or
+        without credentials.
 
         Args:
+            refresh: resolve the tag at the registry again, even if the image is present.
             for_service: lets garbage collection remove what this call pulls.
             patience: replaces the default timeouts of the pull.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT for the reference; what the registry or containerd refuse. Retryable ones may
-                pass, and the next attempt goes on from what has come.
+            SwarmError: INVALID_ARGUMENT for a bad reference; registry or containerd errors. After a retryable error,
+                the next attempt resumes the download.
         """
         name = parse_reference(reference).decided()
         record = str(name)
@@ -137,7 +137,7 @@ class Images:
                 self._watchers.pop(record, None)
 
     async def _look(self, record: str, wanted: Platform) -> Image | None:
-        """Return the image if it is here. The tasks of a service ask all at once, and one look is for all of them."""
+        """Return the image if it is present. Concurrent lookups, as from a service's tasks, share one query."""
         return await self._looks.run((record, wanted), lambda: self._ready(record, wanted))
 
     async def _ready(self, record: str, wanted: Platform) -> Image | None:
@@ -145,29 +145,29 @@ class Images:
             return await self.local.ready(record, wanted)
 
     def registry(self, name: Reference, auth: Credentials | None, patience: Patience | None) -> Registry:
-        """Return a client for the registry of a name, which the caller closes."""
+        """Return a client for the registry in `name`. The caller must close it."""
         keychain = FixedKeychain({name.domain: auth} if auth else {})
         return Registry(self._settings, keychain, clock=self._clock, rng=self._rng, patience=patience)
 
     async def is_here(self, reference: str) -> bool:
-        """Tell whether the image is here, unpacked for this platform."""
+        """Return whether the image is present and unpacked for this platform."""
         name = parse_reference(reference)
         record = str(name.decided())
         return await self.local.ready(record, self.platform) is not None
 
     async def snapshot(self, key: str, image: Image) -> Root:
-        """Make the writable snapshot `key` on an image, or find it.
+        """Create the writable snapshot `key` on an image, or return the existing one.
 
-        It stays until `drop`, whoever refers to it.
+        It is exempt from garbage collection until `drop` is called.
         """
         return await self._prepare(key, image, writable=True)
 
     async def view(self, key: str, image: Image) -> tuple[Mount, ...]:
-        """Make a read-only snapshot, or find it, otherwise like `snapshot`."""
+        """Like `snapshot`, but the snapshot is read-only."""
         return (await self._prepare(key, image, writable=False)).mounts
 
     async def mounts(self, key: str) -> tuple[Mount, ...]:
-        """Return how to mount a snapshot that was made; NOT_FOUND if it was not."""
+        """Return the mounts of an existing snapshot. Raises NOT_FOUND if there is none."""
         return await self._snapshots.mounts(key)
 
     async def drop(self, key: str) -> None:
@@ -183,11 +183,11 @@ class Images:
                 raise
 
     async def snapshots(self) -> tuple[str, ...]:
-        """Return the keys of all that `snapshot` and `view` made and `drop` has not removed."""
+        """Return the keys of the existing snapshots that `snapshot` and `view` created."""
         return tuple(found.name for found in await self._snapshots.list(f'labels."{OWNER_LABEL}"'))
 
     async def usage(self, key: str) -> Usage:
-        """Return what a container has written: bytes and inodes, counted now."""
+        """Measure the bytes and inodes that a container's snapshot uses."""
         return await self._snapshots.usage(key)
 
     async def _prepare(self, key: str, image: Image, *, writable: bool) -> Root:
@@ -201,7 +201,7 @@ class Images:
         found = await self._snapshots.stat(key)
         if found.parent == image.chain_id:
             return Root(await self._snapshots.mounts(key), is_new=False)
-        # Made for another image by a former attempt that then learned of a newer one; nothing has run in it.
+        # An earlier attempt created it from an older image. Nothing has run in it, so recreate it.
         await self._remove(key)
         return Root(await make(key, image.chain_id, labels), is_new=True)
 
@@ -216,7 +216,7 @@ class Images:
     async def _pull(self, request: _PullRequest) -> Image:
         asked, record, wanted = request.name, str(request.name), request.platform
         if not request.refresh:
-            # Another may have pulled it while we waited; of one that lost a part, the tag stays what it was.
+            # Another caller may have pulled it while we waited. An incomplete image is repaired at its existing digest.
             if (found := await self._ready(record, wanted)) is not None:
                 return found
             if (known := await self.local.record(record)) is not None:

@@ -1,4 +1,4 @@
-"""Images from tar files into containerd, unpacked and named like those that are pulled."""
+"""Image import from tar archives into containerd. Images are unpacked and named like pulled ones."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from swarmpy.worker.image.unpack import Unpacker
 
 
 class Importer:
-    """Imports into one namespace under one storage driver."""
+    """Imports image archives, for one containerd namespace and storage driver."""
 
     def __init__(
         self,
@@ -49,16 +49,17 @@ class Importer:
     async def load(
         self, path: Path, *, name: str = "", called: str = "", tree: Tree | None = None
     ) -> tuple[Image, ...]:
-        """Import all images of an archive, OCI layout or of `docker save`, plain or compressed.
+        """Import all images from an OCI layout or `docker save` archive, which may be compressed.
 
         An image is returned once for each of its names.
 
         Args:
-            name: what to call the image where the archive does not say it, or in its place; for one image only.
-            called: what to call the archive in sentences; empty is its path.
-            tree: what to make of an archive that holds no image, but the files of one; it must be a plain one.
+            name: overrides the name in the archive, which must then hold exactly one image.
+            called: how to refer to the archive in error messages; defaults to its path.
+            tree: if set, the archive is an uncompressed root file system, to be imported with these settings.
+
         Raises:
-            SwarmError: the file, its content or containerd; nothing is left of an image that failed.
+            SwarmError: for a bad file or a containerd error. A failed image leaves nothing behind.
         """
         called = called or str(path)
         tarball: Tarball | FileTree
@@ -82,7 +83,7 @@ class Importer:
     async def _load(self, tarball: Tarball | FileTree, found: Found, names: Sequence[Reference], where: str) -> Image:
         what = f"{names[0].familiar()} in {where}"
         lease = f"swarmpy-import-{found.target.digest}"
-        # Two of one image would share the lease, and two with one layer its ref.
+        # Serialized: imports of the same image would share a lease, and imports with a common layer an ingest ref.
         async with self._one_at_a_time, leased(self._client, lease, self._clock) as (_, client):
             try:
                 parts = await self._documents(client, tarball, found.target, what)
@@ -93,7 +94,7 @@ class Importer:
                 raise understood(error, what) from error
 
     async def adopt(self, client: Containerd, parts: Parts, names: Sequence[Reference], what: str) -> Image:
-        """Unpack an image all of which is stored, and name it, through a leased `client`."""
+        """Unpack and name an image whose content is already stored. `client` must have a lease."""
         chain = await self._unpacker.unpack(
             client,
             parts.manifest.layers,
@@ -129,7 +130,7 @@ class Importer:
         return Parts(target, chosen, manifest, config, raw_config)
 
     async def _blob(self, client: Containerd, tarball: Tarball | FileTree, blob: Descriptor) -> None:
-        # Not that of pulls: neither waits for the other, nor goes on from what the other has written.
+        # Not the ref that pulls use, so that imports and pulls neither block nor resume each other.
         ref = f"swarmpy-import-{blob.digest}"
 
         async def attempt() -> None:
@@ -153,14 +154,14 @@ class Importer:
 
 
 def _names(found: Found, given: str, where: str) -> tuple[Reference, ...]:
-    """Return what to call an image of an archive.
+    """Return the names to give an image from an archive.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it has a name with the digest of something else: tasks that are pinned to that
-            digest would run this.
+        SwarmError: INVALID_ARGUMENT if a name contains another image's digest, because tasks pinned to that digest
+            would then run this image.
     """
     texts = (given,) if given else found.names
-    # A layout may name a tag alone, which is no name of an image: it has none then, and is there by its ID.
+    # An OCI layout may give only a tag, which is not an image name. Such an image is available by ID only.
     full = [text for text in texts if given or ":" in text or "/" in text or "@" in text]
     if not full:
         full = [f"{NAMELESS}@{found.target.digest}"]
@@ -172,7 +173,7 @@ def _names(found: Found, given: str, where: str) -> tuple[Reference, ...]:
 
 
 async def _is_there(layer: Descriptor) -> None:
-    """All layers are stored before the first is unpacked."""
+    """No-op `fetched` callback: an import stores all layers before unpacking any."""
 
 
 def _next(pieces: Iterator[bytes]) -> bytes | None:

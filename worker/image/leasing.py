@@ -1,4 +1,4 @@
-"""Leases of work under way: what is being made is not collected, and nothing stays of what failed for good."""
+"""containerd leases that protect unfinished image work from garbage collection, and end on permanent failure."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from swarmpy.worker.containerd.client import Containerd
 log = structlog.get_logger()
 
 LEASE_S: Final = 24 * 3600.0
-"""What work that was cut has made so far is kept that long, for the next attempt to go on from."""
+"""Lease lifetime: how long partial work is kept for the next attempt to resume."""
 WORK_LABEL: Final = "swarmpy.work"
 
 
 @asynccontextmanager
 async def leased(client: Containerd, lease: str, clock: Clock) -> AsyncIterator[tuple[str, Containerd]]:
-    """Yield a lease of this id, a former attempt's or a new one, and a client that works under it.
+    """Create or reuse the lease with this id. Yield the id and a client that uses the lease.
 
-    The lease ends with the block, and stays only after a failure that may pass, or a cancellation: the next attempt
-    finds what is there, and without one containerd drops it in time.
+    The lease is deleted when the block exits, except after a retryable error or cancellation. The next attempt can then
+    resume; if there is none, the lease expires.
     """
     now_s = clock.now()
     for old in await client.leases.list(f"id=={lease}"):
@@ -47,7 +47,7 @@ async def leased(client: Containerd, lease: str, clock: Clock) -> AsyncIterator[
 
 @contextmanager
 def left_behind(what: str) -> Iterator[None]:
-    """Have a failure to clean up not hide what it is cleaned up after; the lease's end collects what stays."""
+    """Log and suppress cleanup errors, so that they do not mask the original one. Leftovers go when the lease ends."""
     try:
         yield
     except SwarmError as error:

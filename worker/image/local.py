@@ -1,4 +1,4 @@
-"""Images that are in containerd: found by record or by content, read, parsed."""
+"""Reading and parsing of images stored in containerd, by record name or by descriptor."""
 
 from __future__ import annotations
 
@@ -18,14 +18,17 @@ from swarmpy.worker.image.types import Image, as_registry, chain_ids, index_labe
 
 MAX_KNOWN: Final = 256
 MAX_DEPTH: Final = 8
-"""Indexes that lead to an image, one within the other."""
+"""Maximum nesting depth of image indexes."""
 MAX_DOCUMENTS: Final = 256
-"""Manifests and indexes under one name that are searched for a platform."""
+"""Maximum number of manifests and indexes searched for a platform under one name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """The documents of an image for one platform. `chosen` is the manifest's, `target` what the name stands for."""
+    """An image's manifest and config for one platform.
+
+    `target` describes what the name points to (an index or a manifest); `chosen` describes the selected manifest.
+    """
 
     target: Descriptor
     chosen: Descriptor
@@ -48,7 +51,7 @@ class Parts:
 
 
 class LocalImages:
-    """Reads images from one namespace; remembers what it has parsed, which never changes under its digest."""
+    """Reads images from one containerd namespace. Parsed documents are cached by digest, since they are immutable."""
 
     def __init__(self, client: Containerd, driver: str) -> None:
         self._client = client
@@ -56,7 +59,7 @@ class LocalImages:
         self._known: OrderedDict[tuple[str, Platform], Parts] = OrderedDict()
 
     async def record(self, name: str) -> ImageRecord | None:
-        """Return an image's record, None if there is none."""
+        """Return an image's record, or None if there is none."""
         try:
             return await self._client.images.get(name)
         except SwarmError as error:
@@ -65,10 +68,10 @@ class LocalImages:
             raise
 
     async def parts(self, target: Descriptor, wanted: Platform, where: str) -> Parts | None:
-        """Return the documents of what a record names, None if content is missing.
+        """Return the manifest and config of `target` for a platform, or None if content is missing.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it is not for this platform; CORRUPT.
+            SwarmError: FAILED_PRECONDITION if it is not available for the platform; CORRUPT.
         """
         key = (target.digest, wanted)
         if (known := self._known.get(key)) is not None:
@@ -86,7 +89,7 @@ class LocalImages:
         return found
 
     async def any_parts(self, target: Descriptor, preferred: Platform, where: str) -> Parts | None:
-        """Return `parts` for the preferred platform, or else for another one whose image is here."""
+        """Like `parts`, but fall back to another platform whose image is stored locally."""
         if (known := self._known.get((target.digest, preferred))) is not None:
             return known
 
@@ -101,7 +104,7 @@ class LocalImages:
         return await self.parts(target, await available_platform(target, preferred, where, read), where)
 
     async def ready(self, name: str, wanted: Platform) -> Image | None:
-        """Return the image of a record if it is here and unpacked for the platform."""
+        """Return the named image if it is present and unpacked for the platform, otherwise None."""
         record = await self.record(name)
         parts = await self.parts(as_registry(record.target), wanted, name) if record else None
         if parts is None:
@@ -114,7 +117,7 @@ class LocalImages:
             return await self._client.content.read_all(row.digest)
 
         async def keep(raw: bytes, labels: Mapping[str, str]) -> None:
-            """It is here."""
+            """Do nothing: the document is already stored."""
 
         chosen, manifest, _ = await find_manifest(target, await read(target), wanted, where, read, keep)
         raw = await read(manifest.config)
@@ -129,12 +132,12 @@ async def find_manifest(
     read: Callable[[Descriptor], Awaitable[bytes]],
     keep: Callable[[bytes, Mapping[str, str]], Awaitable[None]],
 ) -> tuple[Descriptor, Manifest, bytes]:
-    """Return the manifest for a platform with its descriptor and bytes, through whatever indexes lead to it.
+    """Resolve `target` through any indexes to a platform's manifest. Return its descriptor, parsed form and bytes.
 
     Args:
-        raw: what `target` stands for.
-        read: returns the document of a descriptor.
-        keep: is given each index on the way, with the labels that keep what was chosen of it.
+        raw: the content of `target`.
+        read: returns the content of a descriptor.
+        keep: called with each index traversed, and the garbage collection labels that retain its selected entry.
     """
     document, found = decode(raw, target.media_type, where), target
     for _ in range(MAX_DEPTH):
@@ -150,10 +153,10 @@ async def find_manifest(
 async def available_platform(
     target: Descriptor, preferred: Platform, where: str, read: Callable[[Descriptor], Awaitable[bytes | None]]
 ) -> Platform:
-    """Return `preferred`, unless the only images present under `target` are for other platforms: then the first's.
+    """Return `preferred`, or if `target` only has stored images for other platforms, the first of those.
 
     Args:
-        read: returns the document of a descriptor, or None if it is absent.
+        read: returns the content of a descriptor, or None if it is absent.
     """
     other: Platform | None = None
     pending = deque([target])
@@ -177,10 +180,10 @@ async def available_platform(
 
 
 def check_config(manifest: Manifest, raw: bytes, wanted: Platform, where: str) -> ImageConfig:
-    """Return the configuration of an image that this platform can run and whose layers are all named.
+    """Parse an image config and validate it against the manifest's digest and layer count, and the platform.
 
     Raises:
-        SwarmError: CORRUPT; FAILED_PRECONDITION, it is for another platform.
+        SwarmError: CORRUPT; FAILED_PRECONDITION if it is for another platform.
     """
     algorithm = manifest.config.digest.partition(":")[0]
     if f"{algorithm}:{hashlib.new(algorithm, raw).hexdigest()}" != manifest.config.digest:

@@ -1,4 +1,4 @@
-"""A pull: resolve, choose the platform, fetch layers and unpack them as they come, name the result. Under a lease."""
+"""Image pull under a lease: resolve, select the platform, download and unpack the layers, and write the records."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from swarmpy.worker.image.unpack import Unpacker
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """One image to pull. `name` is what the record will be called; `source.name` is what the registry is asked for."""
+    """One image to pull. `name` is the local record's name; `source.name` is requested from the registry."""
 
     source: Source
     name: str
@@ -54,7 +54,7 @@ class Job:
 
 
 class Puller:
-    """Pulls images into one namespace. Blobs that several pulls need at a time are fetched by one of them."""
+    """Pulls images into one containerd namespace. Concurrent pulls share the download of a common blob."""
 
     def __init__(
         self,
@@ -77,11 +77,11 @@ class Puller:
         self._blobs: SingleFlight[bool] = SingleFlight(share_failures=False)
 
     async def pull(self, job: Job) -> Image:
-        """Return the image, fetched, unpacked and named.
+        """Download, unpack and name an image.
 
         Raises:
-            SwarmError: of the registry or of containerd. After one that may pass, the next pull of this name goes on
-                from what has come; after any other nothing is left.
+            SwarmError: registry or containerd errors. After a retryable error the next pull of this name resumes; after
+                any other, partial data is discarded.
         """
         async with leased(self._client, f"swarmpy-pull-{job.name}", self._clock) as (lease, client):
             job.tell(Stage.RESOLVING)
@@ -97,7 +97,7 @@ class Puller:
         return image
 
     async def unpack_again(self, name: str, target: Descriptor, platform: Platform) -> Image | None:
-        """Return an image whose content is here and snapshots are not, unpacked; None if content is missing too."""
+        """Recreate an image's missing snapshots from stored content. Return None if content is missing too."""
         parts = await self._local.parts(target, platform, name)
         if parts is None:
             return None
@@ -124,7 +124,7 @@ class Puller:
         return parts.image(name)
 
     async def _name(self, job: Job, target: Descriptor) -> None:
-        """Write the image's records. A pull for a service never takes a name or an image away from a user."""
+        """Write the image's records. A pull for a service never makes a user's name or image garbage-collectable."""
         async with self._holds.lock:
             for name in dict.fromkeys((str(job.source.name.at(target.digest)), job.name)):
                 labels: Mapping[str, str] = {}
@@ -136,13 +136,13 @@ class Puller:
                 await self._client.images.put(ImageRecord(name, as_containerd(target), labels))
 
     async def _keep_by_digest(self, name: Reference, old: ImageRecord) -> None:
-        """Keep the image that a tag is about to leave, which may have no other name."""
+        """Add a digest reference to the image that a tag is about to move from, since it may have no other name."""
         exact = str(name.at(old.target.digest))
         if await self._local.record(exact) is None:
             await self._client.images.put(ImageRecord(exact, old.target, old.labels))
 
     async def _documents(self, job: Job, client: Containerd, lease: str) -> Parts:
-        """Store index, manifest and configuration, with the labels that keep their parts, and return them read."""
+        """Fetch and store the index, manifest and config with their garbage collection labels. Return them parsed."""
         source = job.source
         target, raw = await source.registry.manifest(source.name)
         origin = source_labels(source.name.domain, source.name.path)
@@ -161,7 +161,7 @@ class Puller:
         return Parts(target, chosen, manifest, config, raw_config)
 
     async def _layers(self, job: Job, client: Containerd, lease: str, parts: Parts) -> None:
-        """Fetch all layers, some at a time, and unpack each as soon as it and those below it are here."""
+        """Download layers with limited concurrency, unpacking each as soon as it and those below it are available."""
         slots = asyncio.Semaphore(self._at_once)
         labels = source_labels(job.source.name.domain, job.source.name.path)
         layers = dict.fromkeys(layer.digest for layer in parts.manifest.layers)

@@ -1,4 +1,4 @@
-"""Images to registries: layers that are lacking, some at a time, then configuration and manifest."""
+"""Image push: upload the missing layers and the config with limited concurrency, then the manifest."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from swarmpy.worker.image.types import SOURCE_LABEL, PullEvent, Stage, Watch, so
 
 
 class Pusher:
-    """Pushes images of one namespace, each for one platform."""
+    """Pushes images from one containerd namespace, one platform per image."""
 
     def __init__(
         self,
@@ -42,10 +42,10 @@ class Pusher:
         self._patience = patience
 
     async def push(self, reference: str, *, auth: Credentials | None = None, watch: Watch | None = None) -> str:
-        """Push the image of that name to the registry in the name; return the digest that it has there.
+        """Push an image to the registry in its name, and return the pushed manifest's digest.
 
         Raises:
-            SwarmError: NOT_FOUND, there is no such image; what the registry refuses.
+            SwarmError: NOT_FOUND if there is no such image; registry errors.
         """
         name = parse_reference(reference)
         _, parts = await self._exporter.find(str(name))

@@ -1,4 +1,4 @@
-"""The Images service on node.sock: translates between messages and the use cases."""
+"""The Images gRPC service on node.sock: a thin adapter over the image components."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ from swarmpy.worker.loop_turns import spread
 
 PIECE_BYTES: Final = 1 << 20
 QUESTION: Final = Patience(connect_s=5.0, idle_s=10.0, call_s=10.0, attempts=2)
-"""A person waits for the answer."""
+"""Short timeouts for interactive registry queries."""
 T = TypeVar("T")
 
 
 class ImagesServicer(images_pb2_grpc.ImagesServicer):
-    """`state_dir` is where the node's settings of registries are."""
+    """The Images gRPC service. The node's registry settings are read from `state_dir`."""
 
     def __init__(self, api: ImageApi, state_dir: Path, *, events: Events, clock: Clock, rng: random.Random) -> None:
         self._api = api
@@ -204,17 +204,17 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
         )
 
     def _happened(self, action: str, image: str, image_id: str = "") -> None:
-        """Have it told by the name that people use, or the digest of what has none any more.
+        """Publish an image event, using the image's short name, or its digest if it has no name left.
 
         Args:
-            image_id: empty where it is about a registry, which knows images by their names.
+            image_id: empty for pull and push events, which identify the image by name.
         """
         name = image if image.startswith("sha256:") else parse_reference(image).familiar()
         self._events.happened("image", action, image_id or name, name=name)
 
 
 async def _once(question: Awaitable[T]) -> T:
-    """Return the answer; a failure says that the caller need not ask again, as the registry was asked often enough."""
+    """Await a registry query and mark any error as non-retryable, since the registry client has already retried."""
     try:
         return await question
     except SwarmError as error:
@@ -222,7 +222,7 @@ async def _once(question: Awaitable[T]) -> T:
 
 
 async def _platforms(registry: Registry, name: Reference) -> list[Platform]:
-    """Return what the images under a name are built for."""
+    """Return the platforms that the registry offers for an image name."""
     where = f"the manifest of {name.familiar()}"
     found, raw = await registry.manifest(name)
     document = decode(raw, found.media_type, where)
@@ -242,7 +242,7 @@ def _credentials(auth: types_pb2.RegistryAuth) -> Credentials | None:
 
 
 def _keychain(name: Reference, auth: types_pb2.RegistryAuth) -> Keychain | None:
-    """Return what knows who the user is to the registry of a name; None for the node's own credentials."""
+    """Return a keychain with the request's credentials, or None if it has none, to use the node's own."""
     given = _credentials(auth)
     return FixedKeychain({name.domain: given}) if given is not None else None
 

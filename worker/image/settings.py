@@ -1,4 +1,4 @@
-"""What this node knows of registries: its node.toml, what Docker was told on this machine, the proxies around it."""
+"""The node's registry settings, merged from node.toml, Docker's daemon config and proxy environment variables."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from swarmpy.registry.docker_daemon import registry_table
 from swarmpy.registry.settings import RegistrySettings, read_settings
 
 _PLACES: Final = frozenset({"mirrors", "insecure"})
-"""These go together: a mirror may be one that is listed as insecure."""
+"""Settings that are overridden as a pair, because a mirror may also be listed as insecure."""
 _log = structlog.get_logger()
 
 
 def node_settings(state_dir: Path, docker: Path = DOCKER) -> RegistrySettings:
-    """Return the settings as they are now.
+    """Read the current registry settings. node.toml takes precedence over Docker's config.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, what the node's file says makes no sense.
+        SwarmError: INVALID_ARGUMENT if node.toml is invalid.
     """
     own = read_node_file(state_dir).registry
     told = {key: value for key, value in _told_docker(docker).items() if key not in own}
@@ -33,7 +33,7 @@ def node_settings(state_dir: Path, docker: Path = DOCKER) -> RegistrySettings:
 
 
 def _told_docker(directory: Path) -> Mapping[str, object]:
-    """Return what Docker's daemon knows of registries: who moves from it has his own there, and their certificates."""
+    """Read registry settings from Docker's daemon.json and certs.d, so that they apply after migrating from Docker."""
     path, certificates = directory / "daemon.json", directory / "certs.d"
     found: Mapping[str, object] = {}
     try:

@@ -1,4 +1,4 @@
-"""Work that many ask for and one does: the others wait, and take over if it is cancelled."""
+"""Single-flight deduplication: one caller does the work while the others wait, and take over if it is cancelled."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ Result = TypeVar("Result")
 
 
 class SingleFlight(Generic[Result]):
-    """Work by key. There is no task behind it: whoever asks first does the work, as its caller's own.
+    """Deduplicates concurrent work by key. The first caller runs it in its own task; there is no background task.
 
     Args:
-        share_failures: whether who waited gets the failure of who worked; else it tries for itself.
+        share_failures: whether waiters receive the first caller's error; otherwise they try for themselves.
     """
 
     def __init__(self, *, share_failures: bool = True) -> None:
@@ -23,9 +23,9 @@ class SingleFlight(Generic[Result]):
         self._under_way: dict[Hashable, asyncio.Future[Result]] = {}
 
     async def run(self, key: Hashable, work: Callable[[], Awaitable[Result]]) -> Result:
-        """Return what `work` returns, done by this call or by another one with the same key."""
+        """Run `work` and return its result, or wait for the result of a concurrent call with the same key."""
         while (waited := self._under_way.get(key)) is not None:
-            # `wait` leaves the other's work alone if we are cancelled, and does not raise if that work was.
+            # `wait` neither cancels the shared work if we are cancelled, nor raises if that work was.
             await asyncio.wait([waited])
             if waited.cancelled():
                 continue
@@ -43,7 +43,7 @@ class SingleFlight(Generic[Result]):
             result = await work()
         except SwarmError as error:
             mine.set_exception(error)
-            mine.exception()  # nobody may have waited
+            mine.exception()  # mark it as retrieved, in case there are no waiters
             raise
         except BaseException:
             mine.cancel()

@@ -1,4 +1,4 @@
-"""What happens in a pull or a push, passed on to somebody who may be slow: the newest of each kind, in order."""
+"""Rate-limited forwarding of pull and push progress events to a consumer that may be slow."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ PACE_S: Final = 0.05
 async def told(
     work: Callable[[Watch], Awaitable[Result]], tell: Callable[[PullEvent], Awaitable[object]], clock: Clock
 ) -> Result:
-    """Return what `work` returns; what it says meanwhile goes to `tell`, all stages, and of each the newest figures."""
+    """Run `work` and return its result, forwarding its progress events to `tell`.
+
+    Every stage is delivered in order, but updates for the same blob and stage are coalesced to the latest.
+    """
     waiting: dict[tuple[str, str], PullEvent] = {}
     news = asyncio.Event()
     over = False

@@ -1,4 +1,4 @@
-"""Images in tar files, read: OCI layouts and what `docker save` wrote before them. Nothing is extracted to a disk."""
+"""Reader for image archives, in OCI layout or legacy `docker save` format. Nothing is extracted to disk."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from swarmpy.registry.manifests import (
 )
 
 MAX_HEADERS_BYTES: Final = 32 << 20
-"""Of all members, which are kept in memory: some 60,000."""
+"""Limit on the total size of tar headers, which are kept in memory. Allows about 60,000 members."""
 MAX_LINKS: Final = 8
 PIECE_BYTES: Final = 1 << 20
 NAME_ANNOTATIONS: Final = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
@@ -39,7 +39,7 @@ MAGIC: Final = ((b"\x1f\x8b", "+gzip"), (b"\x28\xb5\x2f\xfd", "+zstd"))
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """An image of an archive: what it stands for, and the names that the archive gives it."""
+    """An image in an archive: its root descriptor and the names that the archive gives it."""
 
     target: Descriptor
     names: tuple[str, ...]
@@ -52,10 +52,10 @@ class _SavedRow(msgspec.Struct, rename="pascal"):
 
 
 class Tarball:
-    """An open archive. Blocking: use it in a thread. `blobs` are its contents by digest.
+    """An open image archive, whose blobs are read by digest. Blocking: use it in a thread.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, there is no image in it; CORRUPT, it is damaged. From any method.
+        SwarmError: from any method; INVALID_ARGUMENT if it holds no image, CORRUPT if it is damaged.
     """
 
     def __init__(self, file: IO[bytes], name: str) -> None:
@@ -86,7 +86,7 @@ class Tarball:
         return place.size if place is not None else len(self._made[digest])
 
     def read(self, digest: str) -> bytes:
-        """Return a small blob, verified."""
+        """Read a small blob and verify its digest."""
         if self.size_bytes(digest) > MAX_MANIFEST_BYTES:
             raise invalid(f"{digest} in {self._name} is too large for a manifest or a configuration")
         data = b"".join(self.pieces(digest))
@@ -118,7 +118,7 @@ class Tarball:
         return tuple(Found(target, tuple(names)) for target, names in found.values())
 
     def _saved(self) -> tuple[Found, ...]:
-        """Make a manifest for each image, as the format has none."""
+        """Read a legacy `docker save` archive, generating an OCI manifest for each image since the format has none."""
         try:
             rows = foreign_json.decode(self._small("manifest.json"), tuple[_SavedRow, ...])
         except msgspec.MsgspecError as error:
@@ -135,7 +135,7 @@ class Tarball:
         return Descriptor(OCI_MANIFEST, digest, len(raw))
 
     def _blob(self, path: str, kind: str) -> Descriptor:
-        """Return what a member holds, found by its content; its compression is told by its first bytes."""
+        """Hash an archive member and return its descriptor. A layer's compression is detected from its magic bytes."""
         place = self._resolved(path)
         hasher, first = hashlib.sha256(), b""
         for piece in self._member(place, 0):
@@ -183,7 +183,7 @@ class Tarball:
         return found
 
     def _resolved(self, path: str) -> tarfile.TarInfo:
-        """Return a member, through the links by which old archives name a layer twice."""
+        """Return a member, following the links that old archives use for duplicate layers."""
         name = str(PurePosixPath(path))
         for _ in range(MAX_LINKS):
             member = self._members.get(name)
@@ -209,10 +209,10 @@ class Tarball:
 
 
 def open_tarball(path: Path, called: str = "") -> Tarball:
-    """Return the archive in a file, plain or compressed; `called` is its name in sentences, empty for its path.
+    """Open an image archive, which may be compressed. `called` names it in error messages; the default is its path.
 
     Raises:
-        SwarmError: NOT_FOUND or FAILED_PRECONDITION, the file cannot be read; CORRUPT, it is no archive.
+        SwarmError: NOT_FOUND or FAILED_PRECONDITION if the file cannot be read; CORRUPT if it is not an archive.
     """
     try:
         file = path.open("rb")

@@ -1,4 +1,4 @@
-"""Images for tasks: held until the task is removed, and with bare tags checked once per service version."""
+"""Images for tasks. Each is protected until its task is removed; unpinned tags are checked once per service version."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _log = structlog.get_logger()
 
 
 class TaskImages:
-    """Provides the images of tasks and of users' containers."""
+    """Provides images for service tasks and standalone containers."""
 
     def __init__(self, images: Images, clock: Clock) -> None:
         self._images = images
@@ -44,10 +44,11 @@ class TaskImages:
     async def ensure(
         self, reference: str, *, task_id: str, version_id: str, auth: Credentials | None, watch: Watch | None
     ) -> Image:
-        """Return a task's image, which is held until `Images.drop(task_id)`.
+        """Return a task's image, protected from garbage collection until `Images.drop(task_id)`.
 
         Args:
-            version_id: the task's service version. Empty for a user's container, which takes a local image as it is.
+            version_id: the task's service version. Empty for a standalone container, which uses a local image without
+                checking its tag.
         """
         name = parse_reference(reference).decided()
         holds = self._images.catalog.holds

@@ -1,4 +1,4 @@
-"""An image as the rest of the worker sees it, the labels that keep it, and what is told of a pull. Pure."""
+"""The `Image` type, containerd garbage collection labels, and pull progress events. Pure."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.image.config import ImageConfig
 
 IMAGE_LABEL: Final = "swarmpy.image"
-"""On a container's record: the digest of the manifest that it was made from."""
+"""Container label that holds the digest of the manifest it was created from."""
 SERVICE_LABEL: Final = "swarmpy.pulled-for-service"
-"""On an image record that a pull for a service created. An image with any record that lacks it belongs to a user."""
+"""Label on image records created by a pull for a service. An image with any unlabelled record belongs to a user."""
 CHILD_LABEL: Final = "containerd.io/gc.ref.content"
 SNAPSHOT_LABEL: Final = "containerd.io/gc.ref.snapshot"
 ROOT_LABEL: Final = "containerd.io/gc.root"
@@ -25,16 +25,16 @@ SOURCE_LABEL: Final = "containerd.io/distribution.source"
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """An image that is here, whole and unpacked.
+    """A complete, unpacked local image.
 
     Args:
-        name: of its record in containerd: the normalised reference.
-        digest: what the reference stands for, an index or a manifest.
+        name: the name of its containerd record, a normalised reference.
+        digest: the digest that the reference points to, of an index or a manifest.
         manifest_digest: the manifest for this platform.
-        config_digest: what people call the image's ID.
-        chain_id: the committed snapshot that a container's is made on; empty for an image without layers.
-        raw_config: the configuration's JSON as it came.
-        size_bytes: of manifest, configuration and layers, as they are stored.
+        config_digest: the image ID.
+        chain_id: the committed snapshot that container snapshots are based on; empty if there are no layers.
+        raw_config: the original config JSON.
+        size_bytes: the stored size of the manifest, config and layers.
     """
 
     name: str
@@ -52,14 +52,14 @@ class Image:
 
 @dataclass(frozen=True, slots=True)
 class Root:
-    """The root file system of a container. `is_new`: nothing has run in it, so it is the image's."""
+    """A container's root file system. `is_new` means that nothing has run in it, so it still matches the image."""
 
     mounts: tuple[containerd.Mount, ...]
     is_new: bool
 
 
 class Stage(enum.StrEnum):
-    """How far a part of a pull is."""
+    """The progress stage of an image or layer during a pull."""
 
     RESOLVING = "resolving"
     EXISTS = "exists"
@@ -72,9 +72,9 @@ class Stage(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PullEvent:
-    """What happened in a pull: to one layer, or with an empty `digest` to the image.
+    """A pull progress event for one layer, or for the whole image if `digest` is empty.
 
-    `trouble` says why something is tried again.
+    `trouble` is the reason for a retry.
     """
 
     reference: str
@@ -86,7 +86,7 @@ class PullEvent:
 
     @property
     def gets_on(self) -> bool:
-        """Whether something has come since the last trouble."""
+        """Whether this event shows progress, as opposed to resolving or waiting."""
         return self.stage not in (Stage.RESOLVING, Stage.WAITING)
 
 
@@ -94,12 +94,12 @@ Watch = Callable[[PullEvent], None]
 
 
 def image_labels(image: Image) -> dict[str, str]:
-    """Return the labels of a container's record that keep `image rm` and `prune` from its image."""
+    """Return the container labels that protect its image from `image rm` and `prune`."""
     return {IMAGE_LABEL: image.manifest_digest}
 
 
 def chain_ids(diff_ids: Sequence[str]) -> tuple[str, ...]:
-    """Return the names of the snapshots that the layers make, each on top of the one before."""
+    """Compute the OCI chain ID of each layer. These are the names of the layers' snapshots."""
     found: list[str] = []
     for diff_id in diff_ids:
         joined = f"{found[-1]} {diff_id}" if found else ""
@@ -108,23 +108,23 @@ def chain_ids(diff_ids: Sequence[str]) -> tuple[str, ...]:
 
 
 def manifest_labels(manifest: Manifest) -> dict[str, str]:
-    """Return what keeps the parts of an image as long as its manifest."""
+    """Return the garbage collection labels by which a manifest retains its config and layers."""
     layers = {f"{CHILD_LABEL}.l.{place}": layer.digest for place, layer in enumerate(manifest.layers)}
     return {f"{CHILD_LABEL}.config": manifest.config.digest, **layers}
 
 
 def index_labels(index: Index, chosen: Descriptor) -> dict[str, str]:
-    """Return what keeps the chosen image as long as its index."""
+    """Return the garbage collection label by which an index retains the selected manifest."""
     return {f"{CHILD_LABEL}.m.{index.manifests.index(chosen)}": chosen.digest}
 
 
 def snapshot_labels(driver: str, chain_id: str) -> dict[str, str]:
-    """Return what keeps the snapshots of an image as long as its configuration."""
+    """Return the garbage collection label by which an image config retains its snapshots."""
     return {f"{SNAPSHOT_LABEL}.{driver}": chain_id} if chain_id else {}
 
 
 def source_labels(domain: str, path: str) -> dict[str, str]:
-    """Return what says where content came from, so that a push to the same registry need not send it."""
+    """Return the label that records a blob's source repository, so that a push to that registry can skip the upload."""
     return {f"{SOURCE_LABEL}.{domain}": path}
 
 
@@ -137,12 +137,12 @@ def as_registry(found: containerd.Descriptor) -> Descriptor:
 
 
 def understood(error: SwarmError, what: str) -> SwarmError:
-    """Return `error`, or what it means where containerd's words have no code of their own: a full disk, an end."""
+    """Give a proper error code to a full disk or a lost containerd connection. Return other errors unchanged."""
     words = error.message.lower()
     if "no space left" in words or "quota exceeded" in words:
         sentence = f"the disk is full: {what} does not fit. Make room (`swarmpy image prune`) and try again"
         return SwarmError(Code.RESOURCE_EXHAUSTED, sentence)
     if error.code is Code.INTERNAL and "internal error from core" in words:
-        # What gRPC says where the connection breaks between a stream's request and its answer.
+        # gRPC reports this when the connection breaks between a stream's request and response.
         return SwarmError(Code.UNAVAILABLE, f"containerd went away over {what}")
     return error

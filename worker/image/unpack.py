@@ -1,4 +1,4 @@
-"""Layers to committed snapshots, each on top of the one below, none larger than the limit."""
+"""Unpacking of image layers into a chain of committed snapshots, with size limits."""
 
 from __future__ import annotations
 
@@ -23,22 +23,23 @@ from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import chain_ids, understood
 
 LOOK_S: Final = 0.5
-"""How often the size of a layer on its way is looked at; it may pass the limit by what is written meanwhile.
+"""Interval for checking a layer's size while it is unpacked. It can overshoot the limit between checks.
 
-Small layers are there before the first look. They are watched, too: a file of zeros may take a few bytes in an archive.
+Small layers usually finish before the first check, but are monitored too: a huge file of zeros compresses to a few
+bytes.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What unpacked layers may hold, in bytes."""
+    """Maximum unpacked size of one layer and of a whole image."""
 
     layer_bytes: int
     image_bytes: int
 
 
 class Unpacker:
-    """Unpacks layers under one storage driver; each snapshot is made once however many images share it."""
+    """Unpacks layers for one storage driver. A snapshot shared by several images is created only once."""
 
     def __init__(self, driver: str, limits: Limits, clock: Clock) -> None:
         self._driver = driver
@@ -56,19 +57,20 @@ class Unpacker:
         fetched: Callable[[Descriptor], Awaitable[None]],
         watch: Callable[[Descriptor, bool], None],
     ) -> str:
-        """Make the snapshots of all layers through a leased `client`; return the last one's name, empty for none.
+        """Create the snapshots of all layers, using a leased `client`. Return the top chain ID, empty if no layers.
 
         Args:
-            fetched: returns once a layer's content is here; awaited for those that have to be unpacked.
-            watch: is told of each layer that is begun (False) and that is there (True).
+            fetched: waits until a layer's content is stored; awaited only for layers that need unpacking.
+            watch: called with False when a layer starts unpacking, and with True when its snapshot exists.
+
         Raises:
-            SwarmError: CORRUPT, a layer holds something else than its image says; RESOURCE_EXHAUSTED, it is larger
-                than the limit, or the disk is full. Nothing is left of the layer that failed.
+            SwarmError: CORRUPT if a layer does not match its diff ID; RESOURCE_EXHAUSTED if it exceeds a limit or the
+                disk is full. The failed layer's snapshot is removed.
         """
         snapshots = client.snapshots(self._driver)
         parent, total_bytes = "", 0
         for layer, diff_id, chain in zip(layers, diff_ids, chain_ids(diff_ids), strict=True):
-            # Before it is looked for: one that another image has brought may go with that image at any time.
+            # Lease it before checking that it exists: it could be collected with another image at any time.
             await client.leases.add(client.lease, containerd.snapshot_resource(self._driver, chain))
             if not await snapshots.exists(chain):
                 await fetched(layer)
@@ -87,7 +89,7 @@ class Unpacker:
         if await step.snapshots.exists(step.chain):
             return
         key = f"extract-{step.chain}"
-        # Left by a worker that was killed over it: nobody else makes snapshots of this name.
+        # A snapshot with this name can only be left over from a killed worker.
         await _remove(step.snapshots, key)
         try:
             await self._fill(step, key)
@@ -95,7 +97,7 @@ class Unpacker:
             found = understood(error, f"layer {step.layer.digest} of {step.where}")
             with left_behind(key):
                 if found is not error and found.code is Code.RESOURCE_EXHAUSTED:
-                    # On a disk without a free block containerd cannot even note that the snapshot goes.
+                    # On a completely full disk, containerd cannot even record the removal, so free space first.
                     await asyncio.to_thread(_empty, await step.snapshots.mounts(key))
                 await _remove(step.snapshots, key)
             raise found from error
@@ -132,14 +134,14 @@ class Unpacker:
             try:
                 used = await step.snapshots.usage(key)
             except SwarmError:
-                continue  # a file that goes while all are counted is enough; the whole layer is measured again
+                continue  # fails if a file vanishes during the scan; the finished layer is measured again
             if used.size_bytes > step.room_bytes:
                 raise _too_large(f"layer {step.layer.digest} of {step.where}", step.room_bytes)
 
 
 @dataclass(frozen=True, slots=True)
 class _Step:
-    """One layer on its way: `room_bytes` is what it may hold."""
+    """The arguments for unpacking one layer. `room_bytes` is its size limit."""
 
     client: Containerd
     snapshots: Snapshots
@@ -158,7 +160,7 @@ def _too_large(what: str, limit_bytes: int) -> SwarmError:
 
 
 def _empty(mounts: Sequence[containerd.Mount]) -> None:
-    """Delete what is in a writable snapshot whose files lie in a directory of this machine."""
+    """Delete the contents of a writable overlay or bind snapshot directly from its host directory."""
     for mount in mounts:
         upper = [option.removeprefix("upperdir=") for option in mount.options if option.startswith("upperdir=")]
         places = upper if mount.type == "overlay" else [mount.source] if mount.type == "bind" else []
