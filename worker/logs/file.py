@@ -1,4 +1,4 @@
-"""A task's log on disk: one file that is written, and older ones beside it; bounded in size and number."""
+"""Writer for a task's log file, with size-based rotation and a limit on the number of files."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from swarmpy.worker.logs.options import LogOptions
 
 
 class LogFile:
-    """Appends lines; never raises for a full disk, but counts what it drops and says so when space is back."""
+    """Appends lines to a task's log. On a full disk it drops them, and logs their count once space is available."""
 
     def __init__(self, directory: Path, options: LogOptions, clock: Clock) -> None:
         """
         Args:
-            directory: holds `json.log`, `json.log.1` (older) and so on; made if it is missing.
+            directory: holds `json.log`, `json.log.1` (older) and so on; created if missing.
         """
         directory.mkdir(parents=True, exist_ok=True)
         self._path = directory / options.layout.file_name
@@ -31,7 +31,7 @@ class LogFile:
         self.last_error_line = b""
 
     def append(self, stream: Stream, pieces: Sequence[bytes]) -> None:
-        """Store lines (ending with a newline) and pieces of long lines."""
+        """Store complete lines (ending in a newline) and fragments of long lines."""
         if not pieces:
             return
         if stream is Stream.STDERR:
@@ -46,7 +46,7 @@ class LogFile:
         attributes = self._options.attributes
         block = self._options.layout.encode(now, stream, pieces, attributes)
         if len(block) > self._options.max_size_bytes and len(pieces) > 1:
-            # Very short lines grow on their way: more than one file's worth of them came at once.
+            # Encoding inflates very short lines, so one batch can exceed the maximum file size. Split it.
             half = len(pieces) // 2
             self._store(now, stream, pieces[:half])
             self._store(now, stream, pieces[half:])
@@ -61,7 +61,7 @@ class LogFile:
             self.dropped_lines += len(pieces)
 
     def close(self) -> None:
-        """Close the file; whoever follows it is told."""
+        """Close the file and notify its followers."""
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
@@ -69,7 +69,7 @@ class LogFile:
             listener()
 
     def _write(self, block: bytes) -> bool:
-        """Write all of `block` or nothing; False if there is no space for it."""
+        """Write all of `block` or nothing. Return False on failure, such as a full disk."""
         try:
             if self._size_bytes and self._size_bytes + len(block) > self._options.max_size_bytes:
                 self._rotate()
@@ -80,7 +80,7 @@ class LogFile:
                 return True
             os.ftruncate(descriptor, self._size_bytes)
         except OSError:
-            return False  # counted by the caller, and said in the log itself once there is space
+            return False  # the caller counts the lines and reports them in the log later
         return False
 
     def _open(self) -> int:
@@ -89,7 +89,7 @@ class LogFile:
             descriptor = os.open(self._path, flags, 0o640)
             try:
                 self._size_bytes = _mend(descriptor)
-            except OSError:  # it is not written before its size is known: half a block is cut off by that
+            except OSError:  # never write without knowing the size, which is needed to undo a partial write
                 os.close(descriptor)
                 raise
             self._descriptor = descriptor
@@ -110,7 +110,7 @@ class LogFile:
 
 
 def _mend(descriptor: int) -> int:
-    """Return the size of a file that a former writer may have left in the middle of a line, and end that line."""
+    """Terminate a partial last line left by a previous writer, and return the file size."""
     size = os.fstat(descriptor).st_size
     if size and os.pread(descriptor, 1, size - 1) != b"\n":
         size += os.write(descriptor, b"\n")

@@ -1,4 +1,4 @@
-"""Reads a task's log for somebody who may want to hear of what is still to come."""
+"""Asynchronous reading of a task's log, optionally following new output."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from swarmpy.worker.logs.store import LogStore
 _STREAM: Final = {stream.value: stream for stream in Stream}
 MOST_BYTES: Final = 64 * 1024
 MOST_PIECES: Final = 16
-"""What is read beside the event loop before a process of its own goes on: a megabyte."""
+"""Number of blocks (1 MiB in total) read in a thread before a subprocess takes over."""
 
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """Which lines are wanted: the last `tail`, None for all; `since` and `until` are wall seconds, 0 for no bound."""
+    """The range of lines to read. `tail` is None for all; `since` and `until` are Unix times, 0 for no bound."""
 
     follow: bool = False
     tail: int | None = None
@@ -38,21 +38,21 @@ EVERYTHING: Final = Extent()
 async def read_log(
     store: LogStore, task_id: str, extent: Extent, is_live: Callable[[str], bool], changed: asyncio.Event
 ) -> AsyncGenerator[tuple[LogLine, ...]]:
-    """Yield the lines of a task's log in parts that fit into a message; with `follow` on until it has ended.
+    """Yield a task's log lines in batches that fit in one message. With `follow`, continue until the log ends.
 
     Args:
-        is_live: tells whether the log may still grow.
-        changed: set by the caller whenever `is_live` may say something else.
+        is_live: returns whether the log may still grow.
+        changed: the caller sets it whenever the result of `is_live` may have changed.
 
     Raises:
-        OSError: the log cannot be read.
+        OSError: if the log cannot be read.
     """
     until = extent.until or math.inf
     cursor = LogCursor(store.directory(task_id), tail=extent.tail, since=extent.since, until=until)
     heard: list[list[Callable[[], None]]] = []
     try:
         while True:
-            # Asked before reading, so that what was written before the end is not missed.
+            # Check before reading, so that output written just before the exit is not missed.
             live = is_live(task_id)
             if not live:
                 await store.wait_until_finished(task_id)
@@ -89,7 +89,7 @@ async def read_log(
 
 
 def parts(lines: list[LogLine]) -> Iterator[tuple[LogLine, ...]]:
-    """Cut lines into parts of at most 256 lines and 64 KiB (or one line)."""
+    """Split lines into batches of at most 256 lines and 64 KiB. A larger line gets its own batch."""
     part: list[LogLine] = []
     size = 0
     for line in lines:

@@ -1,4 +1,4 @@
-"""Lines as they are stored: time, stream, whether the line is complete, and its bytes. Sans-IO."""
+"""Splitting of output into lines, and the CRI text format: time, stream, full or partial flag, and data. Sans-IO."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 
 
 class Stream(enum.IntEnum):
-    """Which of its outputs a task wrote to; the numbers are those of the wire and of file descriptors."""
+    """A task's output stream. The values match the file descriptor numbers and the wire format."""
 
     STDOUT = 1
     STDERR = 2
@@ -27,7 +27,7 @@ _STREAM: Final = {name: stream for stream, name in _NAME.items()}
 
 @dataclass(frozen=True, slots=True)
 class LogLine:
-    """`at` is wall seconds. `data` ends with a newline unless it is a part of a long line, or a program's last word."""
+    """A log entry. `at` is Unix time. `data` ends in a newline, except in a fragment or unterminated final output."""
 
     at: float
     stream: Stream
@@ -35,28 +35,28 @@ class LogLine:
 
     @property
     def ends(self) -> bool:
-        """Whether a newline ends it."""
+        """Whether the entry ends in a newline."""
         return self.data.endswith(b"\n")
 
     @property
     def goes_on(self) -> bool:
-        """Whether the line is continued in the stream's next row."""
+        """Whether this is a fragment of a long line that continues in the stream's next entry."""
         return goes_on(self.data)
 
 
 class LineSplitter:
-    """Cuts a stream of bytes into lines, and long lines into parts; holds back less than one part."""
+    """Splits a byte stream into lines, and long lines into fragments. Buffers at most one fragment."""
 
     def __init__(self) -> None:
         self._rest = b""
 
     @property
     def held_back(self) -> bytes:
-        """The beginning of a line of which more is to come."""
+        """The buffered start of an incomplete line."""
         return self._rest
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Return the lines (with their newline) and full parts that `data` completes."""
+        """Add `data`, and return the lines (with their newline) and full fragments that it completes."""
         *lines, rest = (self._rest + data).split(b"\n")
         if max(map(len, lines), default=0) < PART_BYTES > len(rest):
             self._rest = rest
@@ -70,18 +70,18 @@ class LineSplitter:
         return cut + pieces
 
     def flush(self) -> list[bytes]:
-        """Return what is held back, if anything is, and forget it."""
+        """Return the buffered data, if any, and clear the buffer."""
         rest, self._rest = self._rest, b""
         return [rest] if rest else []
 
 
 def time_text(at: float) -> str:
-    """Return wall seconds as `2026-08-01T12:00:00.000000Z`."""
+    """Format Unix time as `2026-08-01T12:00:00.000000Z`."""
     return datetime.datetime.fromtimestamp(at, datetime.UTC).strftime(_TIME_FORMAT)
 
 
 def encode(at: float, stream: Stream, pieces: Sequence[bytes]) -> bytes:
-    """Return the stored form of lines, and parts without a newline, that came at the same time."""
+    """Encode lines and fragments that share one timestamp in the CRI format."""
     head = b"%s %s " % (time_text(at).encode(), _NAME[stream])
     full, part = head + b"F ", head + b"P "
     if all(piece.endswith(b"\n") for piece in pieces):
@@ -90,7 +90,7 @@ def encode(at: float, stream: Stream, pieces: Sequence[bytes]) -> bytes:
 
 
 def decode(line: bytes) -> LogLine | None:
-    """Return one stored line (without its newline); None if it is damaged, as the end of a file may be."""
+    """Decode one stored row, given without its newline. Return None if it is corrupt, as a file's last row may be."""
     words = line.split(b" ", 3)
     if len(words) < 4 or words[1] not in _STREAM or words[2] not in (b"F", b"P"):
         return None

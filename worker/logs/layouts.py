@@ -1,4 +1,4 @@
-"""How a log file's lines are laid out: our own text, or Docker's JSON. Sans-IO."""
+"""Log file formats: CRI text and Docker's JSON. Sans-IO."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ _STREAM: Final = {name: stream for stream, name in _NAME.items()}
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """`encode` makes whole stored lines, with attributes beside each if it has a place for them.
+    """A log file format.
 
-    `decode` reads one without its newline; None if it is damaged.
+    `encode` returns complete rows, with attributes if the format supports them. `decode` parses one row without its
+    newline, and returns None if it is corrupt.
     """
 
     file_name: str
@@ -31,7 +32,7 @@ class Layout:
 
 
 class _Row(msgspec.Struct, gc=False, omit_defaults=True):
-    """Docker's fields, and `raw`, in base64, where `log` cannot have all that was written: it is no UTF-8."""
+    """A row of Docker's JSON log, plus `raw`: the original bytes in base64, if they are not valid UTF-8."""
 
     log: str
     stream: str
@@ -48,8 +49,8 @@ _DECODER: Final = msgspec.json.Decoder(_Row)
 
 
 def encode_json(at: float, stream: Stream, pieces: Sequence[bytes], attributes: Mapping[str, str] = NOTHING) -> bytes:
-    """Return lines, and parts of long ones without a newline, as Docker stores them."""
-    moment = text.time_text(at)[:-1] + "000Z"  # nanoseconds, as its readers expect
+    """Encode lines and fragments of long lines in Docker's json-file format."""
+    moment = text.time_text(at)[:-1] + "000Z"  # readers expect nanosecond precision
     name = _NAME[stream]
     # `encode_lines` gets lists: msgspec 0.22 never frees the iterator of any other iterable.
     if not attributes:
@@ -74,7 +75,7 @@ def decode_json(line: bytes) -> LogLine | None:
         at = datetime.datetime.fromisoformat(row.time).timestamp()
         return LogLine(at, _STREAM[row.stream], row.raw or row.log.encode())
     except (msgspec.DecodeError, UnicodeDecodeError, ValueError, KeyError):
-        return None  # the end of a file of a killed worker
+        return None  # a row truncated when a worker was killed
 
 
 def _encode_text(at: float, stream: Stream, pieces: Sequence[bytes], _attributes: Mapping[str, str]) -> bytes:
@@ -84,4 +85,4 @@ def _encode_text(at: float, stream: Stream, pieces: Sequence[bytes], _attributes
 LOCAL: Final = Layout("task.log", _encode_text, text.decode)
 JSON: Final = Layout("json.log", encode_json, decode_json)
 LAYOUTS: Final = (LOCAL, JSON)
-"""Where a task has both, releases before had begun its log in the first."""
+"""Oldest first: if a task has both, an earlier release started its log in the first format."""

@@ -1,4 +1,4 @@
-"""What a task's log driver asks of the files that its output is kept in."""
+"""Log file settings derived from a task's log driver and its options."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ _DEFAULT_FILES: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class LogOptions:
-    """`max_files` files of at most `max_size_bytes` each; `keep` False drops everything.
+    """Settings for a task's log files: up to `max_files` of `max_size_bytes` each, or none if `keep` is False.
 
-    What is sent elsewhere is kept here too, so that it can be read back. `attributes` stand beside each line of JSON.
+    Output sent to a remote driver is stored locally too, so that it can be read back. `attributes` are added to each
+    JSON row.
     """
 
     max_size_bytes: int = _DEFAULT_SIZE_BYTES
@@ -30,16 +31,16 @@ class LogOptions:
 
 
 def log_options(driver: LogDriver) -> LogOptions:
-    """Return what the spec's log driver asks for.
+    """Validate a log driver's options and return the log file settings.
 
     Raises:
-        SwarmError: NOT_SUPPORTED, another driver; INVALID_ARGUMENT, an option that is not known, or malformed.
+        SwarmError: NOT_SUPPORTED for an unknown driver; INVALID_ARGUMENT for an unknown or malformed option.
     """
     if driver.name and driver.name not in DRIVERS:
         raise not_supported(f"the log driver {driver.name!r}")
     for option, fault in faults(driver):
         raise invalid(f"the log option {option} {fault}" if option else f"the log options {fault}")
-    # Each driver has one of the names, by now.
+    # After validation, only one name of each pair can be present.
     options = driver.options
     size = options.get("max-size") or options.get("cache-max-size")
     files = options.get("max-file") or options.get("cache-max-file")

@@ -1,4 +1,4 @@
-"""Reads a task's log back: the last lines or all of them, from a time on, and on across rotations."""
+"""Cursor for reading a task's log files, with tail and time filters, across rotations."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ from swarmpy.worker.logs.stored import BLOCK_BYTES, Block, StoredFile, newest_fi
 from swarmpy.worker.logs.tail import TailCount
 
 MOST_LINES: Final = 256
-"""Of a part: the event loop takes a millisecond for so many."""
+"""Maximum lines per batch. The event loop needs about a millisecond for this many."""
 _NO_END: Final = math.inf
 _APART_BYTES: Final = 16 * BLOCK_BYTES
-"""The parts of a long line are written one after another: what is further apart belongs to two."""
+"""Fragments of a long line are written consecutively, so rows further apart than this belong to different lines."""
 
 
 class LogCursor:
-    """A place in a task's log. `read` goes on from it; `close` when done (or use it with `with`).
+    """A position in a task's log. `read` advances it. Call `close` when done, or use it as a context manager.
 
-    It can be pickled: the copy goes on from the same place, or begins its search anew if that is not over.
+    It can be pickled. The copy continues from the same position, or restarts an unfinished initial seek.
 
-    The files are told apart by inode, so that a rotation loses and repeats nothing, unless the file that was being read
-    fell out at the end: then reading goes on with the oldest that there is. A copy of the cursor knows the file by its
-    first row, too: nobody has it open meanwhile, and its inode may be another one's by then.
+    Files are identified by inode, so rotation neither loses nor repeats lines. If the current file is rotated out,
+    reading continues with the oldest remaining one. A pickled copy also checks the time of the file's first row,
+    because the inode may be reused while the file is not open.
     """
 
     def __init__(self, directory: Path, *, tail: int | None = None, since: float = 0.0, until: float = _NO_END) -> None:
         """
         Args:
-            directory: the task's `logs` directory; it need not exist yet.
-            tail: how many lines before `until` to begin with; None begins at the beginning.
-            since, until: wall seconds; lines outside are left out.
+            directory: the task's `logs` directory, which need not exist yet.
+            tail: start this many lines before `until`; None starts at the beginning.
+            since, until: Unix times; lines outside this range are skipped.
         """
         self._directory = directory
         self._since = since
@@ -61,7 +61,7 @@ class LogCursor:
         known, place = state.pop("known"), state["_place"]
         vars(self).update(state)
         for file in newest_first(self._directory) if known is not None else ():
-            self._go_to(file, 0)  # at last to the oldest, if the one that is looked for has gone
+            self._go_to(file, 0)  # ends on the oldest file if ours is gone
             if (file.inode, file.begins_at()) == known:
                 self._place = place
                 return
@@ -76,7 +76,10 @@ class LogCursor:
         self._go_to(None, 0)
 
     def read(self) -> list[LogLine] | None:
-        """Look at one more block: return its lines, perhaps none; None at the end, for now (or for good: `ended`)."""
+        """Read one more block and return its matching lines, possibly none.
+
+        Return None at the current end of the log; `ended` is set if `until` has been passed.
+        """
         for _ in self._search:
             return []
         self._is_found = True
@@ -110,7 +113,9 @@ class LogCursor:
         self._file, self._place = file, place
 
     def _go_on(self, file: StoredFile | None) -> bool:
-        """Go to the file after `file` (None: to the oldest) once that is read to its end; False: there is none yet."""
+        """Advance from a fully read `file` to the next one (from None, to the oldest). Return False
+        if there is none.
+        """
         following: StoredFile | None = None
         for newer in newest_first(self._directory):
             if file is not None and newer.inode == file.inode:
@@ -121,14 +126,14 @@ class LogCursor:
             following = newer
         if following is None:
             return False
-        if file is not None and file.after(self._place).rows:  # written after it was read, before it was rotated
+        if file is not None and file.after(self._place).rows:  # rows added between our read and the rotation
             following.close()
             return True
         self._go_to(following, 0)
         return True
 
     def _find_time(self) -> Iterator[None]:
-        """Go to the first line that is not older than `since`, or to less than a block before it."""
+        """Seek to the first line at or after `since`, or to less than a block before it."""
         for file in newest_first(self._directory):
             self._go_to(file, 0)
             begins_at = file.begins_at()
@@ -138,7 +143,7 @@ class LogCursor:
             yield
 
     def _find_tail(self, count: int) -> Iterator[None]:
-        """Go to the block that holds the beginning of the `count`-th line from the end, and see what else it holds."""
+        """Seek to the block where the `count`-th line from the end starts, and count the earlier rows to skip."""
         tail = TailCount(count)
         self._skip = tail.skip
         apart_bytes, is_old = 0, False
@@ -155,7 +160,7 @@ class LogCursor:
             yield
 
     def _backwards(self) -> Iterator[tuple[StoredFile, Block]]:
-        """Yield the blocks of the log from `until` back; the cursor is behind each while it is looked at."""
+        """Yield the log's blocks backwards from `until`. While a block is yielded, the cursor is at its end."""
         for file in newest_first(self._directory):
             end = file.size if self._until == _NO_END else file.find(math.nextafter(self._until, _NO_END))[1]
             block = file.before(end)
@@ -167,7 +172,7 @@ class LogCursor:
 
 
 def read_on(cursor: LogCursor) -> Iterator[list[tuple[float, int, bytes]] | LogCursor]:
-    """Yield the lines up to the end, as plain values, and then the cursor: for a process of its own."""
+    """Yield the remaining lines as batches of plain tuples, then the cursor itself. Runs in a subprocess."""
     with cursor:
         while (lines := cursor.read()) is not None:
             for start in range(0, len(lines), MOST_LINES):

@@ -1,4 +1,4 @@
-"""The logs of all tasks of a node: FIFOs are read on the event loop, a bounded piece at a time."""
+"""Log collection for all tasks on a node. Their FIFOs are read on the event loop, in bounded chunks."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from swarmpy.worker.logs.tap import Tap
 from swarmpy.worker.logs.turns import Turns
 from swarmpy.worker.own_process import OwnProcesses
 
-# With 500 busy tasks one round of the loop takes 16 MiB, some 20 ms; one task alone still gets 300 MB/s.
+# With 500 busy tasks, one loop iteration reads 16 MiB in about 20 ms. A single task still gets 300 MB/s.
 READ_BYTES: Final = 32 * 1024
 MOST_FIFO_BYTES: Final = 1024 * 1024
 FINISH_S: Final = 5.0
@@ -37,9 +37,10 @@ _log = structlog.get_logger()
 
 
 class TaskLog:
-    """One task's log while the task lives: both FIFOs, open for reading and writing, into one file.
+    """Copies a live task's stdout and stderr FIFOs into one log file.
 
-    A FIFO that is also open for writing never ends, whoever comes and goes; the end is the task's exit.
+    The FIFOs are also opened for writing, so they never reach EOF as writers come and go. The log ends when the task
+    exits.
     """
 
     def __init__(
@@ -47,8 +48,8 @@ class TaskLog:
     ) -> None:
         """
         Args:
-            copy: takes the lines for who else is to have them by the log driver.
-            taps: who is given what comes as it comes; others may come and go.
+            copy: the log driver's sender, which gets a copy of each line.
+            taps: attached readers that get the raw output live. The list may change at any time.
         """
         self._directory = directory
         self._taps = taps
@@ -65,30 +66,30 @@ class TaskLog:
         return self._directory / _FIFO[stream]
 
     def open(self, loop: asyncio.AbstractEventLoop, owner: tuple[int, int] | None) -> None:
-        """Make what is missing of the FIFOs and begin to read them.
+        """Create any missing FIFOs and start reading them.
 
         Args:
-            owner: uid and gid of the task, which may want to open `/dev/stdout` anew; None leaves them ours.
+            owner: the task's uid and gid, so that it can reopen `/dev/stdout`. None leaves the owner unchanged.
         """
         for stream in Stream:
             path = self.fifo(stream)
             if not path.exists():
                 os.mkfifo(path, 0o600)
-            if owner is not None and os.geteuid() == 0:  # only root can give files away
+            if owner is not None and os.geteuid() == 0:  # only root can chown
                 os.chown(path, *owner)
             descriptor = os.open(path, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
             self._descriptors[stream] = descriptor
             loop.add_reader(descriptor, self._read, stream)
 
     def go_on(self) -> None:
-        """Read again, unless a tap or the log driver is still full."""
+        """Resume reading, unless a tap or the log driver is still full."""
         if self._paused and not self._must_wait():
             self._paused = False
             for stream, descriptor in self._descriptors.items():
                 asyncio.get_running_loop().add_reader(descriptor, self._read, stream)
 
     def flow(self) -> None:
-        """Wait for nobody any more: the task has ended, and what is left of its output is no more than pipes hold."""
+        """Turn off backpressure after the task has exited. The remaining output is bounded by the pipe buffers."""
         self._flows = True
         self.go_on()
 
@@ -102,25 +103,25 @@ class TaskLog:
             asyncio.get_running_loop().remove_reader(descriptor)
 
     def last_error_line(self) -> str:
-        """Return the last line on standard error, having read what there is; for an exit's error sentence."""
+        """Drain stderr and return its last non-blank line, for the task's exit error message."""
         if Stream.STDERR in self._descriptors:
             self._read_rest(Stream.STDERR)
         begun = self._splitters[Stream.STDERR].held_back
         return (begun if begun.strip() else self.file.last_error_line).decode("utf-8", "replace").strip()
 
     def finish(self) -> None:
-        """The task has ended: read what is left in the FIFOs, and have followers told of the end."""
+        """Drain the FIFOs of an exited task, close the log and notify its followers."""
         for stream in list(self._descriptors):
             self._read_rest(stream)
         self.close()
 
     def close(self) -> None:
-        """Stop reading; what is in the FIFOs stays there for the next worker."""
+        """Stop reading. Unread data stays in the FIFOs for the next worker."""
         for descriptor in self._descriptors.values():
             asyncio.get_running_loop().remove_reader(descriptor)
             os.close(descriptor)
         self._descriptors.clear()
-        for stream, splitter in self._splitters.items():  # the next worker goes on in the middle of the line
+        for stream, splitter in self._splitters.items():  # the next worker continues mid-line
             self._keep(stream, splitter.flush())
         self.closed = True
         self.file.close()
@@ -128,13 +129,13 @@ class TaskLog:
             self._copy.close()
 
     def _read_rest(self, stream: Stream) -> None:
-        """Read what a FIFO can hold at most: whoever escaped the task's end may be writing on and on."""
+        """Drain a FIFO, up to its maximum capacity: a process that outlived the task could keep writing forever."""
         for _ in range(MOST_FIFO_BYTES // READ_BYTES):
             if not self._read(stream):
                 return
 
     def _read(self, stream: Stream) -> bool:
-        """Read one piece; False if there was none."""
+        """Read one chunk. Return False if no data was available."""
         try:
             data = os.read(self._descriptors[stream], READ_BYTES)
         except BlockingIOError:
@@ -154,7 +155,7 @@ class TaskLog:
 
 
 class LogStore:
-    """The logs below `tasks/`; each open one belongs to a task that is prepared or runs."""
+    """Manages the logs under `tasks/`. A log is open while its task is prepared or running."""
 
     def __init__(
         self,
@@ -166,9 +167,9 @@ class LogStore:
     ) -> None:
         """
         Args:
-            reading: does the work of those who read logs back; a thread of its own if it is None.
-            processes: read what is long.
-            drivers: sends lines to others, as long as it runs; None takes the sockets of this machine.
+            reading: the executor for reading logs back; None creates a dedicated thread.
+            processes: subprocesses for reading long logs.
+            drivers: forwards lines to log receivers while `run` runs; None uses the host's default sockets.
         """
         self.turns = Turns(reading)
         self.processes = processes or OwnProcesses()
@@ -183,7 +184,7 @@ class LogStore:
 
     @property
     def totals(self) -> tuple[int, int]:
-        """Bytes read from tasks, and lines dropped for want of space, since the worker started."""
+        """Bytes read from tasks, and lines dropped because the disk was full, since the worker started."""
         read = sum(log.read_bytes for log in self._open.values())
         dropped = sum(log.file.dropped_lines for log in self._open.values())
         return self._read_bytes + read, self._dropped_lines + dropped
@@ -193,7 +194,7 @@ class LogStore:
         await self.drivers.run(self.close)
 
     def directory(self, task_id: str) -> Path:
-        """Return where a task's log files are."""
+        """Return the directory of a task's log files."""
         return self._tasks / task_id / "logs"
 
     def get(self, task_id: str) -> TaskLog | None:
@@ -201,13 +202,13 @@ class LogStore:
         return self._open.get(task_id)
 
     def listeners(self, task_id: str) -> list[Callable[[], None]]:
-        """Return whom to call when a task's log grows or ends, or, before it is open, when any log is opened."""
+        """Return the callback list for changes to a task's log or, if it is not open, for any log being opened."""
         log = self._open.get(task_id)
         return self._opened_listeners if log is None else log.file.listeners
 
     @contextmanager
     def tap(self, task_id: str) -> Iterator[Tap]:
-        """Give what the task writes from now on to a reader, too, until its log is finished."""
+        """Attach a `Tap` that receives the task's output from now until its log is finished."""
         taps = self._taps.setdefault(task_id, [])
         tap = Tap(lambda: self._go_on(task_id))
         taps.append(tap)
@@ -224,7 +225,7 @@ class LogStore:
             self._open[task_id].go_on()
 
     def flow(self, task_id: str) -> None:
-        """The task has ended: have the rest of its output read, whether or not its taps have room."""
+        """Read the rest of an exited task's output, even if its taps are full."""
         if task_id in self._open:
             self._open[task_id].flow()
 
@@ -249,7 +250,7 @@ class LogStore:
             log.file.listeners.remove(on_change)
 
     def is_unfinished(self, task_id: str) -> bool:
-        """Whether a former worker has left a task's log without reading it to the end."""
+        """Return whether a previous worker left a task's FIFOs without draining them."""
         return task_id not in self._open and any((self._tasks / task_id / name).exists() for name in _FIFO.values())
 
     def open(
@@ -261,15 +262,15 @@ class LogStore:
         *,
         runs: bool = False,
     ) -> TaskLog:
-        """Return the task's log, open; its directory must exist.
+        """Open a task's log, or return the one already open. The task's directory must exist.
 
         Args:
-            source: returns what log drivers tell of the task with its lines; None tells its id.
-            runs: the task writes already, and would stand still unread: what its driver does not take stays here alone.
+            source: returns the task metadata for log drivers; None uses only the task's id.
+            runs: the task is already running and would block if unread, so on a driver error log locally only.
 
         Raises:
-            SwarmError: the driver or an option is not supported.
-            OSError: the files cannot be made.
+            SwarmError: if the driver or an option is not supported.
+            OSError: if the files cannot be created.
         """
         log = self._open.get(task_id)
         if log is None:
@@ -300,7 +301,7 @@ class LogStore:
     def _driven(
         self, task_id: str, driver: LogDriver, source: Callable[[], LogSource], *, runs: bool
     ) -> tuple[LogOptions, Sender | None]:
-        """Return how a log is kept here, and who else is to have its lines."""
+        """Return a task's log file settings, and its sender if the driver forwards lines."""
         options = log_options(driver)
         if not driver.options and driver.name not in COPYING:
             return options, None
@@ -312,7 +313,9 @@ class LogStore:
             raise invalid(f"a log option {error}") from error
 
     def finish(self, task_id: str) -> None:
-        """End a task's log, having read the rest of it; one that is not open is no error."""
+        """Drain and close a task's log, end its taps and remove its FIFOs. It is not an error if
+        the log is not open.
+        """
         log = self._open.pop(task_id, None)
         if log is not None:
             log.finish()
@@ -327,17 +330,17 @@ class LogStore:
         try:
             for stream in Stream:
                 log.fifo(stream).unlink(missing_ok=True)
-        except OSError as error:  # a read-only disk: the task gives back its ports and networks all the same
+        except OSError as error:  # on a read-only disk, the task must still release its ports and networks
             _log.warning("pipes of an ended task are left", task=task_id, error=str(error))
 
     def close(self) -> None:
-        """Stop reading all logs; the tasks go on."""
+        """Stop reading all logs. The tasks keep running."""
         for log in self._open.values():
             log.close()
         self._open.clear()
 
 
 def _attributes(driver: LogDriver, source: LogSource) -> dict[str, str]:
-    """Return what stands beside each line in the log itself."""
+    """Return the attributes stored with each line in the local log."""
     tag = {"tag": source.tag(driver.options)} if "tag" in driver.options else {}
     return source.attributes(driver.options) | tag

@@ -1,4 +1,4 @@
-"""A log's files as a reader sees them: whole rows from a place on or up to it, and where a time begins."""
+"""Low-level reading of log files: blocks of whole rows in either direction, and binary search by time."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from swarmpy.worker.logs.layouts import LAYOUTS, Layout
 BLOCK_BYTES: Final = 64 * 1024
 _PROBE_BYTES: Final = 4 * 1024
 _LONGEST_ROW_BYTES: Final = 1024 * 1024
-"""More without a newline is no row, but what a power cut has left of some."""
+"""A longer run of bytes without a newline is treated as corruption from a power failure."""
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Rows without their newlines, as they lie from `start` to `end` in a file."""
+    """The rows between offsets `start` and `end` of a file, without their newlines."""
 
     start: int
     end: int
@@ -26,12 +26,12 @@ class Block:
 
 
 class StoredFile:
-    """An open file of a log, the same one whatever it is renamed to. Its places are offsets at which rows begin."""
+    """An open log file, unaffected by renames. A `place` is the offset at which a row starts."""
 
     def __init__(self, path: Path, layout: Layout) -> None:
         """
         Raises:
-            FileNotFoundError: there is no such file, or it was rotated away.
+            FileNotFoundError: if the file does not exist or was rotated away.
         """
         self.layout = layout
         self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -47,7 +47,7 @@ class StoredFile:
         return os.fstat(self._descriptor).st_size
 
     def after(self, place: int, size_bytes: int = BLOCK_BYTES) -> Block:
-        """Return the rows from `place` on: those that are complete within so many bytes, but at least one."""
+        """Return the complete rows within `size_bytes` from `place`, reading further if needed to get one."""
         data = os.pread(self._descriptor, size_bytes, place)
         while (last := data.rfind(b"\n")) < 0:
             if len(data) > _LONGEST_ROW_BYTES:
@@ -59,7 +59,7 @@ class StoredFile:
         return Block(place, place + last + 1, data[:last].split(b"\n"))
 
     def before(self, place: int) -> Block:
-        """Return the rows that end at `place` at the latest: a block of them, but at least one if there is any."""
+        """Return about one block of the complete rows before `place`, at least one if there is any."""
         start, data = place, b""
         while start > 0:
             size = min(start, BLOCK_BYTES)
@@ -74,15 +74,15 @@ class StoredFile:
         return Block(0, 0, [])
 
     def find(self, moment: float) -> tuple[int, int]:
-        """Return two places: rows before the first are older than `moment`, and none is from the second on.
+        """Return two offsets: rows before the first are older than `moment`, and rows from the second on are not.
 
-        Times grow in a log, so they are found by halves; what lies between the two is about a block.
+        Uses binary search, since timestamps increase within a log. The offsets end up about one block apart.
         """
         low, high = 0, self.size
         while high - low > BLOCK_BYTES:
             found = self._first_after((low + high) // 2)
             if found is None or found[0] >= high:
-                break  # one long row, or damaged ones
+                break  # one long row, or corrupt rows
             if found[1] < moment:
                 low = found[0]
             else:
@@ -95,7 +95,7 @@ class StoredFile:
         return None if found is None else found[1]
 
     def _first_after(self, place: int) -> tuple[int, float] | None:
-        """Return the place and the time of the first row that begins after `place`."""
+        """Return the offset and time of the first row that starts after `place`."""
         cut = self.after(place, _PROBE_BYTES)
         if not cut.rows:
             return None
@@ -115,9 +115,9 @@ class StoredFile:
 
 
 def newest_first(directory: Path) -> Iterator[StoredFile]:
-    """Open the files of a log one after another, each once; whoever takes one closes it.
+    """Open and yield each file of a log once, newest first. The caller must close them.
 
-    A rotation in between moves them on, so that one may come up again, but none is passed over.
+    A concurrent rotation can make a file appear again under its new name (it is then skipped), but none is missed.
     """
     seen: set[int] = set()
     for layout in reversed(LAYOUTS):

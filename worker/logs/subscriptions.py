@@ -1,4 +1,4 @@
-"""Serves the manager's log subscriptions: reads the tasks' logs and hands on chunks as fast as they are taken."""
+"""Serves the manager's log subscriptions by streaming task logs in chunks, with backpressure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Subscription:
-    """What is asked for, of each of the tasks: the lines since its time in `since`, if it has one, else `extent`."""
+    """A request for the logs of some tasks. A task's entry in `since` overrides the start and tail of `extent`."""
 
     id: str
     task_ids: tuple[str, ...]
@@ -34,7 +34,7 @@ class Subscription:
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """Some lines of one task; `done` is the last one of a subscription, `problem` says what is missing."""
+    """A batch of one task's lines. `done` marks a subscription's last chunk; `problem` explains missing lines."""
 
     subscription_id: str
     task_id: str = ""
@@ -45,7 +45,7 @@ class Chunk:
 
 @dataclass(slots=True)
 class _Reading:
-    """A subscription being served: its tasks, the group of their readers, and what runs it all."""
+    """An active subscription: its task ids, the task group of their readers, and the asyncio task that runs it."""
 
     task_ids: set[str]
     group: asyncio.TaskGroup | None
@@ -53,7 +53,7 @@ class _Reading:
 
 
 class Subscriptions:
-    """The log subscriptions of one session: they end with it."""
+    """The log subscriptions of one session with a manager. They end with the session."""
 
     def __init__(
         self,
@@ -64,8 +64,8 @@ class Subscriptions:
     ) -> None:
         """
         Args:
-            is_live: tells whether a task is held and has not stopped, so that its log may still grow.
-            send: takes a chunk, waiting until there is room for it.
+            is_live: returns whether a task is on this node and not stopped, so that its log may still grow.
+            send: sends a chunk, waiting if the buffer is full.
             group: runs the readers.
         """
         self._store = store
@@ -73,10 +73,10 @@ class Subscriptions:
         self._send = send
         self._group = group
         self._running: dict[str, _Reading] = {}
-        self._tasks: set[asyncio.Task[None]] = set()  # all of this session's, those included that wait to tell an end
+        self._tasks: set[asyncio.Task[None]] = set()  # includes those still waiting to send their last chunk
 
     def start(self, subscription: Subscription) -> None:
-        """Begin to serve a subscription; one that is being served takes on the tasks that are new to it."""
+        """Start serving a subscription. If it is already active, add any tasks that are new to it."""
         reading = self._running.get(subscription.id)
         if reading is None and len(self._running) >= MOST_SUBSCRIPTIONS:
             self._begin(self._refuse(subscription.id))
@@ -93,13 +93,13 @@ class Subscriptions:
         return task
 
     def cancel(self, subscription_id: str) -> None:
-        """Stop serving a subscription; nothing more is sent of it."""
+        """Stop serving a subscription. No more chunks are sent for it."""
         reading = self._running.pop(subscription_id, None)
         if reading is not None and reading.runner is not None:
             reading.runner.cancel()
 
     def close(self) -> None:
-        """Stop serving all of them; nobody takes anything any more."""
+        """Cancel all subscriptions when the session ends."""
         self._running.clear()
         for task in self._tasks:
             task.cancel()
@@ -114,7 +114,7 @@ class Subscriptions:
                 reading.group = group
                 self._read_all(subscription, reading, group)
         finally:
-            # Before its end is told, which may take a while: tasks that are asked for from now on begin another one.
+            # Unregister before sending `done`, which may block, so that later requests start a new subscription.
             if self._running.get(subscription.id) is reading:
                 self._running.pop(subscription.id)
         await self._send(Chunk(subscription.id, done=True))

@@ -1,4 +1,4 @@
-"""Counts the lines at the end of a log, going backwards. Sans-IO."""
+"""Line counting for `--tail`, scanning a log backwards. Sans-IO."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from swarmpy.worker.logs.format import LogLine, Stream
 
 
 class TailCount:
-    """Takes rows from the last one back until the beginnings of the last `count` lines have come by.
+    """Consumes rows from newest to oldest until it has seen the start of each of the last `count` lines.
 
-    A long line lies in several rows, perhaps with some of the other stream between them. `skip` says how many rows of
-    each stream were taken that belong to none of these lines.
+    A long line spans several rows, possibly interleaved with the other stream. `skip` counts, per stream, the consumed
+    rows that are not part of those lines.
     """
 
     def __init__(self, count: int) -> None:
@@ -22,7 +22,7 @@ class TailCount:
 
     @property
     def has_all(self) -> bool:
-        """Whether all lines have been met; where the first of them begins may still be open."""
+        """Whether `count` lines have been seen. The start of the oldest may not have been reached yet."""
         return self._missing == 0
 
     @property

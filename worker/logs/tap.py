@@ -1,4 +1,4 @@
-"""A task's output as bytes, while it comes, for one reader that is attached to it."""
+"""A buffer that delivers a task's live output to one attached reader."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Pieces = list[tuple[Stream, bytes]]
 
 
 class Tap:
-    """Holds what its reader has not taken yet. One that is behind holds up the task, as a pipe would."""
+    """Buffers output for one attached reader. A slow reader blocks the task, as a pipe would."""
 
     def __init__(self, on_room: Callable[[], None]) -> None:
         """
@@ -38,12 +38,12 @@ class Tap:
         self._changed.set()
 
     def end(self) -> None:
-        """Nothing more comes."""
+        """Signal the end of the output."""
         self._ended = True
         self._changed.set()
 
     async def read(self) -> Pieces:
-        """Return what there is, as soon as there is anything, in few pieces; [] at the end."""
+        """Wait for output and return all that is buffered, merged into few chunks. Return [] at the end."""
         while not self._pieces and not self._ended:
             self._changed.clear()
             await self._changed.wait()
@@ -55,7 +55,7 @@ class Tap:
 
 
 def _joined(pieces: Pieces) -> Iterator[tuple[Stream, bytes]]:
-    """Yield pieces that follow each other in one stream as one, of about `PIECE_BYTES` at most."""
+    """Merge consecutive chunks of the same stream, up to about `PIECE_BYTES` each."""
     held: list[bytes] = []
     size_bytes, last = 0, Stream.STDOUT
     for stream, data in pieces:

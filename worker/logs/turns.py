@@ -1,4 +1,4 @@
-"""Work on logs beside the event loop, with a turn of the loop between any two pieces of it."""
+"""Runs log reads in a worker thread, letting the event loop run between any two of them."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ _T = TypeVar("_T")
 
 
 class Turns:
-    """One thread for all who read logs. However many they are, the loop has a turn to itself after each piece.
+    """A single thread shared by all log readers. The event loop gets an iteration to itself after each job.
 
-    Two busy threads would take the interpreter from the loop at each of its system calls.
+    With two busy threads, the loop would lose the GIL at each of its system calls.
     """
 
     def __init__(self, thread: Executor | None = None) -> None:
@@ -21,10 +21,10 @@ class Turns:
         self._alone = asyncio.Lock()
 
     async def take(self, work: Callable[[], _T]) -> _T:
-        """Return what `work` returns; it should take no more than a millisecond or two."""
+        """Run `work` in the thread and return its result. It should take at most a millisecond or two."""
         async with self._alone:
             return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     def last(self, work: Callable[[], None]) -> None:
-        """Have `work` done after what has begun, though nobody waits for it."""
+        """Queue `work` after the job in progress, without waiting for it."""
         self._thread.submit(work)

@@ -1,4 +1,4 @@
-"""Connections to who receives lines: by datagrams or streams, on this machine or another."""
+"""Connections to log receivers over UDP, TCP, TLS and Unix sockets."""
 
 from __future__ import annotations
 
@@ -32,13 +32,14 @@ class RejectedError(Exception):
 
 
 class Link(Protocol):
-    """An open way to a receiver."""
+    """An open connection to a log receiver."""
 
     async def send(self, messages: Sequence[bytes]) -> None:
-        """
+        """Send a batch of messages.
+
         Raises:
-            OSError: the receiver does not take them.
-            RejectedError: it will never take them.
+            OSError: if sending fails; it can be retried.
+            RejectedError: if the receiver rejects them permanently.
         """
 
 
@@ -56,7 +57,7 @@ class _Datagrams:
 
 
 class _Stream:
-    """`is_answered`: the receiver acknowledges each message."""
+    """A stream connection. With `is_answered`, waits for the receiver to acknowledge each message."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_answered: bool) -> None:
         self._reader = reader
@@ -68,7 +69,7 @@ class _Stream:
             raise ConnectionResetError("the receiver has closed the connection")
         async with asyncio.timeout(TAKE_WITHIN_S):
             if not self._is_answered:
-                self._writer.write(b"".join(messages))  # writelines would make a TLS record of each
+                self._writer.write(b"".join(messages))  # writelines would make one TLS record per message
                 await self._writer.drain()
                 return
             for message in messages:
@@ -81,7 +82,7 @@ class _Stream:
             answer += piece
             try:
                 msgspec.msgpack.decode(answer, type=dict[str, str])
-            except msgspec.DecodeError:  # there is more of it to come
+            except msgspec.DecodeError:  # incomplete; keep reading
                 if len(answer) > _ANSWER_BYTES:
                     break
             else:
@@ -93,14 +94,14 @@ class _Stream:
 async def connect(
     receiver: LogReceiver, trust: Callable[[], SSLContext] | None = None, *, is_answered: bool = False
 ) -> AsyncIterator[Link]:
-    """Open a way to a receiver, for as long as the context lasts.
+    """Connect to a log receiver for the duration of the block.
 
     Args:
-        trust: returns how its certificate is checked, where lines go by TLS. It may read files.
-        is_answered: it acknowledges each message.
+        trust: builds the SSL context for a TLS connection. It may read files.
+        is_answered: the receiver acknowledges each message.
 
     Raises:
-        OSError: it cannot be reached.
+        OSError: if the receiver is unreachable.
     """
     if receiver.protocol in (UDP, UNIXGRAM):
         with await _datagram_socket(receiver) as sender:
@@ -138,7 +139,7 @@ def _limit_buffers(writer: asyncio.StreamWriter, *, is_tcp: bool) -> None:
 async def _stream(
     receiver: LogReceiver, context: SSLContext | None
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Connect to the first of the receiver's addresses that answers."""
+    """Connect to the first reachable address of the receiver."""
     name = receiver.host if context is not None else None
     *others, (_, last) = await _places(receiver, socket.SOCK_STREAM)
     for _, place in others:
@@ -148,7 +149,7 @@ async def _stream(
 
 
 async def _places(receiver: LogReceiver, kind: socket.SocketKind) -> list[tuple[socket.AddressFamily, Any]]:
-    """Return family and address of each place that the receiver's name stands for."""
+    """Resolve the receiver's host name to pairs of address family and socket address."""
     look = partial(socket.getaddrinfo, receiver.host, receiver.port, type=kind)
     return [(family, place) for family, _, _, _, place in await in_thread_of_its_own(look, CONNECT_WITHIN_S)]
 

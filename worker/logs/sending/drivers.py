@@ -1,4 +1,4 @@
-"""Makes of a task's log driver what sends its lines, and runs it."""
+"""Creates and runs a `Sender` for each task whose log driver forwards output."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 LOCAL_SYSLOG: Final = "/dev/log"
 COPYING: Final = ("journald", *SENDING)
-"""Drivers that give lines to others, while the log itself stays on the node."""
+"""Drivers that forward a copy of each line. The log itself stays on the node."""
 FLUSH_S: Final = 5.0
 """How long a stopping worker continues to send; swarmpyd kills it after twice that."""
 _DATAGRAM_BATCH_BYTES: Final = 4096
@@ -50,7 +50,7 @@ Options = Mapping[str, str]
 
 
 class _Tls(NamedTuple):
-    """What a driver calls the files for TLS, and the switch by which a certificate is not checked."""
+    """The names of a driver's TLS options: CA file, client certificate, client key and skip-verify flag."""
 
     authority: str
     certificate: str
@@ -70,7 +70,7 @@ class LogDrivers:
     ) -> None:
         """
         Args:
-            journal, local_syslog: the sockets of the machine's journal and of its syslog.
+            journal, local_syslog: the socket paths of the host's journald and syslog.
         """
         self._clock = clock
         self._rng = rng
@@ -85,15 +85,15 @@ class LogDrivers:
     def open(
         self, driver: LogDriver, source: LogSource, on_room: Callable[[], None], *, runs: bool = False
     ) -> Sender | None:
-        """Return the sender for a task's lines; None if its driver only writes files.
+        """Return the sender for a task's lines, or None if its driver only writes files.
 
         Args:
             on_room: called when the sender may no longer be full.
-            runs: the task writes already, so a missing journal is waited for.
+            runs: the task is already running, so a missing journal is retried instead of raising an error.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, there is no journal on this node.
-            ValueError: an option cannot be read.
+            SwarmError: FAILED_PRECONDITION if the driver is journald and the node has no journal.
+            ValueError: if an option is invalid.
         """
         if driver.name not in COPYING:
             return None
@@ -112,7 +112,7 @@ class LogDrivers:
         return sender
 
     async def run(self, stop_reading: Callable[[], None]) -> None:
-        """Send until cancelled; then give healthy receivers `FLUSH_S` to take the queued lines.
+        """Run the senders until cancelled, then give healthy receivers `FLUSH_S` to accept the queued lines.
 
         Args:
             stop_reading: closes all senders.
@@ -183,7 +183,7 @@ class LogDrivers:
 
 
 def _loki_destination(source: LogSource, options: Options, hostname: str) -> Destination:
-    # Loaded on first need: most nodes have no such task.
+    # Imported lazily: most nodes never use Loki.
     from swarmpy.worker.logs.sending.loki import REQUEST_BYTES, loki_encoder, posting
 
     address = loki_address(options["loki-url"])
@@ -215,7 +215,7 @@ def _send_policy(options: Options) -> SendPolicy:
 
 @asynccontextmanager
 async def _local(path: str) -> AsyncIterator[Link]:
-    """Open a way to the machine's own syslog, which takes datagrams, or else a stream."""
+    """Connect to the host's syslog socket, trying datagram mode first and then stream mode."""
     async with AsyncExitStack() as opened:
         try:
             link = await opened.enter_async_context(connect(LogReceiver(UNIXGRAM, path=path)))
@@ -225,10 +225,10 @@ async def _local(path: str) -> AsyncIterator[Link]:
 
 
 def _trust(options: Options, named: _Tls) -> SSLContext:
-    """Return how a receiver's certificate is checked, and who we are.
+    """Build the client SSL context from a driver's TLS options.
 
     Args:
-        named: the options that say it.
+        named: the names of those options.
     """
     from swarmpy.tls_client import client_context  # loads OpenSSL, which most workers do not need for logs
 

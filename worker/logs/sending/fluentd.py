@@ -1,4 +1,4 @@
-"""Lines as messages of fluentd's forward protocol."""
+"""Encoder for fluentd's forward protocol."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarmpy.worker.logs.sending.source import LogSource
 def fluentd_encoder(
     source: LogSource, options: Mapping[str, str], *, random_bytes: Callable[[int], bytes]
 ) -> Callable[[LogLine], list[bytes]]:
-    """Return what makes messages of a task's lines; with `fluentd-request-ack` each asks for an answer."""
+    """Return a fluentd encoder for a task's lines. With `fluentd-request-ack`, each message requests an ack."""
     tag = source.tag(options)
     facts = {"container_id": source.id, "container_name": f"/{source.name}", **source.attributes(options)}
     is_exact = switch(options.get("fluentd-sub-second-precision", "false"))

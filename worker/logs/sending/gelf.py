@@ -1,4 +1,4 @@
-"""Lines as messages of the Graylog Extended Log Format."""
+"""Encoder for the Graylog Extended Log Format (GELF)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def gelf_encoder(
     random_bytes: Callable[[int], bytes],
     protocol: str = UDP,
 ) -> Callable[[LogLine], list[bytes]]:
-    """Return what makes messages of a task's lines: datagrams, compressed, or texts that end with a NUL byte."""
+    """Return a GELF encoder for a task's lines: compressed datagrams for UDP, NUL-terminated JSON for TCP."""
     attributes = source.attributes(options).items()
     facts = {
         "version": "1.1",
@@ -46,7 +46,7 @@ def gelf_encoder(
 
     def encode(line: LogLine) -> list[bytes]:
         text = line.data.removesuffix(b"\n").decode("utf-8", "replace")
-        if not text:  # Graylog takes no empty ones
+        if not text:  # Graylog rejects empty messages
             return []
         said = {"short_message": text, "timestamp": int(line.at * 1000) / 1000, "level": SEVERITY[line.stream]}
         message = msgspec.json.encode({**facts, **said})
@@ -67,7 +67,7 @@ def _compressor(options: Mapping[str, str]) -> Callable[[bytes], bytes]:
 
 
 def chunks(message: bytes, random_bytes: Callable[[int], bytes]) -> list[bytes]:
-    """Return a message in datagrams that fit into packets; none of one that is longer than the format allows."""
+    """Split a message into GELF chunks that each fit in a packet. Return none if it exceeds the chunk limit."""
     if len(message) <= DATAGRAM_BYTES:
         return [message]
     size = DATAGRAM_BYTES - _HEAD_BYTES

@@ -1,4 +1,4 @@
-"""Log lines for systemd's journal, by its native protocol: one datagram of fields a line."""
+"""Encoder for journald's native protocol: one datagram of fields per log line."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SOCKET: Final = Path("/run/systemd/journal/socket")
 
 
 def entry(line: LogLine, part: Part | None, fields: Mapping[str, str]) -> bytes:
-    """Return a line, or a part of a long one, as the journal takes it."""
+    """Encode a line, or a fragment of a long line, as a journal entry."""
     rows = [_field("MESSAGE", line.data.removesuffix(b"\n")), b"PRIORITY=%d\n" % SEVERITY[line.stream]]
     if part is not None:
         rows.append(b"CONTAINER_PARTIAL_ID=%s\n" % part.id.encode())
@@ -32,12 +32,14 @@ def entry(line: LogLine, part: Part | None, fields: Mapping[str, str]) -> bytes:
 
 
 def field_name(text: str) -> str:
-    """Return what the journal calls an attribute: capitals, digits and underscores, none of these first."""
+    """Convert an attribute name to a journal field name: capitals, digits and underscores, with no
+    leading underscore.
+    """
     return re.sub(r"[^A-Z0-9]", "_", text.upper()).lstrip("_")
 
 
 def _field(name: str, value: bytes) -> bytes:
-    """A value with a newline in it has its length before it."""
+    """Encode one journal field. A value that contains a newline is length-prefixed."""
     if b"\n" not in value:
         return b"%s=%s\n" % (name.encode(), value)
     return name.encode() + b"\n" + struct.pack("<Q", len(value)) + value + b"\n"
@@ -46,7 +48,7 @@ def _field(name: str, value: bytes) -> bytes:
 def journal_encoder(
     source: LogSource, options: Mapping[str, str], *, random_bytes: Callable[[int], bytes]
 ) -> Callable[[LogLine], list[bytes]]:
-    """Return the encoder of a task's lines. Without a tag their `SYSLOG_IDENTIFIER` is the task's name."""
+    """Return a journald encoder for a task's lines. `SYSLOG_IDENTIFIER` is the tag, by default the task's name."""
     fields = {
         "SYSLOG_IDENTIFIER": source.tag(options, "{{.Name}}"),
         "CONTAINER_ID": short_id(source.id),

@@ -11,10 +11,10 @@ from typing import Final
 from swarmpy.worker.logs.format import LogLine, Stream
 
 MIN_LINE_BYTES: Final = 64
-"""The least that a line counts for, since even an empty one takes memory."""
+"""The minimum size charged for a line, since even an empty one uses memory."""
 
 BASE_BYTES: Final = 1024 * 1024
-"""What every task may queue. In blocking mode its output is not read beyond this."""
+"""The queue size guaranteed to every task. In blocking mode, reading its output pauses at this size."""
 
 TASK_BYTES: Final = 8 * BASE_BYTES
 NODE_BYTES: Final = 32 * BASE_BYTES
@@ -34,7 +34,7 @@ class Totals:
 
 @dataclass(frozen=True, slots=True)
 class QueueLimits:
-    """The limits that a task's log options set; None is the default."""
+    """Queue limits from a task's log options. None means the default."""
 
     max_bytes: int | None = None
     max_lines: int | None = None
@@ -59,7 +59,7 @@ class LineQueue:
 
     @property
     def is_full(self) -> bool:
-        """Whether a writer that can wait should."""
+        """Whether a writer in blocking mode should pause."""
         return self._size_bytes >= min(self._max_bytes or BASE_BYTES, BASE_BYTES) or len(self) >= self._max_lines
 
     def append(self, at: float, stream: Stream, pieces: Sequence[bytes], *, blocking: bool) -> None:

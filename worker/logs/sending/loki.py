@@ -1,4 +1,4 @@
-"""Lines as streams of Grafana's Loki, and the way to it: JSON posted by HTTP, with the labels of its Docker driver."""
+"""Encoder and HTTP client for Grafana Loki's JSON push API, using the same labels as Loki's Docker driver."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ REQUEST_BYTES: Final = 1024 * 1024
 
 
 def loki_encoder(source: LogSource, options: Mapping[str, str], *, hostname: str) -> Callable[[LogLine], list[bytes]]:
-    """Return what makes streams of a task's lines."""
+    """Return an encoder that turns each of a task's lines into a Loki stream object."""
     templates = loki_labels(options.get("loki-external-labels", LABELS))
     labels = {
         **{name: source.tag({}, template) for name, template in templates.items()},
@@ -49,7 +49,7 @@ def loki_encoder(source: LogSource, options: Mapping[str, str], *, hostname: str
         text = line.data.removesuffix(b"\n").decode("utf-8", "replace")
         if not text.strip():
             return []
-        # Of two lines with the same text and time Loki keeps one.
+        # Keep timestamps unique: Loki deduplicates lines with the same text and time.
         last_ns = max(int(line.at * 1e9), last_ns + 1)
         stream = {**labels, "source": line.stream.name.lower()}
         return [msgspec.json.encode({"stream": stream, "values": [[str(last_ns), text]]})]
@@ -61,11 +61,11 @@ def loki_encoder(source: LogSource, options: Mapping[str, str], *, hostname: str
 async def posting(
     address: LokiAddress, tenant: str = "", trust: Callable[[], SSLContext] | None = None
 ) -> AsyncIterator[Link]:
-    """Open a way to Loki, for as long as the context lasts; what is sent together is one request.
+    """Provide a connection to Loki for the duration of the block. Each batch is sent as one POST.
 
     Args:
-        tenant: whose lines they are, where Loki has several.
-        trust: returns how its certificate is checked, where lines go by TLS. It may read files.
+        tenant: the tenant ID, for a multi-tenant Loki.
+        trust: builds the SSL context for a TLS connection. It may read files.
     """
     connection: http.client.HTTPConnection
     if address.is_tls:

@@ -1,4 +1,4 @@
-"""Numbers the parts of long lines, so that a receiver can put them together again."""
+"""Numbering of the fragments of long lines, so that a receiver can reassemble them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarmpy.worker.logs.format import LogLine, Stream
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A part of a long line: `id` is the line's, `number` counts from 1."""
+    """A fragment of a long line. `id` is shared by the line's fragments; `number` starts at 1."""
 
     id: str
     number: int
@@ -18,14 +18,14 @@ class Part:
 
 
 class PartCount:
-    """Sees all rows of one task."""
+    """Numbers the line fragments of one task. It must be given all of the task's entries, in order."""
 
     def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
         self._random_bytes = random_bytes
         self._begun: dict[Stream, Part] = {}
 
     def part(self, line: LogLine) -> Part | None:
-        """Return which part of a line this is; None if it is a whole one."""
+        """Return an entry's fragment id and number, or None if it is a whole line."""
         before = self._begun.pop(line.stream, None)
         if before is None and not line.goes_on:
             return None

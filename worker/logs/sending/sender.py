@@ -24,7 +24,7 @@ RECOVERY_S: Final = 30.0
 """A receiver that has not failed for this long is healthy again."""
 RETRY_CAP_S: Final = 30.0
 REPORT_INTERVAL_S: Final = 30.0
-"""The least time between two warnings about a running task's dropped lines."""
+"""Minimum interval between warnings about a running task's dropped lines."""
 _log = structlog.get_logger()
 
 
@@ -104,7 +104,7 @@ class Sender:
 
     @property
     def is_down(self) -> bool:
-        """Whether the receiver is in an outage and has taken nothing since its last failure."""
+        """Whether the receiver is in an outage and has accepted nothing since its last failure."""
         return self._failed_s is not None and self._failures > 0
 
     @property
@@ -112,7 +112,7 @@ class Sender:
         return self._policy.blocking and self._failed_s is None
 
     def append(self, stream: Stream, pieces: Sequence[bytes]) -> None:
-        """Queue lines, as far as they fit."""
+        """Queue lines, dropping those that do not fit."""
         dropped = self.dropped_lines
         self._queue.append(self._clock.now(), stream, pieces, blocking=self._blocks)
         if self.dropped_lines > dropped:

@@ -1,4 +1,4 @@
-"""Whose output it is, as log drivers tell it with the lines."""
+"""Container metadata that log drivers attach to each line."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from swarmpy.model.log_attributes import chosen_attributes, fill_tag
 from swarmpy.worker.logs.format import Stream
 
 SEVERITY: Final = {Stream.STDERR: 3, Stream.STDOUT: 6}
-"""By syslog's numbers: an error, and information."""
+"""Syslog severities: error for stderr, info for stdout."""
 _DAEMON: Final = "swarmpyd"
 
 
 @dataclass(frozen=True, slots=True)
 class LogSource:
-    """A container, or the task of a plain process, which has no image. `created_at` is wall seconds."""
+    """The origin of a log: a container, or a plain process task, which has no image. `created_at` is Unix time."""
 
     id: str
     name: str
@@ -37,7 +37,7 @@ class LogSource:
         return datetime.fromtimestamp(self.created_at, UTC).isoformat().replace("+00:00", "Z")
 
     def tag(self, options: Mapping[str, str], default: str = "{{.ID}}") -> str:
-        """Return the tag that the option `tag` asks for; ValueError: it cannot be rendered."""
+        """Render the `tag` option's template. Raises ValueError if it is invalid."""
         fields = {
             "ID": short_id(self.id),
             "FullID": self.id,
@@ -62,5 +62,5 @@ class LogSource:
         return fill_tag(options.get("tag") or default, fields)
 
     def attributes(self, options: Mapping[str, str]) -> dict[str, str]:
-        """Return the labels and variables that the options choose; ValueError: a pattern cannot be read."""
+        """Return the labels and environment variables that the options select. Raises ValueError for a bad pattern."""
         return chosen_attributes(options, self.labels, self.variables)

@@ -1,4 +1,4 @@
-"""Lines as messages of syslog, in the formats that Docker has."""
+"""Encoder for the syslog message formats that Docker supports."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _DAEMON: Final = FACILITIES.index("daemon")
 def syslog_encoder(
     source: LogSource, options: Mapping[str, str], *, hostname: str, pid: int, protocol: str = ""
 ) -> Callable[[LogLine], list[bytes]]:
-    """Return what makes messages of a task's lines.
+    """Return a syslog encoder for a task's lines.
 
     Args:
-        hostname, pid: of who sends them.
-        protocol: by which they are sent; over TLS those of RFC 5424 have their length before them.
+        hostname, pid: identify the sender.
+        protocol: the transport. RFC 5424 messages are length-prefixed over TLS.
     """
     tag = source.tag(options).encode()
     host, number = hostname.encode(), str(pid).encode()
