@@ -1,6 +1,6 @@
-"""Talks to containerd: a typed client of its gRPC API, what the node found of it, and the end of its containers.
+"""A typed client for containerd's gRPC API, and the selection of the node's storage driver and OCI runtimes.
 
-Owns the choice of the storage driver and its record, `containerd/driver`. Reads `run/containerd.json`, in which
-swarmpyd says which containerd this node uses. Protobuf does not leave this room: in and out go the dataclasses of
-`types.py`, and every failure is a SwarmError.
+Owns the storage driver choice, recorded in `containerd/driver`. Reads `run/containerd.json`, in which swarmpyd records
+which containerd this node uses. Protobuf types do not leave this package: the API uses the dataclasses in `types.py`,
+and every failure is a SwarmError.
 """

@@ -1,4 +1,4 @@
-"""The client, put together."""
+"""The top-level containerd client, which bundles the per-service clients."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ _LOOK_S: Final = 0.02
 
 
 class Containerd:
-    """One namespace of one containerd, over one connection, which is made again by itself.
+    """A client for one containerd namespace, over a single connection that reconnects automatically.
 
-    Every call raises SwarmError; UNAVAILABLE means that containerd is away, and may be back soon.
+    Every call can raise SwarmError. UNAVAILABLE means that containerd is down and may be back soon.
     """
 
     def __init__(self, socket: Path, namespace: str, channel: grpc.aio.Channel, *, lease: str = "") -> None:
@@ -53,27 +53,27 @@ class Containerd:
 
     @classmethod
     def connect(cls, socket: Path, namespace: str) -> Self:
-        """Return a client; needs a running loop, and does not talk before it is asked something."""
+        """Create a client. It needs a running event loop, and connects on the first call."""
         return cls(socket, namespace, open_channel(socket))
 
     def leased(self, lease_id: str) -> Self:
-        """Return a client on the same connection; what is made through it belongs to the lease, which must exist."""
+        """Return a client on the same connection that adds everything it creates to an existing lease."""
         return type(self)(self.socket, self.namespace, self._transport.channel, lease=lease_id)
 
     def snapshots(self, driver: str) -> Snapshots:
-        """Return the snapshots of one storage driver."""
+        """Return the snapshot client for a storage driver."""
         return Snapshots(self._transport, driver)
 
     async def version(self) -> Version:
-        """Return which containerd this is."""
+        """Return containerd's version."""
         answer = await self._transport.call(self._version.Version, Empty(), "ask containerd for its version")
         return Version(answer.version, answer.revision)
 
     async def wait_until_serving(self, deadline_s: float) -> Version:
-        """Return once containerd answers.
+        """Wait until containerd responds, and return its version.
 
         Raises:
-            SwarmError: UNAVAILABLE, it has not for `deadline_s` seconds.
+            SwarmError: UNAVAILABLE if it does not respond within `deadline_s`.
         """
         last: SwarmError | None = None
         try:
@@ -93,7 +93,7 @@ class Containerd:
             ) from error
 
     async def close(self) -> None:
-        """Close the connection; a leased client leaves it to the one it was made from."""
+        """Close the connection. Does nothing for a leased client, which shares its parent's connection."""
         if self._owns_channel:
             await self._transport.channel.close()
 

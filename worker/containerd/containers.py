@@ -1,4 +1,4 @@
-"""Containers as containerd keeps them: records that tasks are made from."""
+"""Client for containerd's container records, from which tasks are created."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Containers:
         self._stub = ContainersStub(transport.channel)
 
     async def create(self, container: Container) -> None:
-        """Make a record. ALREADY_EXISTS if the id is taken."""
+        """Create a container record. Raises ALREADY_EXISTS if the id is taken."""
         request = pb.CreateContainerRequest(container=_to_message(container))
         await self._transport.call(self._stub.Create, request, f"create container {container.id}")
 
@@ -37,9 +37,9 @@ class Containers:
         return _from_message(answer.container)
 
     async def list(self, *filters: str) -> tuple[Container, ...]:
-        """Return the records that any of the filters fits, or all."""
+        """Return the records that match any of the filters, or all if there are no filters."""
         request = pb.ListContainersRequest(filters=filters)
-        # One by one: all in one message are too large for it from some 2,000 on.
+        # Streamed: a single response exceeds the message size limit at about 2,000 containers.
         answers = self._transport.stream(self._stub.ListStream, request, "list containers")
         return tuple([_from_message(answer.container) async for answer in answers])
 
@@ -48,11 +48,11 @@ class Containers:
         return await self._update(pb.Container(id=container_id, labels=labels), "labels")
 
     async def set_spec(self, container_id: str, spec: Mapping[str, object]) -> Container:
-        """Replace what the container's next task is made from."""
+        """Replace the OCI spec, which takes effect for the container's next task."""
         return await self._update(pb.Container(id=container_id, spec=oci_object("Spec", spec)), "spec")
 
     async def delete(self, container_id: str) -> None:
-        """Delete a record. FAILED_PRECONDITION while there is a task of it."""
+        """Delete a record. Raises FAILED_PRECONDITION if the container still has a task."""
         request = pb.DeleteContainerRequest(id=container_id)
         await self._transport.call(self._stub.Delete, request, f"delete container {container_id}")
 
@@ -63,12 +63,12 @@ class Containers:
 
 
 def oci_object(name: str, value: Mapping[str, object]) -> Any:
-    """Return an object of the OCI runtime specification, such as "Spec" or "Process", as containerd takes it."""
+    """Encode an OCI runtime spec object, such as "Spec" or "Process", as a protobuf `Any`."""
     return Any(type_url=_OCI + name, value=msgspec.json.encode(value))
 
 
 def runc_options(options: RuncOptions) -> Any:
-    """Return options for runc as containerd takes them: the type URL is the bare name."""
+    """Encode runc options as a protobuf `Any`. containerd expects the bare message name as the type URL."""
     message = runc_pb2.Options(
         no_pivot_root=options.no_pivot_root,
         no_new_keyring=options.no_new_keyring,

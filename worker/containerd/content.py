@@ -1,4 +1,4 @@
-"""The content store: blobs by digest, and writes that can be taken up again."""
+"""Client for containerd's content store: blobs by digest, and resumable writes."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ _Stream = grpc.aio.StreamStreamCall[pb.WriteContentRequest, pb.WriteContentRespo
 
 
 class Content:
-    """The content of one namespace."""
+    """The content store of one namespace."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._stub = ContentStub(transport.channel)
 
     async def info(self, digest: str) -> ContentInfo:
-        """Return what is known of a blob, or raise NOT_FOUND."""
+        """Return a blob's metadata, or raise NOT_FOUND."""
         answer = await self._transport.call(self._stub.Info, pb.InfoRequest(digest=digest), f"look up {digest}")
         return _info(answer.info)
 
     async def exists(self, digest: str) -> bool:
-        """Return whether a blob is there, whole."""
+        """Return whether a committed blob exists."""
         try:
             await self.info(digest)
         except SwarmError as error:
@@ -48,24 +48,24 @@ class Content:
         return True
 
     async def list(self, *filters: str) -> tuple[ContentInfo, ...]:
-        """Return the blobs that any of the filters fits, or all."""
+        """Return the blobs that match any of the filters, or all if there are no filters."""
         request = pb.ListContentRequest(filters=filters)
         answers = self._transport.stream(self._stub.List, request, "list content")
         return tuple([_info(info) async for answer in answers for info in answer.info])
 
     async def read(self, digest: str, offset: int = 0, size: int = 0) -> AsyncIterator[bytes]:
-        """Yield a blob in pieces.
+        """Yield a blob in chunks.
 
         Args:
-            offset: bytes to leave out.
-            size: how many bytes; 0 for all that follow.
+            offset: the number of bytes to skip.
+            size: the number of bytes to read; 0 reads to the end.
         """
         request = pb.ReadContentRequest(digest=digest, offset=offset, size=size)
         async for answer in self._transport.stream(self._stub.Read, request, f"read {digest}"):
             yield answer.data
 
     async def read_all(self, digest: str, most_bytes: int = _SMALL_BYTES) -> bytes:
-        """Return a small blob; RESOURCE_EXHAUSTED if it has more than `most_bytes`."""
+        """Read a small blob into memory. Raises RESOURCE_EXHAUSTED if it is larger than `most_bytes`."""
         pieces = bytearray()
         async for piece in self.read(digest):
             pieces += piece
@@ -75,14 +75,15 @@ class Content:
 
     @asynccontextmanager
     async def write(self, ref: str, *, total: int = 0, expected: str = "") -> AsyncIterator[ContentWriter]:
-        """Begin to write, or take up, what `ref` names. One that is left without a commit can be taken up later.
+        """Start or resume the write named `ref`. A write that is not committed can be resumed later.
 
         Args:
-            total: size in bytes, 0 if it is not known yet.
-            expected: digest, empty if it is not known yet.
+            total: the size in bytes, 0 if unknown.
+            expected: the digest, empty if unknown.
+
         Raises:
-            SwarmError: ALREADY_EXISTS if content with the expected digest is there; UNAVAILABLE, retryable, while
-                another writer has the ref.
+            SwarmError: ALREADY_EXISTS if a blob with the expected digest exists; UNAVAILABLE (retryable) while another
+                writer holds the ref.
         """
         call: _Stream = self._stub.Write(metadata=self._transport.metadata)
         writer = ContentWriter(call, ref, total, expected)
@@ -93,9 +94,9 @@ class Content:
             await writer.close()
 
     async def put(self, data: bytes, *, labels: Mapping[str, str] = NOTHING) -> str:
-        """Store a small blob and return its digest; of one that is there the labels are set.
+        """Store a small blob and return its digest. If it already exists, only set its labels.
 
-        Any number may store the same at a time: each writes under a ref of its own.
+        Concurrent calls with the same data are safe, because each uses its own ref.
         """
         digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
         try:
@@ -110,17 +111,17 @@ class Content:
         return digest
 
     async def set_labels(self, digest: str, labels: Mapping[str, str]) -> ContentInfo:
-        """Set these labels of a blob and leave the others; an empty value removes one."""
+        """Set the given labels on a blob, keeping the others. An empty value removes a label."""
         mask = FieldMask(paths=[f"labels.{name}" for name in labels])
         request = pb.UpdateRequest(info=pb.Info(digest=digest, labels=labels), update_mask=mask)
         return _info((await self._transport.call(self._stub.Update, request, f"change the labels of {digest}")).info)
 
     async def delete(self, digest: str) -> None:
-        """Delete a blob, whoever refers to it."""
+        """Delete a blob, even if it is still referenced."""
         await self._transport.call(self._stub.Delete, pb.DeleteContentRequest(digest=digest), f"delete {digest}")
 
     async def status(self, ref: str) -> Ingest:
-        """Return how far a write has come, or raise NOT_FOUND."""
+        """Return the progress of an uncommitted write, or raise NOT_FOUND."""
         answer = await self._transport.call(self._stub.Status, pb.StatusRequest(ref=ref), f"look up the write {ref}")
         return _ingest(answer.status)
 
@@ -131,12 +132,12 @@ class Content:
         return tuple(_ingest(status) for status in answer.statuses)
 
     async def abort(self, ref: str) -> None:
-        """Forget a write and what it has written."""
+        """Abort a write and discard its data."""
         await self._transport.call(self._stub.Abort, pb.AbortRequest(ref=ref), f"abort the write {ref}")
 
 
 class ContentWriter:
-    """One write under way. `offset` is how many bytes are safe, also from an earlier attempt: go on from there."""
+    """A write in progress. `offset` counts the bytes stored, including by earlier attempts; continue from there."""
 
     def __init__(self, call: _Stream, ref: str, total: int, expected: str) -> None:
         self.offset = 0
@@ -146,12 +147,12 @@ class ContentWriter:
         self._expected = expected
 
     async def open(self) -> None:
-        """Take hold of the ref and learn how far it is."""
+        """Lock the ref and fetch its current offset."""
         first = pb.WriteContentRequest(action=pb.STAT, ref=self._ref, total=self._total, expected=self._expected)
         self.offset = (await self._exchange(first, UNARY_S)).offset
 
     async def write(self, data: bytes) -> int:
-        """Append; return the new offset."""
+        """Append `data` and return the new offset."""
         for start in range(0, len(data), PIECE_BYTES):
             piece = data[start : start + PIECE_BYTES]
             request = pb.WriteContentRequest(action=pb.WRITE, offset=self.offset, data=piece)
@@ -159,11 +160,11 @@ class ContentWriter:
         return self.offset
 
     async def commit(self, *, size: int = 0, digest: str = "", labels: Mapping[str, str] = NOTHING) -> str:
-        """Make it content, and return its digest.
+        """Commit the write as a blob and return its digest.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION if it is not of this size or digest (or of those given at the beginning);
-                ALREADY_EXISTS if another writer was faster, which is as good.
+            SwarmError: FAILED_PRECONDITION if the size or digest differs from that given here or when opening;
+                ALREADY_EXISTS if another writer committed it first, which counts as success.
         """
         request = pb.WriteContentRequest(
             action=pb.COMMIT,
@@ -172,11 +173,11 @@ class ContentWriter:
             expected=digest or self._expected,
             labels=labels,
         )
-        # Data are synced to disk and, where a digest was not given, read once more.
+        # Long timeout: the data is synced to disk, and read again if no digest was given.
         return (await self._exchange(request, 10 * SLOW_S)).digest
 
     async def close(self) -> None:
-        """Let go of the ref; when this returns another writer can have it."""
+        """Release the ref. Another writer can lock it as soon as this returns."""
         if not self._call.done():
             try:
                 async with asyncio.timeout(UNARY_S):
@@ -184,7 +185,7 @@ class ContentWriter:
                     while await self._call.read() is not grpc.aio.EOF:
                         continue
             except (grpc.aio.AioRpcError, asyncio.InvalidStateError, TimeoutError):
-                pass  # it is over either way; what failed was said where it mattered
+                pass  # the call is over either way, and relevant errors were raised earlier
         self._call.cancel()
 
     async def _exchange(self, request: pb.WriteContentRequest, deadline_s: float) -> pb.WriteContentResponse:
@@ -192,7 +193,8 @@ class ContentWriter:
         try:
             with translated(what):
                 async with asyncio.timeout(deadline_s):
-                    with contextlib.suppress(asyncio.InvalidStateError):  # the call has ended; reading tells why
+                    # the call has ended; the read raises the cause
+                    with contextlib.suppress(asyncio.InvalidStateError):
                         await self._call.write(request)
                     answer = await self._call.read()
         except TimeoutError as error:

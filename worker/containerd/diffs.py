@@ -1,4 +1,4 @@
-"""From layers to file trees and back."""
+"""Client for containerd's diff service, which applies and creates layers."""
 
 from __future__ import annotations
 
@@ -12,18 +12,20 @@ from swarmpy.worker.containerd.transport import Transport
 from swarmpy.worker.containerd.types import LAYER_GZIP, NOTHING, Descriptor, Mount
 
 _LAYER_S: Final = 1800.0
-"""The largest layers on the slowest disks."""
+"""Timeout that allows for the largest layers on the slowest disks."""
 
 
 class Diffs:
-    """Applies and makes layers."""
+    """Applies layers to snapshots, and creates layers from them."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._stub = DiffStub(transport.channel)
 
     async def apply(self, layer: Descriptor, mounts: Sequence[Mount]) -> Descriptor:
-        """Unpack a layer that is in the content store; return what it is uncompressed: its digest is the diff id."""
+        """Unpack a stored layer onto `mounts`. Return the uncompressed layer's descriptor, whose
+        digest is the diff ID.
+        """
         request = pb.ApplyRequest(diff=to_descriptor(layer), mounts=to_messages(mounts))
         answer = await self._transport.call(self._stub.Apply, request, f"unpack layer {layer.digest}", _LAYER_S)
         return from_descriptor(answer.applied)
@@ -37,7 +39,7 @@ class Diffs:
         ref: str = "",
         labels: Mapping[str, str] = NOTHING,
     ) -> Descriptor:
-        """Make a layer of what `right` has changed of `left`, in the content store."""
+        """Create a layer in the content store with the changes from `left` to `right`."""
         request = pb.DiffRequest(
             left=to_messages(left), right=to_messages(right), media_type=media_type, ref=ref, labels=labels
         )

@@ -1,4 +1,4 @@
-"""The storage driver: chosen once for a state directory, and kept to."""
+"""Storage driver selection. The driver is chosen once per state directory and never changes."""
 
 from __future__ import annotations
 
@@ -12,16 +12,17 @@ from swarmpy.files import write_atomic
 from swarmpy.worker.containerd.client import Containerd
 
 PREFERRED: Final = ("overlayfs", "btrfs", "zfs", "native")
-"""Best first. Others, such as devmapper, need preparation by a person, so they are used only when asked for."""
+"""In order of preference. Others, such as devmapper, need manual setup and are only used if requested."""
 
 
 async def choose_driver(client: Containerd, state_dir: Path, asked: str) -> str:
-    """Return the storage driver that this node uses, and note it the first time.
+    """Return this node's storage driver, recording the choice on first use.
 
     Args:
-        asked: the driver that has to be used, empty for what works.
+        asked: the requested driver; empty to select one automatically.
+
     Raises:
-        SwarmError: FAILED_PRECONDITION, it does not work here or the state directory was begun with another.
+        SwarmError: FAILED_PRECONDITION if it does not work here, or the state directory already uses another.
     """
     record = Path(driver_record(str(state_dir)))
     begun = begun_with(record)
@@ -33,7 +34,7 @@ async def choose_driver(client: Containerd, state_dir: Path, asked: str) -> str:
 
 
 def begun_with(record: Path) -> str:
-    """Return the driver in the record, empty if there is none."""
+    """Return the driver named in the record file, or an empty string if the file is missing."""
     try:
         return record.read_text().strip()
     except FileNotFoundError:
@@ -41,12 +42,13 @@ def begun_with(record: Path) -> str:
 
 
 def pick(asked: str, begun: str, known: Mapping[str, str]) -> str:
-    """Return the driver to use.
+    """Choose the storage driver.
 
     Args:
-        asked: what has to be used, empty for what works.
-        begun: what the state directory was begun with, empty if it is new.
-        known: containerd's drivers, each with why it does not work; empty if it does.
+        asked: the requested driver; empty to select one automatically.
+        begun: the driver that the state directory already uses; empty if it is new.
+        known: containerd's drivers, each mapped to its error message, which is empty if it works.
+
     Raises:
         SwarmError: FAILED_PRECONDITION, see `choose_driver`.
     """

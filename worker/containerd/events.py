@@ -1,4 +1,4 @@
-"""What happens in containerd, as it happens."""
+"""Subscription to containerd's event stream."""
 
 from __future__ import annotations
 
@@ -36,15 +36,17 @@ class Events:
 
     @asynccontextmanager
     async def subscribe(self, *filters: str) -> AsyncIterator[AsyncIterator[Event]]:
-        """Follow the events that any of the filters fits, or all.
+        """Subscribe to the events that match any of the filters, or to all if there are no filters.
 
-        When this is entered containerd listens: whoever then lists what there is misses nothing. It does not say so by
-        itself; so an event of our own is published until it comes back.
+        The subscription is active once the block is entered, so a caller that then lists the current state misses
+        nothing. containerd does not confirm subscriptions, so a marker event is published repeatedly until it is
+        received.
 
         Args:
             filters: such as `topic~="/tasks/"`.
+
         Raises:
-            SwarmError: UNAVAILABLE when containerd goes, on entry or from the iterator.
+            SwarmError: UNAVAILABLE if containerd goes down, on entry or from the iterator.
         """
         ours = f"namespace=={self._namespace}"
         chosen = [f"{ours},{one}" for one in (*filters, f'topic=="{_TOPIC}"')] if filters else [ours]
@@ -56,7 +58,7 @@ class Events:
             call.cancel()
 
     async def _knock(self, call: _Stream) -> list[pb.Envelope]:
-        """Return once `call` is being served, with what came before our own event."""
+        """Wait until the subscription is active. Return the events received before our marker event."""
         token = uuid.uuid4().bytes
         try:
             async with asyncio.timeout(UNARY_S), asyncio.TaskGroup() as group:
@@ -103,7 +105,7 @@ async def _read(call: _Stream) -> pb.Envelope:
 
 
 def read_event(envelope: pb.Envelope) -> Event:
-    """Return what an envelope holds."""
+    """Decode an envelope into an `Event`."""
     at_s = seconds(envelope.timestamp)
     kind, data = envelope.event.type_url.rpartition("/")[2], envelope.event.value
     match kind:

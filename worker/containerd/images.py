@@ -1,4 +1,4 @@
-"""Image records: names, each with the manifest or index that it stands for."""
+"""Client for containerd's image records, which map names to manifests or indexes."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ class Images:
         self._stub = ImagesStub(transport.channel)
 
     async def create(self, image: ImageRecord) -> ImageRecord:
-        """Make a record. ALREADY_EXISTS if the name is taken."""
+        """Create an image record. Raises ALREADY_EXISTS if the name is taken."""
         request = pb.CreateImageRequest(image=_to_message(image))
         return _from_message((await self._transport.call(self._stub.Create, request, f"name image {image.name}")).image)
 
     async def put(self, image: ImageRecord) -> ImageRecord:
-        """Make a record, or have the one of this name stand for `image` from now on."""
+        """Create an image record, or update the existing one with that name."""
         for attempt in (self.create, self._update) * 2:
             try:
                 return await attempt(image)
             except SwarmError as error:
                 if error.code not in (Code.ALREADY_EXISTS, Code.NOT_FOUND):
                     raise
-        # Another deletes the name each time we look.
+        # Both attempts raced with a concurrent delete of this name.
         raise SwarmError(Code.UNAVAILABLE, f"cannot name image {image.name}: the name is being changed; try again")
 
     async def get(self, name: str) -> ImageRecord:
@@ -41,13 +41,13 @@ class Images:
         return _from_message((await self._transport.call(self._stub.Get, request, f"look up image {name}")).image)
 
     async def list(self, *filters: str) -> tuple[ImageRecord, ...]:
-        """Return the records that any of the filters fits, or all."""
+        """Return the records that match any of the filters, or all if there are no filters."""
         request = pb.ListImagesRequest(filters=filters)
         answer = await self._transport.call(self._stub.List, request, "list images")
         return tuple(_from_message(message) for message in answer.images)
 
     async def delete(self, name: str, *, sync: bool = False) -> None:
-        """Delete a record; with `sync`, what it alone has kept is gone when this returns."""
+        """Delete a record. With `sync`, wait until the data that only it referenced has been garbage collected."""
         request = pb.DeleteImageRequest(name=name, sync=sync)
         await self._transport.call(self._stub.Delete, request, f"delete image {name}", 10 * SLOW_S)
 

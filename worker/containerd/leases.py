@@ -1,4 +1,4 @@
-"""Leases: what is being made is not collected before something refers to it."""
+"""Client for containerd's leases, which protect new resources from garbage collection until they are referenced."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ class Leases:
     async def create(
         self, lease_id: str, labels: Mapping[str, str] = NOTHING, *, expires_at_s: float | None = None
     ) -> Lease:
-        """Make a lease. ALREADY_EXISTS if the id is taken.
+        """Create a lease. Raises ALREADY_EXISTS if the id is taken.
 
         Args:
-            expires_at_s: wall seconds at which containerd drops it by itself; None for never.
+            expires_at_s: the Unix time at which containerd expires it; None for never.
         """
         given = dict(labels)
         if expires_at_s is not None:
@@ -37,7 +37,7 @@ class Leases:
         return _lease((await self._transport.call(self._stub.Create, request, f"create lease {lease_id}")).lease)
 
     async def ensure(self, lease_id: str, labels: Mapping[str, str] = NOTHING) -> Lease:
-        """Make a lease, unless it is there."""
+        """Create a lease if it does not exist."""
         try:
             return await self.create(lease_id, labels)
         except SwarmError as error:
@@ -46,29 +46,29 @@ class Leases:
         return Lease(lease_id, labels)
 
     async def list(self, *filters: str) -> tuple[Lease, ...]:
-        """Return the leases that any of the filters fits, or all."""
+        """Return the leases that match any of the filters, or all if there are no filters."""
         answer = await self._transport.call(self._stub.List, pb.ListRequest(filters=filters), "list leases")
         return tuple(_lease(message) for message in answer.leases)
 
     async def delete(self, lease_id: str, *, sync: bool = False) -> None:
-        """Delete a lease; with `sync`, what it alone has kept is gone when this returns."""
+        """Delete a lease. With `sync`, wait until the resources that only it held have been garbage collected."""
         request = pb.DeleteRequest(id=lease_id, sync=sync)
         await self._transport.call(self._stub.Delete, request, f"delete lease {lease_id}", 10 * SLOW_S)
 
     async def add(self, lease_id: str, resource: LeaseResource) -> None:
-        """Have a lease keep something."""
+        """Add a resource to a lease."""
         request = pb.AddResourceRequest(id=lease_id, resource=_resource(resource))
         what = f"have lease {lease_id} keep {resource.id}"
         await self._transport.call(self._stub.AddResource, request, what)
 
     async def remove(self, lease_id: str, resource: LeaseResource) -> None:
-        """Have a lease keep something no longer."""
+        """Remove a resource from a lease."""
         request = pb.DeleteResourceRequest(id=lease_id, resource=_resource(resource))
         what = f"have lease {lease_id} let go of {resource.id}"
         await self._transport.call(self._stub.DeleteResource, request, what)
 
     async def resources(self, lease_id: str) -> tuple[LeaseResource, ...]:
-        """Return what a lease keeps."""
+        """Return the resources that a lease holds."""
         request = pb.ListResourcesRequest(id=lease_id)
         what = f"list what lease {lease_id} keeps"
         answer = await self._transport.call(self._stub.ListResources, request, what)

@@ -1,4 +1,4 @@
-"""The figures of a task, from either version of control groups."""
+"""Decoding of task metrics from cgroup v1 and v2."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from swarmpy.worker.containerd.api import metrics_v1_pb2, metrics_v2_pb2
 from swarmpy.worker.containerd.types import TaskMetrics
 
 _NO_LIMIT: Final = 1 << 62
-"""From here on a limit stands for none: version 1 says the largest multiple of a page, version 2 the largest number."""
+"""Limits of at least this mean unlimited: cgroup v1 reports the largest multiple of a page, v2 the largest integer."""
 
 
 def read_metrics(container_id: str, at_s: float, data: Any) -> TaskMetrics:
-    """Return the figures in `data`; all zero if they are of a kind that is not known."""
+    """Decode the metrics in `data`. They are all zero if its type is unknown."""
     if data.type_url.endswith("io.containerd.cgroups.v1.Metrics"):
         return _version_1(container_id, at_s, metrics_v1_pb2.Metrics.FromString(data.value))
     if data.type_url.endswith("io.containerd.cgroups.v2.Metrics"):

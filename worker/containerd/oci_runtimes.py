@@ -1,4 +1,4 @@
-"""What runs containers on this node, by the names that people choose it by: `runc`, and what `node.toml` names."""
+"""The node's OCI runtimes by name: `runc`, and those configured in `node.toml`."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ from swarmpy.worker.containerd.types import RUNC as RUNC_SHIM
 
 _SHIM_PREFIX: Final = "io.containerd."
 _KNOWN: Final = {NVIDIA: "nvidia-container-runtime"}
-"""Programs that need not be named: to have them is enough."""
+"""Runtimes that need no configuration: they are available if their binary is installed."""
 
 
 class OciRuntime(NamedTuple):
-    """`shim` is what containerd starts for a container; `program` what that calls, empty for its own choice."""
+    """An OCI runtime: the containerd `shim`, and the `program` that it runs (empty for the shim's default)."""
 
     shim: str = RUNC_SHIM
     program: str = ""
 
     @property
     def has_rro(self) -> bool:
-        """Whether recursive read-only mounts may be asked of it: sandboxes such as gVisor reject the option."""
+        """Whether it supports recursive read-only mounts. Sandboxes such as gVisor reject the option."""
         return self.shim == RUNC_SHIM and "runsc" not in self.program.rpartition("/")[2]
 
 
 class OciRuntimes:
-    """Those of a node. `usual` runs what chooses nothing else, empty for runc."""
+    """The OCI runtimes available on a node. `usual` is the default runtime's name, empty for runc."""
 
     def __init__(self, file: NodeFile, which: Callable[[str], str | None] = shutil.which) -> None:
         """
         Args:
-            which: returns the path of a program that the node has.
+            which: looks up a program's path, like `shutil.which`.
         """
         self.usual = "" if file.runtime == RUNC and RUNC not in file.runtimes else file.runtime
         own = {self.usual: self.usual} if self.usual else {}
@@ -45,14 +45,14 @@ class OciRuntimes:
 
     @property
     def capabilities(self) -> tuple[str, ...]:
-        """What the node says of them."""
+        """The node capabilities that advertise these runtimes."""
         return tuple(f"{RUNTIME_PREFIX}{name}" for name in self._programs)
 
     def find(self, name: str) -> OciRuntime:
-        """Return what runs a container that chooses this name, empty for the usual one.
+        """Look up a runtime by name. An empty name selects the default.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the node has none of this name, or not its program.
+            SwarmError: FAILED_PRECONDITION if the runtime is unknown or its binary is missing.
         """
         name = name or self.usual or RUNC
         program = self._programs.get(name, name if name.startswith(_SHIM_PREFIX) else None)

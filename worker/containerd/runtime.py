@@ -1,4 +1,4 @@
-"""What swarmpyd has found: which containerd this node uses, or why none."""
+"""Reads swarmpyd's record of which containerd this node uses, or why there is none."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ NOT_SAID: Final = "swarmpyd has not said which containerd this node uses; restar
 
 @dataclass(frozen=True, slots=True)
 class Runtime:
-    """Where containerd listens. `missing` says why there is none, empty if there is; `socket` is None then.
+    """The node's containerd. If there is none, `socket` is None and `missing` gives the reason.
 
-    `private`: it is this node's own, and `root` the directory in which it keeps images and containers.
-    `driver` is the storage driver that was asked for, empty for what works.
+    `private` means that the instance is dedicated to this node; `root` is then its data directory. `driver` is the
+    requested storage driver, empty for automatic selection.
     """
 
     socket: Path | None
@@ -29,7 +29,7 @@ class Runtime:
 
 
 def read_runtime(state_dir: Path) -> Runtime:
-    """Return what swarmpyd has found for the node in `state_dir`."""
+    """Read the containerd record that swarmpyd wrote for the node in `state_dir`."""
     try:
         record = json.loads((state_dir / "run" / RECORD).read_text())
         socket, private = str(record["socket"]), record["private"] is True
@@ -43,5 +43,5 @@ def read_runtime(state_dir: Path) -> Runtime:
 
 
 def namespace_of(state_dir: Path) -> str:
-    """Return the node's namespace in containerd: like its control groups, no other node's on the machine."""
+    """Return the node's containerd namespace. Like its cgroups, it is unique among the nodes on this host."""
     return f"swarmpy-{hex_digest(str(state_dir.resolve()))[:12]}"

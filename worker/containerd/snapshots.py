@@ -1,4 +1,4 @@
-"""Snapshots: the layers of images and the writable layers of containers, kept by one storage driver."""
+"""Client for containerd's snapshots: image layers and containers' writable layers, managed by a storage driver."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _KINDS: Final = {
 
 
 class Snapshots:
-    """The snapshots of one namespace under one driver. What nothing refers to is collected by containerd."""
+    """The snapshots of one namespace and storage driver. containerd garbage collects unreferenced ones."""
 
     def __init__(self, transport: Transport, driver: str) -> None:
         self.driver = driver
@@ -30,40 +30,40 @@ class Snapshots:
         self._stub = SnapshotsStub(transport.channel)
 
     async def prepare(self, key: str, parent: str = "", labels: Mapping[str, str] = NOTHING) -> tuple[Mount, ...]:
-        """Make a writable snapshot on top of a committed one, or of nothing; return how to mount it."""
+        """Create a writable snapshot on a committed `parent`, or an empty one. Return its mounts."""
         request = pb.PrepareSnapshotRequest(snapshotter=self.driver, key=key, parent=parent, labels=labels)
         what = f"prepare snapshot {key}"
         return from_messages((await self._transport.call(self._stub.Prepare, request, what, SLOW_S)).mounts)
 
     async def view(self, key: str, parent: str = "", labels: Mapping[str, str] = NOTHING) -> tuple[Mount, ...]:
-        """Make a read-only view of a committed snapshot; return how to mount it."""
+        """Create a read-only view of a committed snapshot. Return its mounts."""
         request = pb.ViewSnapshotRequest(snapshotter=self.driver, key=key, parent=parent, labels=labels)
         what = f"make a view of snapshot {parent}"
         return from_messages((await self._transport.call(self._stub.View, request, what, SLOW_S)).mounts)
 
     async def mounts(self, key: str) -> tuple[Mount, ...]:
-        """Return how to mount a snapshot that is writable or a view."""
+        """Return the mounts of a writable snapshot or a view."""
         request = pb.MountsRequest(snapshotter=self.driver, key=key)
         what = f"find the mounts of snapshot {key}"
         return from_messages((await self._transport.call(self._stub.Mounts, request, what)).mounts)
 
     async def commit(self, name: str, key: str, labels: Mapping[str, str] = NOTHING) -> None:
-        """Turn the writable snapshot `key` into the committed one `name`. ALREADY_EXISTS if that is there."""
+        """Commit the writable snapshot `key` as `name`. Raises ALREADY_EXISTS if that name is taken."""
         request = pb.CommitSnapshotRequest(snapshotter=self.driver, name=name, key=key, labels=labels)
         await self._transport.call(self._stub.Commit, request, f"commit snapshot {key}", SLOW_S)
 
     async def remove(self, key: str) -> None:
-        """Remove a snapshot. FAILED_PRECONDITION while others are built upon it."""
+        """Remove a snapshot. Raises FAILED_PRECONDITION if it has children."""
         request = pb.RemoveSnapshotRequest(snapshotter=self.driver, key=key)
         await self._transport.call(self._stub.Remove, request, f"remove snapshot {key}", SLOW_S)
 
     async def stat(self, key: str) -> Snapshot:
-        """Return what is known of a snapshot, or raise NOT_FOUND."""
+        """Return a snapshot's metadata, or raise NOT_FOUND."""
         request = pb.StatSnapshotRequest(snapshotter=self.driver, key=key)
         return _snapshot((await self._transport.call(self._stub.Stat, request, f"look up snapshot {key}")).info)
 
     async def exists(self, key: str) -> bool:
-        """Return whether a snapshot is there."""
+        """Return whether a snapshot exists."""
         try:
             await self.stat(key)
         except SwarmError as error:
@@ -73,19 +73,19 @@ class Snapshots:
         return True
 
     async def list(self, *filters: str) -> tuple[Snapshot, ...]:
-        """Return the snapshots that any of the filters fits, or all."""
+        """Return the snapshots that match any of the filters, or all if there are no filters."""
         request = pb.ListSnapshotsRequest(snapshotter=self.driver, filters=filters)
         answers = self._transport.stream(self._stub.List, request, "list snapshots")
         return tuple([_snapshot(info) async for answer in answers for info in answer.info])
 
     async def usage(self, key: str) -> Usage:
-        """Return what a snapshot takes on disk; of a writable one it is counted now."""
+        """Return a snapshot's disk usage. A writable snapshot is measured on each call."""
         request = pb.UsageRequest(snapshotter=self.driver, key=key)
         answer = await self._transport.call(self._stub.Usage, request, f"measure snapshot {key}", SLOW_S)
         return Usage(answer.size, answer.inodes)
 
     async def set_labels(self, key: str, labels: Mapping[str, str]) -> Snapshot:
-        """Set these labels of a snapshot and leave the others; an empty value removes one."""
+        """Set the given labels on a snapshot, keeping the others. An empty value removes a label."""
         request = pb.UpdateSnapshotRequest(
             snapshotter=self.driver,
             info=pb.Info(name=key, labels=labels),
@@ -95,7 +95,7 @@ class Snapshots:
         return _snapshot((await self._transport.call(self._stub.Update, request, what)).info)
 
     async def cleanup(self) -> None:
-        """Have the driver give back the space of removed snapshots now, where it does that later."""
+        """Reclaim the space of removed snapshots now, for drivers that defer it."""
         request = pb.CleanupRequest(snapshotter=self.driver)
         try:
             await self._transport.call(self._stub.Cleanup, request, "clean up removed snapshots", SLOW_S)

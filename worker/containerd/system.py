@@ -1,4 +1,4 @@
-"""containerd itself: its namespaces and plugins."""
+"""Clients for containerd's namespace and introspection services."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ _SNAPSHOTTER: Final = "io.containerd.snapshotter.v1"
 
 
 class Namespaces:
-    """All namespaces of a containerd."""
+    """Client for containerd's namespaces."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._stub = NamespacesStub(transport.channel)
 
     async def create(self, name: str, labels: Mapping[str, str] = NOTHING) -> None:
-        """Make a namespace. ALREADY_EXISTS if it is there."""
+        """Create a namespace. Raises ALREADY_EXISTS if it exists."""
         request = namespaces_pb2.CreateNamespaceRequest(namespace=namespaces_pb2.Namespace(name=name, labels=labels))
         await self._transport.call(self._stub.Create, request, f"create namespace {name}")
 
     async def ensure(self, name: str) -> None:
-        """Make a namespace, unless it is there."""
+        """Create a namespace if it does not exist."""
         try:
             await self.create(name)
         except SwarmError as error:
@@ -42,26 +42,26 @@ class Namespaces:
         return tuple(namespace.name for namespace in answer.namespaces)
 
     async def delete(self, name: str) -> None:
-        """Delete a namespace. FAILED_PRECONDITION while there is anything in it."""
+        """Delete a namespace. Raises FAILED_PRECONDITION if it is not empty."""
         request = namespaces_pb2.DeleteNamespaceRequest(name=name)
         await self._transport.call(self._stub.Delete, request, f"delete namespace {name}")
 
 
 class Introspection:
-    """What a containerd consists of."""
+    """Client for listing containerd's plugins."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._stub = IntrospectionStub(transport.channel)
 
     async def plugins(self, *filters: str) -> tuple[Plugin, ...]:
-        """Return the plugins that any of the filters fits, or all."""
+        """Return the plugins that match any of the filters, or all if there are no filters."""
         request = introspection_pb2.PluginsRequest(filters=filters)
         answer = await self._transport.call(self._stub.Plugins, request, "list the plugins of containerd")
         return tuple(_plugin(message) for message in answer.plugins)
 
     async def snapshotters(self) -> Mapping[str, str]:
-        """Return the storage drivers, each with why it does not work; empty if it does."""
+        """Map each storage driver to its initialization error, which is empty if it works."""
         return {plugin.id: plugin.error for plugin in await self.plugins(f"type=={_SNAPSHOTTER}")}
 
 

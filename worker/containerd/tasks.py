@@ -1,4 +1,4 @@
-"""Tasks: containers that run. An empty `exec_id` means a container's first process."""
+"""Client for containerd tasks, which are running containers. An empty `exec_id` means the main process."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ class Tasks:
         stderr: str = "",
         terminal: bool = False,
     ) -> int:
-        """Make the task of a container, up to but not including its program; return the pid that the program gets.
+        """Create a container's task without starting its program. Return the pid of the main process.
 
         Args:
-            rootfs: what the shim mounts as the root; nothing if the spec's root path is mounted already.
-            stdin, stdout, stderr: paths of FIFOs, which the shim opens; all empty for /dev/null. One output needs the
-                other, unless there is a terminal, which has standard output only.
+            rootfs: the mounts for the root file system; empty if the spec's root path is already mounted.
+            stdin, stdout, stderr: FIFO paths for the shim to open; all empty for /dev/null. stdout and stderr must be
+                given together, except with a terminal, which only has stdout.
         """
         _check_streams(container_id, stdin, stdout, stderr, terminal=terminal)
         request = pb.CreateTaskRequest(
@@ -63,13 +63,13 @@ class Tasks:
         return (await self._transport.call(self._stub.Create, request, what, SLOW_S)).pid
 
     async def start(self, container_id: str, exec_id: str = "") -> int:
-        """Run the program of a task or process that has been created; return its pid."""
+        """Start a created task or exec process, and return its pid."""
         request = pb.StartRequest(container_id=container_id, exec_id=exec_id)
         what = f"start {_name(container_id, exec_id)}"
         return (await self._transport.call(self._stub.Start, request, what, SLOW_S)).pid
 
     async def kill(self, container_id: str, signal: int, *, exec_id: str = "", all_processes: bool = False) -> bool:
-        """Send a signal; return False if there is nothing left to take it."""
+        """Send a signal. Return False if the process no longer exists."""
         request = pb.KillRequest(container_id=container_id, exec_id=exec_id, signal=signal, all=all_processes)
         try:
             await self._transport.call(self._stub.Kill, request, f"signal {_name(container_id, exec_id)}")
@@ -80,40 +80,40 @@ class Tasks:
         return True
 
     async def wait(self, container_id: str, exec_id: str = "") -> Exited:
-        """Wait, as long as it takes, until the process has ended; UNAVAILABLE if containerd goes: call again."""
+        """Wait without a timeout until the process exits. Raises UNAVAILABLE if containerd goes down; then retry."""
         request = pb.WaitRequest(container_id=container_id, exec_id=exec_id)
         what = f"wait for {_name(container_id, exec_id)}"
         answer = await self._transport.call(self._stub.Wait, request, what, None)
         return Exited(answer.exit_status, seconds(answer.exited_at))
 
     async def delete(self, container_id: str) -> Exited:
-        """Delete a stopped task: unmounts its root and ends its shim. FAILED_PRECONDITION while it runs."""
+        """Delete a stopped task, unmounting its root and stopping its shim. Raises FAILED_PRECONDITION if it runs."""
         request = pb.DeleteTaskRequest(container_id=container_id)
         what = f"delete the task of container {container_id}"
         try:
             answer = await self._transport.call(self._stub.Delete, request, what, SLOW_S)
         except SwarmError as error:
-            # The shim says that it runs in words only.
+            # The shim reports a still-running task only in the message text, so check the status.
             if error.code is Code.INTERNAL and (await self.get(container_id)).status in _ALIVE:
                 raise precondition(error.message) from error
             raise
         return Exited(answer.exit_status, seconds(answer.exited_at))
 
     async def delete_process(self, container_id: str, exec_id: str) -> Exited:
-        """Forget a further process that has ended."""
+        """Delete an exec process that has exited."""
         request = pb.DeleteProcessRequest(container_id=container_id, exec_id=exec_id)
         what = f"delete {_name(container_id, exec_id)}"
         answer = await self._transport.call(self._stub.DeleteProcess, request, what, SLOW_S)
         return Exited(answer.exit_status, seconds(answer.exited_at))
 
     async def get(self, container_id: str, exec_id: str = "") -> Process:
-        """Return what the runtime says of one process."""
+        """Return the state of one process."""
         request = pb.GetRequest(container_id=container_id, exec_id=exec_id)
         answer = await self._transport.call(self._stub.Get, request, f"look up {_name(container_id, exec_id)}")
         return _process(answer.process, container_id, exec_id)
 
     async def list(self) -> tuple[Process, ...]:
-        """Return the first process of each task."""
+        """Return the main process of each task."""
         answer = await self._transport.call(self._stub.List, pb.ListTasksRequest(), "list tasks", SLOW_S)
         return tuple(_process(message, message.container_id or message.id, "") for message in answer.tasks)
 
@@ -128,10 +128,10 @@ class Tasks:
         stderr: str = "",
         terminal: bool = False,
     ) -> None:
-        """Make a further process of a running task; `start` runs it.
+        """Create an exec process in a running task. Call `start` to run it.
 
         Args:
-            process: `process` of an OCI runtime spec.
+            process: the `process` object of an OCI runtime spec.
         """
         _check_streams(container_id, stdin, stdout, stderr, terminal=terminal)
         request = pb.ExecProcessRequest(
@@ -153,7 +153,7 @@ class Tasks:
         )
 
     async def close_stdin(self, container_id: str, *, exec_id: str = "") -> None:
-        """Have the shim let go of its writing end, so that the process reads the end of its input."""
+        """Close the shim's write end of stdin, so that the process reads EOF."""
         request = pb.CloseIORequest(container_id=container_id, exec_id=exec_id, stdin=True)
         await self._transport.call(
             self._stub.CloseIO, request, f"close the standard input of {_name(container_id, exec_id)}"
@@ -165,12 +165,12 @@ class Tasks:
         await self._transport.call(self._stub.Pause, request, f"pause container {container_id}")
 
     async def resume(self, container_id: str) -> None:
-        """Let a frozen task go on."""
+        """Resume a paused task."""
         request = pb.ResumeTaskRequest(container_id=container_id)
         await self._transport.call(self._stub.Resume, request, f"resume container {container_id}")
 
     async def pids(self, container_id: str) -> tuple[int, ...]:
-        """Return all processes of a task, as the host numbers them."""
+        """Return the host pids of all processes in a task."""
         request = pb.ListPidsRequest(container_id=container_id)
         answer = await self._transport.call(self._stub.ListPids, request, f"list the processes of {container_id}")
         return tuple(process.pid for process in answer.processes)
@@ -185,14 +185,14 @@ class Tasks:
         await self._transport.call(self._stub.Update, request, f"change the limits of container {container_id}")
 
     async def metrics(self, *container_ids: str) -> Mapping[str, TaskMetrics]:
-        """Return figures of these tasks, or of all; those that are gone are left out."""
+        """Return the metrics of the given tasks, or of all tasks. Tasks that no longer exist are omitted."""
         request = pb.MetricsRequest(filters=[f"id=={json.dumps(name)}" for name in container_ids])
         answer = await self._transport.call(self._stub.Metrics, request, "read the figures of tasks", SLOW_S)
         return {metric.id: read_metrics(metric.id, seconds(metric.timestamp), metric.data) for metric in answer.metrics}
 
 
 def _check_streams(container_id: str, stdin: str, stdout: str, stderr: str, *, terminal: bool) -> None:
-    """Refuse what the shim would fail over only once the process is to run."""
+    """Reject an incomplete set of stdio paths early; the shim would only fail when the process starts."""
     if (stdin or stdout or stderr) and not (stdout and (stderr or terminal)):
         raise invalid(f"container {container_id} is given a part of its standard streams: give both outputs or none")
 

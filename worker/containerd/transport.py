@@ -1,4 +1,4 @@
-"""One channel to a containerd: calls with namespace, lease and deadline, and failures in our own words."""
+"""gRPC transport to containerd: adds the namespace, lease and deadline to calls, and translates errors."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from swarmpy.rpc.dial import COMMON, Options
 
 UNARY_S: Final = 10.0
 SLOW_S: Final = 60.0
-"""For calls behind which a runtime, a file system or a disk has work to do."""
+"""Deadline for calls that involve work by a runtime, file system or disk."""
 NAMESPACE_KEY: Final = "containerd-namespace"
 LEASE_KEY: Final = "containerd-lease"
 
 _OPTIONS: Final[Options] = (
     *COMMON,
-    ("grpc.default_authority", "localhost"),  # a path is not a valid one
+    ("grpc.default_authority", "localhost"),  # a socket path is not a valid authority
     ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 1_000),  # the time that one attempt may take
+    ("grpc.min_reconnect_backoff_ms", 1_000),  # the timeout of one connection attempt
     ("grpc.max_reconnect_backoff_ms", 500),
 )
 _CODES: Final[Mapping[grpc.StatusCode, Code]] = {
@@ -49,14 +49,14 @@ _OF_A_SHIM: Final = (
     (re.compile("context deadline exceeded"), Code.DEADLINE_EXCEEDED),
     (re.compile("context canceled|ttrpc: closed"), Code.UNAVAILABLE),
 )
-"""What containerd says of a shim that was too slow, or has ended over a call, is `unknown` but for its words."""
+"""containerd reports a slow or terminated shim as UNKNOWN, so these errors are recognized by their text."""
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 Metadata = tuple[tuple[str, str], ...]
 
 
 class Transport:
-    """What the parts of the client share. `metadata` goes with every call."""
+    """The gRPC channel shared by the per-service clients. `metadata` is sent with every call."""
 
     def __init__(self, channel: grpc.aio.Channel, metadata: Metadata) -> None:
         self.channel = channel
@@ -69,13 +69,14 @@ class Transport:
         what: str,
         deadline_s: float | None = UNARY_S,
     ) -> Response:
-        """Make one call.
+        """Make a unary call.
 
         Args:
-            what: what is being done, to what: goes behind "cannot" where it fails.
-            deadline_s: how long it may take; None for ever.
+            what: describes the operation, for an error message of the form "cannot <what>".
+            deadline_s: the timeout; None for no limit.
+
         Raises:
-            SwarmError: it failed.
+            SwarmError: if the call fails.
         """
         with translated(what):
             return await method(request, timeout=deadline_s, metadata=self.metadata)
@@ -83,10 +84,10 @@ class Transport:
     async def stream(
         self, method: grpc.aio.UnaryStreamMultiCallable[Request, Response], request: Request, what: str
     ) -> AsyncIterator[Response]:
-        """Yield the answers to one request.
+        """Make a server-streaming call and yield its responses.
 
         Raises:
-            SwarmError: it failed, be it in the middle.
+            SwarmError: if the call fails, possibly mid-stream.
         """
         call = method(request, metadata=self.metadata)
         try:
@@ -98,13 +99,13 @@ class Transport:
 
 
 def open_channel(socket: Path) -> grpc.aio.Channel:
-    """Return a channel to the containerd behind `socket`; it connects with the first call, and again by itself."""
+    """Return a channel to containerd's Unix socket. It connects on the first call and reconnects automatically."""
     return grpc.aio.insecure_channel(f"unix:{socket}", options=_OPTIONS)
 
 
 @contextmanager
 def translated(what: str) -> Iterator[None]:
-    """Turn a failed call into a SwarmError."""
+    """Convert a gRPC error raised in the block to a SwarmError."""
     try:
         yield
     except grpc.aio.AioRpcError as error:
@@ -112,12 +113,12 @@ def translated(what: str) -> Iterator[None]:
 
 
 def to_error(status: grpc.StatusCode, details: str, what: str) -> SwarmError:
-    """Return the error of a call that failed while doing `what`."""
+    """Build the SwarmError for a gRPC failure during operation `what`."""
     code = _CODES.get(status, Code.INTERNAL)
     if status is grpc.StatusCode.UNKNOWN:
         code = next((passing for pattern, passing in _OF_A_SHIM if pattern.search(details)), code)
     words = details.strip() or status.name.lower().replace("_", " ")
-    # A held lock is "unavailable" too, and has words of its own.
+    # A locked ingest ref is also reported as UNAVAILABLE; keep its message.
     if status is grpc.StatusCode.UNAVAILABLE and "locked" not in words:
         words = f"containerd does not answer ({words})"
     elif status is grpc.StatusCode.DEADLINE_EXCEEDED:
@@ -126,5 +127,5 @@ def to_error(status: grpc.StatusCode, details: str, what: str) -> SwarmError:
 
 
 def seconds(time: Timestamp) -> float:
-    """Return wall seconds; 0.0 of a time that is not set, which Go puts in year 1."""
+    """Convert a timestamp to Unix time. Go's zero time (year 1), which means unset, becomes 0.0."""
     return max(0.0, time.seconds + time.nanos / 1e9)

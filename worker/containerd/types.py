@@ -1,4 +1,4 @@
-"""What goes in and out of the client. Times are wall seconds, 0.0 where there is none; digests are "sha256:<hex>"."""
+"""Data types of the containerd client. Times are Unix timestamps, 0.0 if unset; digests are "sha256:<hex>"."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from types import MappingProxyType
 from typing import Final
 
 RUNC: Final = "io.containerd.runc.v2"
-"""The runtime of all containers: its shim, which outlives containerd."""
+"""The default runtime for containers. Its shim survives containerd restarts."""
 STOP_SIGNAL_LABEL: Final = "swarmpy.stop-signal"
-"""Label of a container that names another signal than SIGTERM, as a number."""
+"""Container label with the number of the stop signal, if it is not SIGTERM."""
 STOP_GRACE_LABEL: Final = "swarmpy.stop-grace"
-"""Label of a container that says how many seconds its program has to end after the signal; below zero: for ever."""
+"""Container label with the stop grace period in seconds. A negative value means no limit."""
 LAYER_GZIP: Final = "application/vnd.oci.image.layer.v1.tar+gzip"
 
 NOTHING: Final[Mapping[str, str]] = MappingProxyType({})
@@ -21,7 +21,7 @@ NOTHING: Final[Mapping[str, str]] = MappingProxyType({})
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """Which containerd answered."""
+    """containerd's version."""
 
     version: str
     revision: str
@@ -29,7 +29,7 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Plugin:
-    """A part of containerd; `error` says why it does not work, empty if it does."""
+    """A containerd plugin. `error` is its initialization error, empty if it works."""
 
     type: str
     id: str
@@ -40,7 +40,7 @@ class Plugin:
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """Arguments of mount(2), without the place."""
+    """The arguments of mount(2), except the target."""
 
     type: str
     source: str
@@ -49,7 +49,7 @@ class Mount:
 
 @dataclass(frozen=True, slots=True)
 class Descriptor:
-    """Names a blob as OCI manifests do."""
+    """An OCI content descriptor, which identifies a blob."""
 
     media_type: str
     digest: str
@@ -59,7 +59,7 @@ class Descriptor:
 
 @dataclass(frozen=True, slots=True)
 class RuncOptions:
-    """How the shim uses runc. `root` is where runc keeps its state, empty for its default; so with the rest."""
+    """The shim's options for runc. `root` is runc's state directory. Empty values select the defaults."""
 
     root: str = ""
     binary_name: str = ""
@@ -89,14 +89,14 @@ class Container:
 
 @dataclass(frozen=True, slots=True)
 class Exited:
-    """How a process ended: its exit status, 128 + n if signal n killed it."""
+    """A process's exit status (128 + n if killed by signal n) and exit time."""
 
     status: int
     at_s: float
 
 
 class ProcessStatus(enum.StrEnum):
-    """What the runtime says of a process."""
+    """A process's status, as reported by the runtime."""
 
     UNKNOWN = "unknown"
     CREATED = "created"
@@ -108,7 +108,7 @@ class ProcessStatus(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """A process of a container; `exec_id` is empty for its first one. `exited` is set of a stopped one."""
+    """A process in a container. `exec_id` is empty for the main process; `exited` is set once it has stopped."""
 
     container_id: str
     exec_id: str
@@ -123,9 +123,9 @@ class Process:
 
 @dataclass(frozen=True, slots=True)
 class TaskMetrics:
-    """Figures of a container's control group. Counters run since its start; 0 where the kernel does not say.
+    """A container's cgroup metrics. Counters are cumulative since its start, and 0 if the kernel lacks them.
 
-    A limit of 0 means none. `memory_bytes` holds `memory_cache_bytes`: files that can be dropped at once.
+    A limit of 0 means unlimited. `memory_bytes` includes `memory_cache_bytes`, the readily reclaimable page cache.
     """
 
     container_id: str
@@ -159,7 +159,7 @@ class ContentInfo:
 
 @dataclass(frozen=True, slots=True)
 class Ingest:
-    """A write that is not committed; `offset` bytes of it are there. `total` is 0 where it is not known."""
+    """An uncommitted write, of which `offset` bytes are stored. `total` is 0 if unknown."""
 
     ref: str
     offset: int
@@ -170,7 +170,7 @@ class Ingest:
 
 
 class SnapshotKind(enum.StrEnum):
-    """Whether a snapshot can be written to or built upon."""
+    """A snapshot's kind: a read-only view, active (writable), or committed (usable as a parent)."""
 
     UNKNOWN = "unknown"
     VIEW = "view"
@@ -180,7 +180,7 @@ class SnapshotKind(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """What a snapshotter says of one snapshot; `parent` is empty for the lowest."""
+    """A snapshot's metadata. `parent` is empty for the base layer."""
 
     name: str
     parent: str
@@ -192,7 +192,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """What a snapshot itself takes, without its parents."""
+    """A snapshot's own disk usage, excluding its parents."""
 
     size_bytes: int
     inodes: int
@@ -211,7 +211,7 @@ class ImageRecord:
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """Keeps its resources from being collected."""
+    """A containerd lease, which protects its resources from garbage collection."""
 
     id: str
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -220,25 +220,25 @@ class Lease:
 
 @dataclass(frozen=True, slots=True)
 class LeaseResource:
-    """What a lease can hold; made by the functions below."""
+    """A resource that a lease can hold. Create it with `snapshot_resource` or `content_resource`."""
 
     type: str
     id: str
 
 
 def snapshot_resource(driver: str, key: str) -> LeaseResource:
-    """Return a snapshot as a lease names it."""
+    """Return the lease resource for a snapshot."""
     return LeaseResource(f"snapshots/{driver}", key)
 
 
 def content_resource(digest: str) -> LeaseResource:
-    """Return a blob as a lease names it."""
+    """Return the lease resource for a blob."""
     return LeaseResource("content", digest)
 
 
 @dataclass(frozen=True, slots=True)
 class TaskStart:
-    """A container's first process runs its program."""
+    """Event: a container's main process has started."""
 
     container_id: str
     pid: int
@@ -247,7 +247,7 @@ class TaskStart:
 
 @dataclass(frozen=True, slots=True)
 class TaskExit:
-    """A process has ended; `exec_id` is empty for a container's first one. `status` as in `Exited`."""
+    """Event: a process has exited. `exec_id` is empty for the main process; `status` is as in `Exited`."""
 
     container_id: str
     exec_id: str
@@ -258,7 +258,7 @@ class TaskExit:
 
 @dataclass(frozen=True, slots=True)
 class TaskOOM:
-    """The kernel killed a process of the container because its memory was used up."""
+    """Event: the kernel's OOM killer has killed a process in the container."""
 
     container_id: str
     at_s: float
@@ -266,7 +266,7 @@ class TaskOOM:
 
 @dataclass(frozen=True, slots=True)
 class TaskDelete:
-    """A task, or one of its further processes, has been deleted."""
+    """Event: a task, or one of its exec processes, has been deleted."""
 
     container_id: str
     exec_id: str
@@ -277,7 +277,7 @@ class TaskDelete:
 
 @dataclass(frozen=True, slots=True)
 class OtherEvent:
-    """Something else happened; `topic` such as "/images/create"."""
+    """Any other event, identified by its `topic`, such as "/images/create"."""
 
     topic: str
     at_s: float
