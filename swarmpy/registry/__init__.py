@@ -1,6 +1,6 @@
-"""Registries of images: references, manifests, the distribution protocol over HTTP, and its credentials.
+"""Image registry support: references, manifests, the OCI distribution protocol over HTTP, and credentials.
 
-Owns no state of a node. Reads and writes the user's Docker configuration file (`docker_config`), and talks to
-registries (`client`, which imports aiohttp: commands load it when they need it). What is decided is pure: `reference`,
-`platforms`, `manifests`, `challenge`, `failures`. Settings are arguments (`settings`).
+Owns no node state. `docker_config` reads and writes the user's Docker config file. `client` talks to registries; it
+needs aiohttp, so commands import it lazily. The decision logic is pure: `reference`, `platforms`, `manifests`,
+`challenge` and `failures`. Settings (`settings`) are passed as arguments.
 """

@@ -1,4 +1,4 @@
-"""Answers to what registries ask for: Basic credentials, and bearer tokens kept by scope."""
+"""Registry authentication: Basic credentials, and bearer tokens cached by scope."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MAX_TOKENS: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """Where a registry is asked. `base` has no trailing slash; `registry` is what its credentials are kept under."""
+    """The URL of a registry or mirror. `base` has no trailing slash; `registry` is the key for its credentials."""
 
     base: str
     registry: str
@@ -36,7 +36,7 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """An Authorization header, and whether credentials stand behind it. `expires_s` is monotonic."""
+    """An Authorization header, and whether it was obtained with credentials. `expires_s` is monotonic time."""
 
     header: str
     authenticated: bool
@@ -52,7 +52,7 @@ class _TokenAnswer(msgspec.Struct, frozen=True):
 
 
 class Access:
-    """Grants for endpoints and scopes, fetched once however many ask at a time."""
+    """Obtains and caches a `Grant` per endpoint and scope. Concurrent callers share one token request."""
 
     def __init__(self, transport: Transport, keychain: Keychain, clock: Clock) -> None:
         self._transport = transport
@@ -64,7 +64,7 @@ class Access:
         self._locks: dict[str, asyncio.Lock] = {}
 
     async def known(self, endpoint: Endpoint, scopes: tuple[str, ...]) -> Grant | None:
-        """Return the grant for a request whose endpoint has said before what it wants; None to ask without."""
+        """Return a grant based on the endpoint's earlier challenge, or None to send the request unauthenticated."""
         challenge = self._challenges.get(endpoint.base)
         wanted = self._widened.get((endpoint.base, scopes), scopes)
         return await self._grant(endpoint, challenge, wanted, None) if challenge else None
@@ -72,12 +72,12 @@ class Access:
     async def answer(
         self, endpoint: Endpoint, scopes: tuple[str, ...], refused: Answer, used: Grant | None
     ) -> Grant | None:
-        """Return the grant that a 401 asks for; None if there is nothing but what was `used` already."""
+        """Return the grant that a 401 response demands, or None if there is none other than the one already `used`."""
         challenge = _challenge(endpoint, refused)
         if challenge is None:
             return None
         self._challenges[endpoint.base] = challenge
-        # Some registries know better than we do which access an operation needs.
+        # The challenge may demand more scopes than we asked for.
         asked = tuple(challenge.parameters.get("scope", "").split()) or scopes
         wanted = tuple(dict.fromkeys((*scopes, *asked)))
         if wanted != scopes:
@@ -86,7 +86,7 @@ class Access:
         return None if grant is None or (used is not None and grant.header == used.header) else grant
 
     async def login(self, endpoint: Endpoint, credentials: Credentials, refused: Answer) -> Grant | None:
-        """Return the grant for these credentials, with an identity token if the registry gives them."""
+        """Return a grant for these credentials, including an identity token if the registry issues one."""
         challenge = _challenge(endpoint, refused)
         if challenge is None:
             return None
@@ -176,6 +176,9 @@ class Access:
 
 
 def _challenge(endpoint: Endpoint, refused: Answer) -> Challenge | None:
-    """Return what the endpoint itself asks for; a place that it sent us to has no say in where its password goes."""
+    """Return the endpoint's own auth challenge.
+
+    A challenge from a redirect to another origin is ignored, so that it cannot decide where the password is sent.
+    """
     own = origin(refused.url) == origin(endpoint.base)
     return choose_challenge(parse_challenges(refused.challenges)) if own else None

@@ -1,4 +1,4 @@
-"""Reading blobs: pieces as they come, the rest asked for after a cut, never more than was said, the digest checked."""
+"""Streaming blob downloads, with resumption after interruptions, a size limit and digest verification."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from swarmpy.registry.reply import Reply, host_of
 from swarmpy.registry.transport import Transport
 
 PROGRESS_BYTES: Final = 1 << 20
-"""What a request must bring to count as progress: a registry that gives a few bytes a time is given up on."""
+"""Bytes a request must deliver to reset the failure count, so that a trickling registry is eventually given up on."""
 
 
 class Source(Protocol):
-    """What is needed of a client of registries (`swarmpy.registry.client.Registry`)."""
+    """The part of `swarmpy.registry.client.Registry` that blob downloads need."""
 
     endpoints: Endpoints
     transport: Transport
@@ -37,13 +37,13 @@ class Source(Protocol):
         headers: Mapping[str, str] | None = None,
         good: frozenset[int] = ...,
     ) -> AbstractAsyncContextManager[Reply]:
-        """Yield an answer with its body unread."""
+        """Send a request and yield the response with its body unread."""
 
 
 async def read_blob(
     registry: Source, name: Reference, wanted: Descriptor, offset: int, *, verify: bool
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes of a blob from `offset` on. Mirrors are asked first, also for the rest of what another began."""
+    """Yield a blob's bytes from `offset` on. Tries mirrors first; a failed download resumes at the next endpoint."""
     what = f"{wanted.digest[:19]}… of {name.familiar()}"
     mirrors = list(registry.endpoints.mirrors(name.domain))
     hasher = hashlib.new(wanted.digest.partition(":")[0]) if verify and offset == 0 else None
@@ -81,7 +81,7 @@ async def read_blob(
 async def _once(
     registry: Source, place: Endpoint, name: Reference, wanted: Descriptor, offset: int, what: str
 ) -> AsyncGenerator[bytes, None]:
-    """Yield what one request brings. A registry that ignores the range has what we know already skipped."""
+    """Yield the body of one download request. If the registry ignores the Range header, skip to `offset`."""
     headers = {"Range": f"bytes={offset}-"} if offset else {}
     path = f"/v2/{name.path}/blobs/{wanted.digest}"
     good = frozenset({200, 206}) if offset else frozenset({200})

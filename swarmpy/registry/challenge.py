@@ -1,4 +1,4 @@
-"""What a registry asks for in WWW-Authenticate, and what access an operation needs. Pure."""
+"""Parsing of WWW-Authenticate challenges, and construction of token scopes. Pure."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ MAX_HEADER: Final = 8192
 
 @dataclass(frozen=True, slots=True)
 class Challenge:
-    """One scheme (lower case) and its parameters (names in lower case)."""
+    """An authentication challenge. The scheme and the parameter names are in lower case."""
 
     scheme: str
     parameters: Mapping[str, str]
 
 
 def parse_challenges(headers: Iterable[str]) -> tuple[Challenge, ...]:
-    """Return the challenges of WWW-Authenticate headers in order; what cannot be read ends a header."""
+    """Parse WWW-Authenticate headers into challenges, in order. A syntax error discards the rest of that header."""
     found: list[Challenge] = []
     for header in headers:
         place, scheme, parameters = 0, "", dict[str, str]()
@@ -47,11 +47,11 @@ def parse_challenges(headers: Iterable[str]) -> tuple[Challenge, ...]:
 
 
 def choose_challenge(challenges: Iterable[Challenge]) -> Challenge | None:
-    """Return the one that we answer: bearer tokens before passwords; None if there is neither."""
+    """Select the challenge to respond to, preferring Bearer to Basic. Return None if neither is offered."""
     usable = [c for c in challenges if c.scheme == "basic" or (c.scheme == "bearer" and c.parameters.get("realm"))]
     return min(usable, key=lambda c: c.scheme != "bearer", default=None)
 
 
 def scope(path: str, actions: str = "pull") -> str:
-    """Return the access to a repository in the words of token servers; `actions` such as `pull,push`."""
+    """Return the token scope for a repository and `actions`, such as `pull,push`."""
     return f"repository:{path}:{actions}"

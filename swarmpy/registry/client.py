@@ -1,4 +1,4 @@
-"""A client of registries: resolve names, read manifests, blobs and tags, log in. Importing it loads aiohttp."""
+"""Registry client: resolves names, reads manifests, blobs and tags, and logs in. The first request loads aiohttp."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ Result = TypeVar("Result")
 MAX_TAG_PAGES: Final = 1000
 GOOD: Final = frozenset({200})
 NO_HEAD: Final = frozenset({400, 405, 501})
-"""How registries answer a HEAD that only know GET."""
+"""Status codes returned for HEAD by registries that only support GET."""
 
 
 class Registry:
-    """Asks registries. One object serves any number of them, and any number of tasks at a time; `close` it.
+    """A client for any number of registries, safe for concurrent tasks. Call `close` when done.
 
-    Calls raise RegistryError (a SwarmError). Failures that may pass are tried again, a bounded number of times, before.
+    Calls raise RegistryError (a SwarmError). Transient failures are first retried a bounded number of times.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class Registry:
         await self.transport.close()
 
     async def login(self, domain: str, credentials: Credentials) -> Credentials:
-        """Check credentials with a registry; return what to keep: an identity token, if the registry gives them."""
+        """Verify credentials with a registry. Return those to store: an identity token if the registry issues one."""
         endpoint = await self.endpoints.own(domain)
 
         async def attempt() -> Credentials:
@@ -87,7 +87,7 @@ class Registry:
         return await self.transport.retrying(attempt)
 
     async def resolve(self, name: Reference) -> Descriptor:
-        """Return what a name stands for now, index or manifest; its `size` is 0 if the registry does not say it."""
+        """Resolve a name to the descriptor of its index or manifest. `size` is 0 if the registry does not report it."""
         what = f"the image {name.familiar()}"
 
         async def ask(endpoint: Endpoint) -> Descriptor:
@@ -118,15 +118,15 @@ class Registry:
     def blob(
         self, name: Reference, wanted: Descriptor, offset: int = 0, *, verify: bool = True
     ) -> AsyncGenerator[bytes, None]:
-        """Yield a blob of the repository from `offset` on, in pieces; cuts are mended by asking for the rest.
+        """Yield a blob in chunks from `offset` on, resuming with range requests after interruptions.
 
-        The content is verified against its digest at the end if `offset` is 0 and `verify` is not off. Who may leave
-        the loop early closes the generator (`contextlib.aclosing`).
+        The digest is checked at the end if `offset` is 0 and `verify` is set. A caller that may stop early must close
+        the generator (`contextlib.aclosing`).
         """
         return read_blob(self, name, wanted, offset, verify=verify)
 
     async def blob_bytes(self, name: Reference, wanted: Descriptor) -> bytes:
-        """Return a small blob, such as an image's configuration, verified."""
+        """Download a small blob, such as an image config, and verify its digest."""
         if wanted.size > MAX_MANIFEST_BYTES:
             sentence = f"{wanted.digest} of {name.familiar()} has {wanted.size} bytes, more than {MAX_MANIFEST_BYTES}"
             raise RegistryError(Code.RESOURCE_EXHAUSTED, sentence)
@@ -179,10 +179,10 @@ class Registry:
         deadline_s: float | None = None,
         once: bool = False,
     ) -> Answer:
-        """Return the whole answer of an endpoint, whose status is one of `good`; logs in as needed.
+        """Send a request, authenticating as needed, and return the full response. Raise if its status is not in `good`.
 
-        Tried again while it may help, unless `once`. Not so a mirror: there is somebody else to ask. `deadline_s` is
-        that of one answer.
+        Transient failures are retried, unless `once` is set or the endpoint is a mirror, which has a fallback.
+        `deadline_s` applies to each response.
         """
         scopes = (scope(repository, actions), *more_scopes)
 
@@ -215,7 +215,7 @@ class Registry:
         headers: Mapping[str, str] | None = None,
         good: frozenset[int] = GOOD,
     ) -> AsyncIterator[Reply]:
-        """Yield an answer with its body unread, after one attempt (two, if a login is asked for)."""
+        """Yield a response with its body unread. The request is only repeated to authenticate after a 401."""
         scopes = (scope(repository),)
         grant = await self._access.known(endpoint, scopes)
         for final in (False, True):
@@ -242,7 +242,9 @@ class Registry:
         headers: Mapping[str, str] | None = None,
         body: Body = None,
     ) -> Request:
-        """Return a request below an endpoint, or of a whole URL; credentials go to the endpoint's own origin only."""
+        """Build a request for a path under the endpoint, or a full URL. Credentials go only to the
+        endpoint's origin.
+        """
         url = path if "://" in path else endpoint.base + path
         sent = dict(headers or {})
         if grant is not None and origin(url) == origin(endpoint.base):
@@ -269,12 +271,12 @@ class Registry:
         return Descriptor(kind, digest, len(raw)), raw
 
     async def _somewhere(self, domain: str, ask: Callable[[Endpoint], Awaitable[Result]]) -> Result:
-        """Return the first answer of a mirror, else that of the registry itself."""
+        """Call `ask` on each mirror and then on the registry itself, and return the first success."""
         for endpoint in self.endpoints.mirrors(domain):
             try:
                 return await ask(endpoint)
             except SwarmError as error:
-                # The registry itself has the last word, and its error is the one to show.
+                # Fall back to the registry itself, whose error is the one to report.
                 self.endpoints.failed(endpoint, error)
         return await ask(await self.endpoints.own(domain))
 

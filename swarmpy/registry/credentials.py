@@ -1,4 +1,4 @@
-"""Who we are to a registry."""
+"""Registry credentials, and the `Keychain` interface for looking them up."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from swarmpy.errors import invalid
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """A user's name and password, an identity token that is exchanged for access, or a bearer token that is sent as is.
+    """Registry credentials: a username and password, an identity token to exchange for access, or a bearer token.
 
-    Secrets are never printed.
+    Secrets are excluded from the repr.
     """
 
     username: str = ""
@@ -23,19 +23,19 @@ class Credentials:
     registry_token: str = field(default="", repr=False)
 
     def basic(self) -> str:
-        """Return the value of an Authorization header of HTTP's Basic scheme."""
+        """Return the Authorization header value for HTTP Basic authentication."""
         return "Basic " + encode_auth(self.username, self.password)
 
 
 class Keychain(Protocol):
-    """Where credentials are kept. `registry` is a name's domain, or a mirror's host and port."""
+    """A source of credentials. `registry` is the domain of an image name, or a mirror's host and port."""
 
     async def get(self, registry: str) -> Credentials | None:
-        """Return the credentials for a registry; None goes without."""
+        """Return the credentials for a registry, or None for anonymous access."""
 
 
 class FixedKeychain:
-    """Credentials that were handed over with the work."""
+    """A `Keychain` with a fixed set of credentials, such as those sent with a request."""
 
     def __init__(self, known: Mapping[str, Credentials] | None = None) -> None:
         self._known = dict(known or {})
@@ -49,10 +49,10 @@ def encode_auth(username: str, password: str) -> str:
 
 
 def decode_auth(text: str, where: str) -> Credentials:
-    """Return the name and password of `base64(name:password)`.
+    """Decode `base64(username:password)`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT; `where` says whose it is.
+        SwarmError: INVALID_ARGUMENT; `where` names the source in the message.
     """
     try:
         username, colon, password = base64.b64decode(text, validate=True).decode().partition(":")

@@ -1,4 +1,4 @@
-"""Docker's config.json: credentials for registries, in the file itself or in helpers it names."""
+"""Docker's config.json: registry credentials, stored in the file itself or in the credential helpers it names."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarmpy.registry.helpers import Helper
 from swarmpy.registry.reference import DEFAULT_DOMAIN, LEGACY_ADDRESS, domain_of
 
 GIVEN: Final = "DOCKER_AUTH_CONFIG"
-"""The variable in which CI systems hand over credentials, as the JSON that the file would have."""
+"""Environment variable in which CI systems pass credentials, in the JSON format of config.json."""
 
 _PROXIES: Final = {
     "HTTP_PROXY": "httpProxy",
@@ -29,25 +29,25 @@ _PROXIES: Final = {
 
 
 def config_path(environment: Mapping[str, str], home: Path) -> Path:
-    """Return where Docker's configuration is: in `DOCKER_CONFIG`, else in `~/.docker`."""
+    """Return the path of Docker's config.json: in `DOCKER_CONFIG` if set, otherwise in `~/.docker`."""
     return Path(environment.get("DOCKER_CONFIG") or home / ".docker") / "config.json"
 
 
 def server_key(registry: str) -> str:
-    """Return the key of a registry in the file."""
+    """Return a registry's key in config.json."""
     return LEGACY_ADDRESS if domain_of(registry) == DEFAULT_DOMAIN else registry
 
 
 def same_server(key: str, registry: str) -> bool:
-    """Return whether a key, in any form that clients have written, is that of `registry`."""
+    """Return whether a config.json key, in any form that Docker clients have used, refers to `registry`."""
     return domain_of(key) == domain_of(registry)
 
 
 @dataclass(frozen=True, slots=True)
 class DockerConfig:
-    """The file at `path`, read anew at each call; it need not exist. A Keychain.
+    """A `Keychain` backed by the config.json at `path`, which is reread on each call and need not exist.
 
-    `given` is the text of `DOCKER_AUTH_CONFIG`, whose credentials come before those of the file.
+    `given` is the value of `DOCKER_AUTH_CONFIG`, whose credentials take precedence over the file.
     """
 
     path: Path
@@ -55,10 +55,10 @@ class DockerConfig:
     given: str = field(default="", repr=False)
 
     async def get(self, registry: str) -> Credentials | None:
-        """Return the credentials for a registry, None if there are none.
+        """Return the credentials for a registry, or None if there are none.
 
         Raises:
-            SwarmError: the file or the helper it names cannot be read.
+            SwarmError: if the file cannot be read or the credential helper fails.
         """
         if self.given and (found := _found(_document(self.given.encode(), GIVEN), registry, GIVEN)) is not None:
             return found
@@ -69,32 +69,32 @@ class DockerConfig:
         return _found(document, registry, self.path)
 
     async def written_name(self, registry: str) -> str:
-        """Return the user name that the file itself has for a registry, empty if none: no helper is asked.
+        """Return the username stored in the file itself for a registry, or an empty string. Ignores helpers.
 
         Raises:
-            SwarmError: the file cannot be read.
+            SwarmError: if the file cannot be read.
         """
         found = _found(await asyncio.to_thread(self._read), registry, self.path)
         return found.username if found else ""
 
     async def proxies(self) -> dict[str, str]:
-        """Return the variables by which containers and builds learn of the user's proxies, in both spellings.
+        """Return the user's proxy settings as environment variables for containers and builds, in upper and lower case.
 
         Raises:
-            SwarmError: the file cannot be read.
+            SwarmError: if the file cannot be read.
         """
         chosen = _table(await asyncio.to_thread(self._read), "proxies", self.path).get("default")
         named = {name: chosen.get(key) for name, key in _PROXIES.items()} if isinstance(chosen, dict) else {}
         return {spelling: str(value) for name, value in named.items() if value for spelling in (name, name.lower())}
 
     async def store(self, registry: str, credentials: Credentials) -> str:
-        """Keep credentials; return where: the helper's program, or the file."""
+        """Save credentials and return where they were stored: the helper's program name or the file's path."""
         document = await asyncio.to_thread(self._read)
         helper = self._helper(document, registry)
         key = server_key(registry)
         if helper is not None:
             await helper.store(key, credentials)
-            # Docker leaves an empty entry, by which `logout` and other clients see that there is a login.
+            # Like Docker, write an empty entry, so that `logout` and other clients can see the login.
             await asyncio.to_thread(self._put, key, {})
             return helper.program
         token = credentials.identity_token
@@ -103,7 +103,7 @@ class DockerConfig:
         return str(self.path)
 
     async def erase(self, registry: str) -> bool:
-        """Forget a registry; return whether it was known."""
+        """Remove a registry's credentials, and return whether there were any."""
         document = await asyncio.to_thread(self._read)
         helper = self._helper(document, registry)
         known = any(same_server(key, registry) for key in _table(document, "auths", self.path))
@@ -141,7 +141,7 @@ class DockerConfig:
             self._write(document)
 
     def _write(self, document: Mapping[str, Any]) -> None:
-        # A link stays one: people keep the file elsewhere.
+        # Write through symlinks rather than replacing them: users may keep the file elsewhere.
         path = Path(os.path.realpath(self.path))
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -170,7 +170,7 @@ def _table(document: Mapping[str, Any], key: str, where: Path | str) -> dict[str
 
 
 def _found(document: Mapping[str, Any], registry: str, where: Path | str) -> Credentials | None:
-    """Return the credentials that a document itself has for a registry."""
+    """Return a registry's credentials from the document's `auths` section."""
     auths = _table(document, "auths", where)
     found = auths.get(server_key(registry)) or next(
         (value for key, value in sorted(auths.items()) if same_server(key, registry)), None

@@ -1,4 +1,4 @@
-"""What Docker's daemon on a machine was told of registries, in the words of a node's own file. Pure."""
+"""Conversion of the registry settings in Docker's daemon.json to the format of node.toml. Pure."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ class _Daemon(msgspec.Struct, rename="kebab"):
 
 
 def registry_table(raw: bytes, where: str) -> Mapping[str, object]:
-    """Return what a `daemon.json` says, as the table `[registry]` of a node's file would.
+    """Convert the contents of `daemon.json` to the equivalent `[registry]` table of node.toml.
 
-    Its mirrors are those of Docker Hub, and may speak plain HTTP if they are written so.
+    Its mirrors apply to Docker Hub. Those with an `http:` URL are added to the insecure list.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it cannot be read; `where` names it.
+        SwarmError: INVALID_ARGUMENT if it cannot be parsed; `where` names the file in the message.
     """
     try:
         said = foreign_json.decode(raw or b"{}", _Daemon)

@@ -1,4 +1,4 @@
-"""Where a registry is asked: its mirrors first, then itself, by HTTPS or where that is allowed by plain HTTP."""
+"""Endpoint selection for a registry: mirrors first, then the registry itself, over HTTPS or, if allowed, HTTP."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from swarmpy.registry.transport import Request, Transport
 log = structlog.get_logger()
 
 LACKING: Final = frozenset({401, 403, 404})
-"""How a mirror answers that is well and does not have what it is asked for, or not for everybody."""
+"""Status codes of a healthy mirror that lacks the requested content or restricts access to it."""
 
 TLS_ONLY: Final = 400
-"""What servers that speak TLS answer to plain HTTP: one that was only slow to do so is no other registry for that."""
+"""The status that TLS servers return for plain HTTP. It keeps a slow TLS server from being taken for an HTTP one."""
 
 
 class Endpoints:
-    """Knows the endpoints of each registry; finds out once which scheme an insecure one speaks."""
+    """Tracks each registry's endpoints. Probes once whether an insecure registry uses HTTPS or HTTP."""
 
     def __init__(self, settings: RegistrySettings, transport: Transport) -> None:
         self._settings = settings
@@ -35,31 +35,31 @@ class Endpoints:
         self._lock = asyncio.Lock()
 
     def mirrors(self, domain: str) -> tuple[Endpoint, ...]:
-        """Return the mirrors of a registry, in the order in which they are asked; not those that have failed before."""
+        """Return a registry's mirrors in the order to try them, omitting those that have failed."""
         urls = self._settings.mirrors.get(domain, ())
         every = (Endpoint(url.rstrip("/"), host_of(url), is_mirror=True) for url in urls)
         return tuple(mirror for mirror in every if mirror not in self._passed_over)
 
     def failed(self, mirror: Endpoint, error: SwarmError) -> None:
-        """Take in that a mirror did not give what it was asked for.
+        """Record a failed request to a mirror.
 
-        It is asked no more, unless it only lacks that: a machine that is off takes as long for each question.
+        The mirror is no longer used, unless it merely lacks the content. A host that is down would delay every request.
         """
         log.info("mirror_passed_over", mirror=mirror.base, reason=error.message)
         if not (isinstance(error, RegistryError) and error.status in LACKING):
             self._passed_over.add(mirror)
 
     def distrust(self, domain: str) -> bool:
-        """Ask the mirrors of a registry no more, as one has sent something else; return whether there were any."""
+        """Stop using a registry's mirrors after receiving corrupt content. Return whether any were in use."""
         mirrors = self.mirrors(domain)
         self._passed_over.update(mirrors)
         return bool(mirrors)
 
     async def own(self, domain: str) -> Endpoint:
-        """Return the registry itself.
+        """Return the endpoint of the registry itself, as opposed to a mirror.
 
         Raises:
-            RegistryError: it may speak plain HTTP, and answers neither that nor HTTPS.
+            RegistryError: if it is an insecure registry that responds to neither HTTPS nor HTTP.
         """
         host = endpoint_of(domain)
         if domain == DEFAULT_DOMAIN and self._settings.default_registry:
@@ -79,7 +79,7 @@ class Endpoints:
         except UntrustedError:
             raise
         except RegistryError as first:
-            # The failure of plain HTTP says more of a host that is down than a failed TLS handshake does.
+            # For a host that is down, the plain HTTP error is more informative than the TLS one.
             try:
                 status = await self._ping(f"http://{host}")
             except RegistryError as second:

@@ -1,4 +1,4 @@
-"""What a registry's refusals mean, as sentences. Pure."""
+"""Registry error types, and translation of HTTP error responses to messages. Pure."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from swarmpy.units import is_whole_number
 
 TOO_MANY: Final = 429
 LONGEST_WAIT_S: Final = 60.0
-"""A registry that asks for a longer pause is not waited for: the caller hears of it."""
+"""The longest Retry-After that is honored. For a longer one, the error is raised to the caller."""
 
 
 class RegistryError(SwarmError):
-    """A registry's refusal or failure.
+    """A failed registry request.
 
     Args:
-        status: of HTTP, 0 if there was no answer.
-        again: whether the same request may succeed in some seconds.
-        retry_after_s: how long the registry wants us to wait, None if it did not say.
+        status: the HTTP status, 0 if there was no response.
+        again: whether retrying in a few seconds may succeed.
+        retry_after_s: the delay that the registry requested, or None.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class RegistryError(SwarmError):
 
 
 class UntrustedError(RegistryError):
-    """A registry shows a certificate that is not to be trusted: speaking plain HTTP instead would be no better."""
+    """A registry's TLS certificate is not trusted. The client must not fall back to plain HTTP."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Code.FAILED_PRECONDITION, message)
@@ -51,7 +51,7 @@ class _Errors(msgspec.Struct, frozen=True):
 
 
 def said(body: bytes) -> str:
-    """Return the first error that a registry's answer names, empty if it names none."""
+    """Return the first error message in a registry's response body, or an empty string."""
     try:
         rows = foreign_json.decode(body, _Errors).errors
     except msgspec.MsgspecError:
@@ -61,7 +61,7 @@ def said(body: bytes) -> str:
 
 
 def retry_after_s(header: str, now_s: float) -> float | None:
-    """Return the seconds that a Retry-After header asks for; `now_s` is wall time. None if it cannot be read."""
+    """Parse a Retry-After header into seconds, or None if it is invalid. `now_s` is Unix time."""
     if is_whole_number(header.strip()):
         return float(header)
     parsed = email.utils.parsedate_tz(header)
@@ -71,7 +71,7 @@ def retry_after_s(header: str, now_s: float) -> float | None:
 def refusal(
     status: int, *, host: str, what: str, body: bytes = b"", authenticated: bool = False, wait_s: float | None = None
 ) -> RegistryError:
-    """Return the error for an answer that is none. `what` was asked for: `the manifest of web:1`."""
+    """Build the error for an HTTP error status. `what` describes the resource, such as `the manifest of web:1`."""
     why = said(body)
     behind = f" ({why})" if why else ""
     if status == 401 and authenticated:
@@ -111,6 +111,6 @@ def too_long(host: str, what: str, limit_bytes: int) -> RegistryError:
 
 
 def lying(host: str, what: str, wanted: str, got: str) -> RegistryError:
-    """Return the error for content that is not what its digest says."""
+    """Return the error for content that does not match its digest."""
     sentence = f"{host} sent something else as {what}: its digest is {got}, not {wanted}. Nothing of it was kept"
     return RegistryError(Code.CORRUPT, sentence)

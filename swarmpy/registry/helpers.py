@@ -1,4 +1,4 @@
-"""Docker's credential helpers: programs named docker-credential-NAME that keep passwords in some safe."""
+"""Docker credential helpers: `docker-credential-NAME` programs that keep passwords in a secure store."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from swarmpy.registry.credentials import Credentials
 
 MISSING: Final = "credentials not found"
 TOKEN_USER: Final = "<token>"
-"""The user name under which helpers keep identity tokens."""
+"""The username under which helpers store identity tokens."""
 MAX_ANSWER: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class Helper:
-    """One helper. `name` is the part behind `docker-credential-`; a call takes `deadline_s` at most."""
+    """A credential helper. `name` is the suffix after `docker-credential-`; `deadline_s` is the timeout per call."""
 
     name: str
     deadline_s: float = 30.0
@@ -31,10 +31,10 @@ class Helper:
         return f"docker-credential-{self.name}"
 
     async def get(self, server: str) -> Credentials | None:
-        """Return what the helper has for a server, None if it has nothing.
+        """Return the helper's credentials for a server, or None if it has none.
 
         Raises:
-            SwarmError: the helper is missing, fails, or answers nonsense.
+            SwarmError: if the helper is missing, fails, or returns invalid output.
         """
         status, answer = await self._run("get", server.encode())
         if status != 0:
@@ -49,7 +49,7 @@ class Helper:
         return Credentials(identity_token=secret) if username == TOKEN_USER else Credentials(username, secret)
 
     async def store(self, server: str, credentials: Credentials) -> None:
-        """Keep credentials for a server."""
+        """Save credentials for a server."""
         token = credentials.identity_token
         user, secret = (TOKEN_USER, token) if token else (credentials.username, credentials.password)
         request = json.dumps({"ServerURL": server, "Username": user, "Secret": secret})
@@ -58,7 +58,7 @@ class Helper:
             raise self._failed("store", answer)
 
     async def erase(self, server: str) -> None:
-        """Forget a server; one that is not known is no error."""
+        """Remove a server's credentials. It is not an error if there are none."""
         status, answer = await self._run("erase", server.encode())
         if status != 0 and MISSING not in answer.lower():
             raise self._failed("erase", answer)
@@ -88,7 +88,7 @@ class Helper:
             raise SwarmError(Code.DEADLINE_EXCEEDED, sentence) from error
         finally:
             if process.returncode is None:
-                # The group: helpers are often shell scripts, whose children would keep the pipe.
+                # Kill the process group: helpers are often shell scripts, whose children would hold the pipe open.
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 await process.communicate()

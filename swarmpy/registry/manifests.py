@@ -1,4 +1,4 @@
-"""Manifests and indexes of images, OCI's and Docker's: read, checked, chosen from. Pure."""
+"""Parsing and validation of OCI and Docker manifests and indexes, and platform selection. Pure."""
 
 from __future__ import annotations
 
@@ -44,19 +44,19 @@ MAX_LAYERS: Final = 500
 
 
 class OfferedPlatform(msgspec.Struct, frozen=True):
-    """The platform of one image of an index."""
+    """The platform of an entry in an index."""
 
     os: str = ""
     architecture: str = ""
     variant: str = ""
 
     def as_platform(self) -> Platform | None:
-        """Return it, or None for `unknown/unknown`, which marks attestations."""
+        """Convert to a `Platform`. Return None for `unknown/unknown`, which marks attestations."""
         return None if "unknown" in (self.os, self.architecture) else Platform(self.os, self.architecture, self.variant)
 
 
 class Descriptor(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
-    """Content by its digest. `size` is in bytes."""
+    """An OCI content descriptor. `size` is in bytes."""
 
     media_type: str
     digest: str
@@ -67,7 +67,7 @@ class Descriptor(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True
 
 
 class Manifest(msgspec.Struct, frozen=True, rename="camel"):
-    """One image: its configuration and its layers, the lowest first."""
+    """An image manifest: the config and the layers, base layer first."""
 
     config: Descriptor
     layers: tuple[Descriptor, ...] = ()
@@ -80,7 +80,7 @@ class Manifest(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class Index(msgspec.Struct, frozen=True, rename="camel"):
-    """Images of several platforms under one name."""
+    """An image index (manifest list): images for several platforms under one name."""
 
     manifests: tuple[Descriptor, ...]
     schema_version: int = 2
@@ -88,7 +88,7 @@ class Index(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class _Shape(msgspec.Struct, frozen=True, rename="camel"):
-    """What a document says of itself, which decides what it is where a registry's header does not."""
+    """The fields used to detect whether a document is a manifest or an index."""
 
     schema_version: int = 0
     media_type: str = ""
@@ -102,10 +102,10 @@ def digest_of(data: bytes, algorithm: str = "sha256") -> str:
 
 
 def media_type_of(raw: bytes, said: str, where: str) -> str:
-    """Return what a document is: as it says itself, else as the registry `said`, else by its shape.
+    """Return a document's media type: from its `mediaType`, else the Content-Type in `said`, else its structure.
 
     Raises:
-        SwarmError: NOT_SUPPORTED, a manifest of Docker's first schema; CORRUPT, no manifest at all.
+        SwarmError: NOT_SUPPORTED for a Docker schema 1 manifest; CORRUPT if it is not a manifest or index.
     """
     shape = _decode(raw, _Shape, where)
     kind = shape.media_type or said.partition(";")[0].strip()
@@ -122,10 +122,10 @@ def media_type_of(raw: bytes, said: str, where: str) -> str:
 
 
 def decode(raw: bytes, media_type: str, where: str) -> Manifest | Index:
-    """Return the document, all its digests and sizes checked for form. `where` names it in errors.
+    """Parse a manifest or index, validating its digests and sizes. `where` names it in error messages.
 
     Raises:
-        SwarmError: CORRUPT, or NOT_SUPPORTED for content that is no image.
+        SwarmError: CORRUPT; NOT_SUPPORTED if it is not a runnable image.
     """
     kind = media_type_of(raw, media_type, where)
     if kind in INDEXES:
@@ -144,16 +144,16 @@ def decode(raw: bytes, media_type: str, where: str) -> Manifest | Index:
 
 
 def choose(index: Index, wanted: Platform, where: str) -> Descriptor:
-    """Return the image of an index, or the index within it, that suits a machine best; what is neither is passed over.
+    """Return the manifest or nested index that best matches a platform. Other kinds of entries are ignored.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, there is none; the sentence says which there are.
+        SwarmError: FAILED_PRECONDITION if none matches; the message lists the available platforms.
     """
     known = [row for row in index.manifests if row.media_type in MANIFESTS or row.media_type in INDEXES]
     offers = [row.platform.as_platform() if row.platform else None for row in known]
     place = best(wanted, offers)
     if place is None:
-        # One that names no platform leaves the choice to its own configuration, or to the index that it is.
+        # Fall back to an entry without a platform; its config or nested index is checked later.
         if unnamed := next((row for row in known if row.platform is None), None):
             return unnamed
         there = ", ".join(sorted({str(offer) for offer in offers if offer})) or "none that says its platform"

@@ -1,4 +1,4 @@
-"""Looks up the addresses of registries. A name server that is silent holds up nobody else."""
+"""DNS resolution for registries. Each lookup has its own thread, so a hung name server blocks nothing else."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _UNKNOWN: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 
 class Names:
-    """An `AbstractResolver` of aiohttp's, which is not loaded for it."""
+    """Implements aiohttp's `AbstractResolver` without subclassing it, to avoid importing aiohttp."""
 
     def __init__(self, within_s: float) -> None:
         self._within_s = within_s
@@ -26,7 +26,7 @@ class Names:
         """Return the addresses of a host.
 
         Raises:
-            OSError: it has none, or nobody says them in time.
+            OSError: if it has none or the lookup times out.
         """
         look = partial(
             socket.getaddrinfo, host, port, type=socket.SOCK_STREAM, family=family, flags=socket.AI_ADDRCONFIG
@@ -42,9 +42,9 @@ class Names:
         ]
 
     async def close(self) -> None:
-        """There is nothing to close."""
+        """Do nothing; the resolver holds no resources."""
 
 
 def is_unknown(error: OSError) -> bool:
-    """Whether a name server has said that a host has no address: asking again will not help."""
+    """Return whether a DNS error means that the host has no address, so that retrying will not help."""
     return isinstance(error, socket.gaierror) and error.errno in _UNKNOWN

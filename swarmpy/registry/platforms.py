@@ -1,4 +1,4 @@
-"""Which image of several a machine can run: system, architecture and variant. Pure but for `host_platform`."""
+"""Image platforms (OS, architecture and variant) and their compatibility. Pure, except for `host_platform`."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _AMD64: Final = ("v4", "v3", "v2", "v1")
 
 @dataclass(frozen=True, slots=True)
 class Platform:
-    """What an image is built for, in Go's words: `linux`, `amd64`, and for some architectures a variant."""
+    """An image's platform, using Go's names: `linux`, `amd64`, and for some architectures a variant."""
 
     os: str
     architecture: str
@@ -49,7 +49,7 @@ class Platform:
 
 
 def normalised(os: str, architecture: str, variant: str = "") -> Platform:
-    """Return the platform in the usual words; a variant that every such machine has is left out."""
+    """Return the platform with canonical names, omitting the architecture's baseline variant."""
     arch = architecture.lower()
     arch, implied = _ALIASES.get(arch, (arch, ""))
     found = variant.lower() or implied or ("v7" if arch == "arm" else "")
@@ -59,7 +59,7 @@ def normalised(os: str, architecture: str, variant: str = "") -> Platform:
 
 
 def parse_platform(text: str) -> Platform:
-    """Return the platform of `linux/arm64`, `linux/arm/v7`, `arm64`, or `linux`, which is this machine's.
+    """Parse `linux/arm64`, `linux/arm/v7`, `arm64`, or `linux` (which means this host's platform).
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -82,7 +82,7 @@ def host_platform() -> Platform:
 
 
 def runnable(wanted: Platform) -> tuple[Platform, ...]:
-    """Return what a machine of platform `wanted` runs, the best first."""
+    """Return the platforms that a machine of platform `wanted` can run, best first."""
     os, arch, variant = wanted.os, wanted.architecture, wanted.variant
     if arch == "amd64":
         levels = _AMD64[_AMD64.index(variant) :] if variant in _AMD64 else (variant, *_AMD64[-1:])
@@ -96,14 +96,14 @@ def runnable(wanted: Platform) -> tuple[Platform, ...]:
 
 
 def rank(wanted: Platform, offered: Platform) -> int | None:
-    """Return how well an image for `offered` suits a machine of platform `wanted`: 0 is best, None not at all."""
+    """Rank an image's platform `offered` for a machine of platform `wanted`: 0 is best, None is incompatible."""
     order = runnable(wanted)
     found = normalised(offered.os, offered.architecture, offered.variant)
     return order.index(found) if found in order else None
 
 
 def best(wanted: Platform, offers: Iterable[Platform | None]) -> int | None:
-    """Return the place of the offer that suits best, the first of equals; None if none does, as None never does."""
+    """Return the index of the best offer (the first on a tie), or None if none is compatible. Skips None offers."""
     ranked = [(rank(wanted, offer), place) for place, offer in enumerate(offers) if offer is not None]
     usable = [(score, place) for score, place in ranked if score is not None]
     return min(usable)[1] if usable else None

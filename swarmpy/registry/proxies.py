@@ -1,4 +1,4 @@
-"""By which proxy a URL is asked, by the rules that Docker's daemon has from Go. Pure."""
+"""HTTP proxy selection for a URL, following the Go rules that Docker's daemon uses. Pure."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ _PORTS: Final = {"http": 80, "https": 443}
 
 @dataclass(frozen=True, slots=True)
 class Proxies:
-    """URLs of proxies by the scheme of what is asked, empty for none, and who is asked without any.
+    """The proxy URL for each request scheme (empty for none), and the hosts that bypass the proxy.
 
-    `no_proxy` is a list with commas: `example.com` with all below it, `.example.com` for what is below it alone,
-    addresses, networks such as `10.0.0.0/8`, each with a port if only that is meant; `*` is everybody.
+    `no_proxy` is a comma-separated list. `example.com` matches that domain and its subdomains, `.example.com` only the
+    subdomains. IP addresses and networks such as `10.0.0.0/8` also work, a port limits a host to that port, and `*`
+    matches everything.
     """
 
     http_proxy: str = ""
@@ -29,10 +30,10 @@ class Proxies:
     no_proxy: str = ""
 
     def for_url(self, url: str) -> str:
-        """Return the URL of the proxy to ask; empty for none. This machine itself is never asked by one.
+        """Return the proxy for `url`, or an empty string for a direct connection. Loopback is never proxied.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the proxy is of a kind that we do not speak to.
+            SwarmError: FAILED_PRECONDITION if the proxy's scheme is not HTTP or HTTPS.
         """
         parts = urlsplit(url)
         proxy = self.https_proxy if parts.scheme == "https" else self.http_proxy
@@ -54,10 +55,10 @@ NO_PROXIES: Final = Proxies()
 
 
 def read_proxies(table: Mapping[str, object], environment: Mapping[str, str], where: str) -> Proxies:
-    """Return the proxies that a configuration names, and what it leaves open from the environment.
+    """Read proxy settings from a config table, falling back to environment variables for missing keys.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a value is no text.
+        SwarmError: INVALID_ARGUMENT if a value is not a string.
     """
     found = {}
     for key in KEYS:
@@ -69,7 +70,7 @@ def read_proxies(table: Mapping[str, object], environment: Mapping[str, str], wh
 
 
 def shown(proxy: str) -> str:
-    """Return a proxy's URL as it may be shown: without a password."""
+    """Return a proxy URL without its credentials, for display."""
     parts = urlsplit(proxy)
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
 
@@ -82,7 +83,7 @@ def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def _names(entry: str, host: str, port: int, address: ipaddress.IPv4Address | ipaddress.IPv6Address | None) -> bool:
-    """Tell whether an entry of `no_proxy` is about a host."""
+    """Return whether a `no_proxy` entry matches a host and port."""
     if entry in ("", "*"):
         return entry == "*"
     if "/" in entry:

@@ -1,6 +1,7 @@
-"""Names of images as people write them, and what they stand for by Docker's rules. Pure.
+"""Parsing and normalisation of image references, following Docker's rules. Pure.
 
-`web` is `docker.io/library/web:latest`; a first part with a dot, a port, or `localhost` is a registry.
+`web` means `docker.io/library/web:latest`. The first component is a registry if it has a dot or a port, or is
+`localhost`.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from swarmpy.errors import SwarmError, invalid
 from swarmpy.notation.images import without_tag
 
 DEFAULT_DOMAIN: Final = "docker.io"
-"""The registry of short names: Docker's rule, which every image's name in the wild relies on."""
+"""The registry for short names. This is Docker's default, which existing image names rely on."""
 LEGACY_DOMAIN: Final = f"index.{DEFAULT_DOMAIN}"
 LEGACY_ADDRESS: Final = f"https://{LEGACY_DOMAIN}/v1/"
-"""By this Docker's clients know the registry of short names."""
+"""The address by which Docker clients identify Docker Hub."""
 DEFAULT_ENDPOINT: Final = f"registry-1.{DEFAULT_DOMAIN}"
-"""Where that registry answers; its own name does not."""
+"""The host that serves Docker Hub's registry API; `docker.io` itself does not."""
 OFFICIAL: Final = "library"
 DEFAULT_TAG: Final = "latest"
 MAX_NAME: Final = 255
@@ -37,7 +38,7 @@ _IMAGE_ID: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """A full name. At least one of `tag` and `digest` is not empty; with both, the digest decides."""
+    """A fully qualified image reference. It has a `tag`, a `digest` or both; the digest takes precedence."""
 
     domain: str
     path: str
@@ -51,14 +52,14 @@ class Reference:
 
     @property
     def identifier(self) -> str:
-        """What a registry is asked for: the digest, else the tag."""
+        """The identifier to request from a registry: the digest if there is one, otherwise the tag."""
         return self.digest or self.tag
 
     def __str__(self) -> str:
         return self.repository + (f":{self.tag}" if self.tag else "") + (f"@{self.digest}" if self.digest else "")
 
     def familiar(self) -> str:
-        """Return the short form that people write."""
+        """Return the short form, without the default `docker.io/` and `library/` prefixes."""
         text = str(self)
         if self.domain == DEFAULT_DOMAIN:
             text = text.removeprefix(f"{DEFAULT_DOMAIN}/")
@@ -67,16 +68,16 @@ class Reference:
         return text
 
     def decided(self) -> Reference:
-        """Return the name without a tag that its digest overrules: `web:1@sha256:...` is what `web@sha256:...` is."""
+        """Return the reference without its tag if it has a digest: `web:1@sha256:...` becomes `web@sha256:...`."""
         return self.at(self.digest) if self.digest else self
 
     def at(self, digest: str) -> Reference:
-        """Return the name of exactly that content of the repository."""
+        """Return a reference to `digest` in the same repository, without a tag."""
         return replace(self, tag="", digest=digest)
 
 
 def parse_reference(text: str) -> Reference:
-    """Return the full name that `text` stands for; the tag is `latest` if neither tag nor digest is given.
+    """Parse an image reference into its fully qualified form. Without a tag or digest, the tag is `latest`.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -102,10 +103,10 @@ def parse_reference(text: str) -> Reference:
 
 
 def tags_in(repository: str, names: Iterable[str]) -> list[str]:
-    """Return those of the short names that have a tag in a repository, in order.
+    """Return those of the short `names` that belong to `repository`, sorted.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the repository's name is none.
+        SwarmError: INVALID_ARGUMENT if the repository name is invalid.
     """
     short = without_tag(parse_reference(repository).familiar())
     return sorted(name for name in names if without_tag(name) == short)
@@ -130,12 +131,12 @@ def matches_pattern(name: str, pattern: str) -> bool:
 
 
 def is_digest(text: str) -> bool:
-    """Return whether `text` names content by a hash that we can check."""
+    """Return whether `text` is a well-formed digest with a supported hash algorithm."""
     return _DIGEST.fullmatch(text) is not None
 
 
 def domain_of(address: str) -> str:
-    """Return the registry that an address stands for, in any form that clients write: a host, a URL, nothing."""
+    """Return the registry domain for a host or URL. An empty address and Docker Hub's aliases give `docker.io`."""
     host = address.split("://", 1)[-1].partition("/")[0]
     return DEFAULT_DOMAIN if host in ("", LEGACY_DOMAIN, DEFAULT_ENDPOINT) else host
 
@@ -146,7 +147,7 @@ def endpoint_of(domain: str) -> str:
 
 
 def _split_tag(text: str) -> tuple[str, str | None]:
-    """Split off what is behind the last colon, unless that colon belongs to a host's port."""
+    """Split off the tag after the last colon, unless that colon belongs to a host's port."""
     name, colon, tag = text.rpartition(":")
     return (name, tag) if colon and "/" not in tag else (text, None)
 

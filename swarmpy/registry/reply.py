@@ -1,4 +1,4 @@
-"""An HTTP answer whose body is read as it is needed, and aiohttp's errors as sentences."""
+"""HTTP response wrappers with streaming bodies, and translation of aiohttp errors to `RegistryError`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A whole answer. Names of headers are in lower case; `url` is where it came from in the end."""
+    """A fully read HTTP response. Header names are in lower case; `url` is the final URL after redirects."""
 
     status: int
     headers: Mapping[str, str]
@@ -30,7 +30,10 @@ class Answer:
 
 
 class Reply:
-    """An answer with its body unread; `close` it. `host` and `what` are for sentences, `idle_s` is for each piece."""
+    """An HTTP response whose body is not read yet. Call `close` when done.
+
+    `host` and `what` are used in error messages. `idle_s` is the timeout for each chunk.
+    """
 
     def __init__(self, response: aiohttp.ClientResponse, host: str, what: str, idle_s: float) -> None:
         self._response = response
@@ -46,10 +49,10 @@ class Reply:
         return self._response.headers.get(name, "")
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """Yield the body in pieces of up to some MiB.
+        """Yield the body in chunks of up to a few MiB.
 
         Raises:
-            RegistryError: it ends early, or nothing comes in time.
+            RegistryError: if the body is truncated or a read times out.
         """
         while piece := await self._piece():
             yield piece
@@ -60,10 +63,10 @@ class Reply:
                 return await self._response.content.readany()
 
     async def whole(self, limit_bytes: int) -> Answer:
-        """Return the answer with its body.
+        """Read the whole body and return the complete response.
 
         Raises:
-            RegistryError: also CORRUPT, if it is longer than `limit_bytes`.
+            RegistryError: on a read error; CORRUPT if the body is longer than `limit_bytes`.
         """
         parts: list[bytes] = []
         size = 0
@@ -77,7 +80,7 @@ class Reply:
         return Answer(self.status, headers, challenges, b"".join(parts), str(self._response.url))
 
     def close(self) -> None:
-        """Give the connection back if all was read, else close it."""
+        """Return the connection to the pool if the body was fully read, otherwise close it."""
         if self._response.content.at_eof():
             self._response.release()
         else:
@@ -86,7 +89,7 @@ class Reply:
 
 @contextmanager
 def by_proxy(host: str, proxy: str) -> Iterator[None]:
-    """Turn the errors of a proxy inside the block into RegistryErrors; `proxy` is empty where there is none."""
+    """Convert proxy errors raised in the block to RegistryErrors. `proxy` is empty if there is none."""
     import aiohttp
 
     try:
@@ -109,7 +112,7 @@ def translated(host: str, what: str) -> Iterator[None]:
     except SwarmError:
         raise
     except Exception as error:
-        import aiohttp  # not before the block, which loads it in a thread
+        import aiohttp  # not before the block, which imports it in a thread
 
         if not isinstance(error, aiohttp.ClientError | OSError | ValueError):
             raise
@@ -158,6 +161,6 @@ def host_of(url: str) -> str:
 
 
 def origin(url: str) -> tuple[str, str, int]:
-    """Return what credentials belong to: scheme, host and port."""
+    """Return a URL's origin (scheme, host and port), to which credentials are scoped."""
     parts = urlsplit(url)
     return parts.scheme, parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)

@@ -1,4 +1,4 @@
-"""Looking for images by words: Docker Hub has a search of its own, other registries say what they hold at most."""
+"""Image search, using Docker Hub's search API or the catalog endpoint of other registries."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _T = TypeVar("_T")
 
 
 class FoundImage(msgspec.Struct, frozen=True):
-    """A repository that fits. Registries other than Docker Hub tell its name alone."""
+    """A search result. Registries other than Docker Hub provide only the name."""
 
     name: str
     description: str | None = ""
@@ -40,10 +40,10 @@ class _Catalog(msgspec.Struct, frozen=True):
 
 
 async def search(registry: Registry, term: str, limit: int) -> tuple[FoundImage, ...]:
-    """Return at most `limit` repositories whose names fit `term`, which may begin with the address of a registry.
+    """Return up to `limit` repositories that match `term`, which may start with a registry address.
 
     Raises:
-        SwarmError: the registry cannot be reached, or tells nobody what it holds.
+        SwarmError: if the registry is unreachable or does not allow listing its repositories.
     """
     first, slash, rest = term.partition("/")
     is_address = bool(slash) and ("." in first or ":" in first or first == "localhost")

@@ -1,4 +1,4 @@
-"""What an operator says of registries: mirrors, which may speak plain HTTP, certificates, limits. Pure."""
+"""Registry settings for a node: mirrors, insecure registries, certificates and limits. Pure."""
 
 from __future__ import annotations
 
@@ -33,19 +33,19 @@ KEYS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class RegistrySettings:
-    """All that there is to set.
+    """A node's registry and image settings.
 
     Args:
-        mirrors: by registry, the URLs that are asked before it, in this order.
-        insecure: hosts (`10.0.0.5:5000`, `10.0.0.5`) and networks (`10.0.0.0/8`) that may speak plain HTTP, or HTTPS
-            with a certificate that nobody signed. Loopback may always.
-        certificates: directory with a folder for each `host:port`: `*.crt` are its authorities, `*.cert` and `*.key`
-            what we show it. Docker's layout; empty for none.
-        layers_at_once: layers of one image that are fetched at the same time.
-        max_unpacked_layer_bytes: what one layer may hold when it is unpacked.
-        max_unpacked_image_bytes: what all layers of an image may hold.
-        keep_versions: images of a repository that services pulled by digest and nobody uses any more, which are kept.
-        proxies: by which they are asked.
+        mirrors: for each registry, the mirror URLs to try first, in order.
+        insecure: hosts (`10.0.0.5:5000`, `10.0.0.5`) and networks (`10.0.0.0/8`) that may use plain HTTP or an
+            unverified certificate. Loopback always may.
+        certificates: a directory in Docker's certs.d layout, empty for none. It has a subdirectory per `host:port`,
+            with CA certificates in `*.crt` and client certificates in `*.cert` and `*.key`.
+        layers_at_once: the number of concurrent layer downloads per image.
+        max_unpacked_layer_bytes: the maximum unpacked size of one layer.
+        max_unpacked_image_bytes: the maximum unpacked size of all layers of an image.
+        keep_versions: how many unused images that services pulled by digest are kept per repository.
+        proxies: the HTTP proxies for registry requests.
         default_registry: the `host:port` that replaces Docker Hub; empty for none. Unlike a mirror it has no fallback.
     """
 
@@ -66,10 +66,10 @@ _NO_ENVIRONMENT: Final[Mapping[str, str]] = MappingProxyType({})
 def read_settings(
     table: Mapping[str, object], where: str, environment: Mapping[str, str] = _NO_ENVIRONMENT
 ) -> RegistrySettings:
-    """Return what the table `[registry]` of a node's configuration file says; `where` names it in errors.
+    """Parse and validate the `[registry]` table of a node's config file. `where` names it in error messages.
 
     Args:
-        environment: names the default registry, and the proxies that the file leaves open.
+        environment: supplies the default registry, and any proxies that the file does not set.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -107,7 +107,7 @@ def read_settings(
 
 
 def may_be_plain(settings: RegistrySettings, endpoint: str) -> bool:
-    """Return whether `endpoint` (`host`, `host:port`) may speak plain HTTP: loopback and listed hosts may."""
+    """Return whether `endpoint` (`host` or `host:port`) may use plain HTTP: it is loopback or listed as insecure."""
     parts = urlsplit(f"//{endpoint}")
     host = parts.hostname or ""
     try:

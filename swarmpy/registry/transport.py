@@ -1,4 +1,4 @@
-"""HTTP to registries: connections, time-outs, redirects without credentials, and retries."""
+"""HTTP transport for registries: connection pooling, timeouts, retries, and redirects that do not leak credentials."""
 
 from __future__ import annotations
 
@@ -38,12 +38,17 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True, slots=True)
 class Patience:
-    """How long a registry is waited for, in seconds, and how often it is asked.
+    """Timeouts (in seconds) and retry policy for registry requests.
 
-    `connect_s` for its address and again for a connection, `answer_s` for the beginning of a blob, which a cache may
-    have to fetch as a whole first, `idle_s` for each further piece, `call_s` for a whole answer that is no blob.
-    `attempts` >= 1 requests, with pauses that double from `first_pause_s` to `longest_pause_s`, less chance; two at
-    most where these have taken `trying_s`. A `Retry-After` above `longest_retry_after_s` ends the attempts.
+    Attributes:
+        connect_s: timeout for the DNS lookup, and again for connecting.
+        answer_s: timeout until a blob starts to arrive. A pull-through cache may have to fetch all of it first.
+        idle_s: timeout for each further chunk.
+        call_s: timeout for a whole response that is not a blob.
+        attempts: the maximum number of attempts, at least 1.
+        trying_s: once the requests have taken this long in total, at most two attempts are made.
+        first_pause_s, longest_pause_s: the range of the exponential backoff. Jitter shortens each delay.
+        longest_retry_after_s: a longer `Retry-After` ends the retries.
     """
 
     connect_s: float = 10.0
@@ -59,7 +64,7 @@ class Patience:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One request. `what` is asked for, in words. A body that is called is a stream, made anew for each attempt."""
+    """An HTTP request. `what` describes it in error messages. A callable body creates a new stream per attempt."""
 
     method: str
     url: str
@@ -69,7 +74,7 @@ class Request:
 
 
 class Transport:
-    """Sends requests. Holds the connections; `close` them."""
+    """Sends HTTP requests over pooled connections. Call `close` when done."""
 
     def __init__(
         self, settings: RegistrySettings, clock: Clock, rng: random.Random, patience: Patience | None = None
@@ -81,14 +86,14 @@ class Transport:
         self._trust = Trust(settings)
         self._session: aiohttp.ClientSession | None = None
         self.on_trouble: Callable[[BaseException], None] = _nobody_listens
-        """Told each failure that is tried again, before the pause."""
+        """Called with each error that will be retried, before the backoff."""
 
     async def close(self) -> None:
         if self._session is not None:
             await self._session.close()
 
     async def retrying(self, call: Callable[[], Awaitable[Result]]) -> Result:
-        """Return what `call` returns; it is called again, after a pause, while its failure says `again`."""
+        """Run `call` and return its result, retrying with backoff on transient errors (`RegistryError.again`)."""
 
         async def attempt() -> Result:
             return await call()
@@ -114,7 +119,7 @@ class Transport:
         return state.attempt_number >= most
 
     def pause_s(self, failures: int, error: BaseException | None) -> float:
-        """Return the seconds to wait after so many failures (>= 1) in a row: what the registry asked for, if it did."""
+        """Return the backoff in seconds after `failures` (>= 1) consecutive failures, or the Retry-After if given."""
         if isinstance(error, RegistryError) and error.retry_after_s is not None:
             return error.retry_after_s
         grown_s = self.patience.first_pause_s * 2.0 ** min(failures - 1, 30)
@@ -131,10 +136,10 @@ class Transport:
     async def call(
         self, request: Request, *, limit_bytes: int = MAX_ERROR_BYTES, deadline_s: float | None = None
     ) -> Answer:
-        """Return the whole answer, whatever its status. `deadline_s` beats the usual one.
+        """Return the full response, whatever its status. `deadline_s` overrides the default timeout.
 
         Raises:
-            RegistryError: there was none, or it is longer than `limit_bytes`.
+            RegistryError: if there is no response, or its body is longer than `limit_bytes`.
         """
         within_s = self.patience.call_s if deadline_s is None else deadline_s
         try:
@@ -146,10 +151,10 @@ class Transport:
 
     @asynccontextmanager
     async def open(self, request: Request, *, within_s: float | None = None) -> AsyncIterator[Reply]:
-        """Yield the answer with its body unread. Redirects of reads are followed; credentials stay at their origin.
+        """Yield the response with its body unread. GET and HEAD follow redirects, dropping credentials across origins.
 
         Args:
-            within_s: when it has to begin; None leaves that to the caller.
+            within_s: the timeout for the response headers; None leaves it to the caller.
         """
         host = host_of(request.url)
         with translated(host, request.what):
@@ -162,7 +167,7 @@ class Transport:
             reply.close()
 
     def refused(self, answer: Answer, request: Request, *, authenticated: bool) -> RegistryError:
-        """Return the error that an answer stands for."""
+        """Build the `RegistryError` for an error response."""
         return refusal(
             answer.status,
             host=host_of(request.url),
@@ -194,15 +199,15 @@ class Transport:
             raise RegistryError(Code.FAILED_PRECONDITION, f"{sentence} that the node's configuration lists as insecure")
         proxy = self._settings.proxies.for_url(url)
         if self._session is None:
-            # aiohttp loads all CA certificates on import. Many nodes and commands never need it, and the others' event
-            # loop must not wait for it.
+            # aiohttp loads all CA certificates on import. Import it lazily, since many nodes and commands never need
+            # it, and in a thread, so that it does not block the event loop.
             await asyncio.to_thread(importlib.import_module, "aiohttp")
         import yarl
 
         with by_proxy(parts.netloc, proxy):
             return await self._connections().request(
                 request.method,
-                # The registry's own spelling is kept: signed places break when they are written anew.
+                # Keep the URL exactly as given: re-encoding breaks signed URLs.
                 yarl.URL(url, encoded=True),
                 headers=headers,
                 data=request.body() if callable(request.body) else request.body,
@@ -242,7 +247,9 @@ class Transport:
 
 
 def _socket(place: AddrInfoType) -> socket.socket:
-    """Return a socket that finds out within half a minute that a machine is gone: one that is there may take longer."""
+    """Create a socket whose TCP keepalive detects a dead host within 30 s, while a live one may
+    take longer to reply.
+    """
     made = socket.socket(*place[:3])
     made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in _KEEPALIVE.items():
@@ -251,4 +258,4 @@ def _socket(place: AddrInfoType) -> socket.socket:
 
 
 def _nobody_listens(_error: BaseException) -> None:
-    """What `on_trouble` does until somebody sets it."""
+    """Default `on_trouble` callback; does nothing."""

@@ -1,4 +1,4 @@
-"""Whose certificates are believed: the machine's authorities, those of Docker's certs.d, anyone's of insecure hosts."""
+"""TLS verification for registries: system CAs plus Docker's certs.d, or no verification for insecure hosts."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from swarmpy.tls_client import client_context
 
 
 class Trust:
-    """TLS contexts by host, each made once."""
+    """Creates and caches one TLS context per registry host."""
 
     def __init__(self, settings: RegistrySettings) -> None:
         self._settings = settings
         self._contexts: dict[str, ssl.SSLContext] = {}
 
     def context(self, endpoint: str) -> ssl.SSLContext:
-        """Return the context for `host:port`.
+        """Return the TLS context for `host:port`.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, a certificate of the directory cannot be used.
+            SwarmError: FAILED_PRECONDITION if a file in its certificate directory cannot be loaded.
         """
         found = self._contexts.get(endpoint)
         if found is None:
@@ -42,6 +42,6 @@ class Trust:
         return context
 
     def _files(self, endpoint: str, suffix: str) -> list[Path]:
-        """Return the files for an endpoint in the directory of certificates, if there is one."""
+        """Return an endpoint's files with this suffix from the certificate directory, if one is configured."""
         directory = self._settings.certificates
         return sorted(Path(directory, endpoint).glob(f"*{suffix}")) if directory else []

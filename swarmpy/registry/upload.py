@@ -1,4 +1,4 @@
-"""Giving content to a registry: blobs it lacks, whole, in pieces, or mounted from a neighbour; manifests."""
+"""Uploads to a registry: manifests, and missing blobs (monolithic, chunked or by cross-repository mount)."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ from swarmpy.registry.reply import Answer, host_of
 from swarmpy.units import is_whole_number
 
 Source = Callable[[int, int], AsyncIterator[bytes]]
-"""Yields `size` bytes of a blob from an offset on; called again for each attempt."""
+"""Called with an offset and a size, yields that range of a blob. Called again for each attempt."""
 PIECE_BYTES: Final = 128 << 20
 SLOWEST_BYTES_PER_S: Final = 64 << 10
 OCTETS: Final = "application/octet-stream"
 PUSH: Final = "pull,push"
 NOT_MOUNTED: Final = frozenset({401, 403, 404, 405})
-"""How registries and token servers answer a user who may not read the neighbour: he may push all the same."""
+"""Status codes that mean the user cannot read the mount's source repository. A normal upload may still work."""
 TOO_LARGE: Final = 413
 NO_PIECES: Final = frozenset({400, 404, 405, 416, 501})
-"""How registries answer a piece that take whole blobs only."""
+"""Status codes returned for a chunk by registries that only accept monolithic uploads."""
 
 
 class Upload:
-    """Gives content to the repository of `name`.
+    """Uploads content to the repository of `name`.
 
-    A blob goes up by one request, which every registry takes. One above `piece_bytes` whose request was cut, or is too
-    large for what stands before the registry, goes up in pieces of that size.
+    A blob is sent in one request, which every registry supports. If it is larger than `piece_bytes` and that request is
+    interrupted or rejected as too large (by a reverse proxy, for example), it is sent in chunks of that size.
     """
 
     def __init__(self, registry: Registry, name: Reference, *, piece_bytes: int = PIECE_BYTES) -> None:
@@ -46,9 +46,9 @@ class Upload:
         return answer.status == 200
 
     async def blob(self, blob: Descriptor, source: Source, *, mount_from: str = "") -> str:
-        """Make the repository have a blob; return how: `exists`, `mounted` or `uploaded`.
+        """Ensure that the repository has a blob. Return how it got there: `exists`, `mounted` or `uploaded`.
 
-        `mount_from` is the path of another repository of the same registry that may have it.
+        `mount_from` is the path of another repository in the same registry that may already have it.
         """
         if await self.has_blob(blob.digest):
             return "exists"
@@ -72,7 +72,7 @@ class Upload:
         return digest
 
     async def _mount(self, digest: str, neighbour: str) -> bool:
-        """Return whether the registry took the blob over from another repository, which it need not do."""
+        """Try a cross-repository mount of a blob and return whether it worked. The registry may decline it."""
         query = f"blobs/uploads/?mount={quote(digest, safe=':')}&from={quote(neighbour, safe='/')}"
         more = (scope(neighbour),)
         try:
@@ -100,7 +100,7 @@ class Upload:
         return await transport.retrying(lambda: self._upload(blob, source))
 
     async def _upload(self, blob: Descriptor, source: Source, *, in_pieces: bool = False) -> None:
-        """Upload a blob in a session of its own: what a failed one left behind is the registry's to forget."""
+        """Upload a blob in a new upload session. Cleaning up failed sessions is left to the registry."""
         what = self._what(blob.digest)
         answer = await self._ask("POST", "blobs/uploads/", what, good=frozenset({202}), once=True)
         place = _place(answer)
@@ -122,7 +122,9 @@ class Upload:
         )
 
     async def _piece(self, place: str, blob: Descriptor, source: Source, offset: int) -> tuple[str, int]:
-        """Send one piece; return the session's next place and offset. A piece that was cut goes on where it was."""
+        """Send one chunk and return the session's next URL and offset. An interrupted chunk resumes
+        where it stopped.
+        """
         size = min(self._piece_bytes, blob.size - offset)
         what = self._what(blob.digest)
         headers = {
@@ -145,7 +147,7 @@ class Upload:
         except RegistryError as error:
             if not error.again:
                 raise
-            # One question where the session stands; a session that is gone fails here, and another is begun.
+            # Query the session's offset. If the session is gone this fails, and the caller starts a new one.
             await self._registry.transport.pause(1, error)
             answer = await self._ask("GET", place, what, good=frozenset({204, 202}))
             reached = _reached(answer, blob.size)
@@ -192,7 +194,7 @@ class Upload:
 
 
 def _place(answer: Answer, before: str = "") -> str:
-    """Return where an upload goes on."""
+    """Return the URL at which an upload continues: the Location header, or else `before`."""
     place = answer.headers.get("location", "")
     if not place and not before:
         raise RegistryError(Code.CORRUPT, f"{host_of(answer.url)} takes an upload without saying where to send it")
