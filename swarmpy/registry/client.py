@@ -242,8 +242,9 @@ class Registry:
         headers: Mapping[str, str] | None = None,
         body: Body = None,
     ) -> Request:
-        """Build a request for a path under the endpoint, or a full URL. Credentials go only to the
-        endpoint's origin.
+        """Build a request for a path under the endpoint, or a full URL.
+
+        Credentials are only sent to the endpoint's own origin.
         """
         url = path if "://" in path else endpoint.base + path
         sent = dict(headers or {})

@@ -247,9 +247,7 @@ class Transport:
 
 
 def _socket(place: AddrInfoType) -> socket.socket:
-    """Create a socket whose TCP keepalive detects a dead host within 30 s, while a live one may
-    take longer to reply.
-    """
+    """Create a socket whose TCP keepalive detects a dead host within 30 s. A live one may take longer to reply."""
     made = socket.socket(*place[:3])
     made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in _KEEPALIVE.items():

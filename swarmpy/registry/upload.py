@@ -122,8 +122,9 @@ class Upload:
         )
 
     async def _piece(self, place: str, blob: Descriptor, source: Source, offset: int) -> tuple[str, int]:
-        """Send one chunk and return the session's next URL and offset. An interrupted chunk resumes
-        where it stopped.
+        """Send one chunk and return the session's next URL and offset.
+
+        An interrupted chunk resumes where it stopped.
         """
         size = min(self._piece_bytes, blob.size - offset)
         what = self._what(blob.digest)

@@ -23,9 +23,7 @@ class Diffs:
         self._stub = DiffStub(transport.channel)
 
     async def apply(self, layer: Descriptor, mounts: Sequence[Mount]) -> Descriptor:
-        """Unpack a stored layer onto `mounts`. Return the uncompressed layer's descriptor, whose
-        digest is the diff ID.
-        """
+        """Unpack a stored layer onto `mounts`. Return its uncompressed descriptor, whose digest is the diff ID."""
         request = pb.ApplyRequest(diff=to_descriptor(layer), mounts=to_messages(mounts))
         answer = await self._transport.call(self._stub.Apply, request, f"unpack layer {layer.digest}", _LAYER_S)
         return from_descriptor(answer.applied)

@@ -92,8 +92,9 @@ class Command:
             raise
 
     async def outlive(self) -> None:
-        """Adopt a previous worker's exec and wait for it to exit. It gets no more input, and its
-        output is discarded.
+        """Adopt a previous worker's exec and wait for it to exit.
+
+        It gets no more input, and its output is discarded.
         """
         stdout, stderr = self._files.fifos_of(self.id)
         if stdout.exists() and stderr.exists():  # missing if the worker died while creating them

@@ -24,8 +24,9 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True)
 class FileStat:
-    """Metadata of a file in a container. `mode` includes the file type; `link_target` is absolute
-    and fully resolved.
+    """Metadata of a file in a container.
+
+    `mode` includes the file type. `link_target` is absolute and fully resolved.
     """
 
     name: str

@@ -209,8 +209,9 @@ class Keeper:
         return record
 
     def end_with_node(self, most_grace_s: float) -> list[Record]:
-        """Stop all live containers for node shutdown and return them. Restart policies resume at
-        the next node start.
+        """Stop all live containers for node shutdown and return them.
+
+        Nothing restarts until the node starts again and applies their restart policies.
         """
         self._goes_down = True
         for container_id in tuple(self._due):

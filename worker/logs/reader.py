@@ -113,8 +113,9 @@ class LogCursor:
         self._file, self._place = file, place
 
     def _go_on(self, file: StoredFile | None) -> bool:
-        """Advance from a fully read `file` to the next one (from None, to the oldest). Return False
-        if there is none.
+        """Advance from a fully read `file` to the next one (from None, to the oldest).
+
+        Return False if there is none yet.
         """
         following: StoredFile | None = None
         for newer in newest_first(self._directory):

@@ -313,9 +313,7 @@ class LogStore:
             raise invalid(f"a log option {error}") from error
 
     def finish(self, task_id: str) -> None:
-        """Drain and close a task's log, end its taps and remove its FIFOs. It is not an error if
-        the log is not open.
-        """
+        """Drain and close a task's log, end its taps and remove its FIFOs. The log need not be open."""
         log = self._open.pop(task_id, None)
         if log is not None:
             log.finish()

@@ -32,9 +32,7 @@ def entry(line: LogLine, part: Part | None, fields: Mapping[str, str]) -> bytes:
 
 
 def field_name(text: str) -> str:
-    """Convert an attribute name to a journal field name: capitals, digits and underscores, with no
-    leading underscore.
-    """
+    """Convert an attribute name to a journal field name: only A-Z, 0-9 and `_`, with no leading `_`."""
     return re.sub(r"[^A-Z0-9]", "_", text.upper()).lstrip("_")
 
 

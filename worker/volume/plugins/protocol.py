@@ -66,9 +66,7 @@ class VolumePlugin:
         self._is_global: bool | None = None
 
     async def implements(self) -> tuple[str, ...]:
-        """Return the interfaces that the plugin implements (cached), or an empty tuple if it does
-        not respond in time.
-        """
+        """Return the interfaces that the plugin implements (cached), or () if it does not respond in time."""
         if not self._kinds:
             try:
                 said = (await self._ask("Plugin.Activate", {}, ACTIVATE_S)).get("implements")
