@@ -1,6 +1,6 @@
-"""The command line: the verbs and flags of `docker swarm`, `service`, `node` and `stack`.
+"""The `swarmpy` command line, with the commands and flags of `docker swarm`, `service`, `node` and `stack`.
 
-Owns what a person types and reads: flags, tables, templates, progress, and one sentence for each failure. Reads
-files that the user names; talks to the cluster through `swarmpy.client` only. One noun a file (or folder, for
-`service`); each command is imported when it is called, and grpc, asyncio and rich when they are needed.
+This package owns user input and output: flags, tables, templates, progress and error messages. It reads files that the
+user names, and talks to the cluster only through `swarmpy.client`. Each command group has its own module or package.
+Commands, grpc, asyncio and rich are imported on demand.
 """

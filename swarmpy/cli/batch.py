@@ -1,4 +1,4 @@
-"""The same done to each of several things: what fails is said, and the rest goes on."""
+"""Helpers for commands that act on several objects, reporting each failure and continuing with the rest."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ T = TypeVar("T")
 def of_each(
     session: Session, refs: Sequence[str], get: Callable[[Client, str], Awaitable[T]], *, absent_is_fine: bool = False
 ) -> tuple[list[tuple[str, T]], int]:
-    """Return what `get` returns for each that it does not fail for, with its reference; and the exit status.
+    """Call `get` for each name or ID, printing errors. Return the successful (ref, result) pairs and the exit status.
 
     Args:
-        absent_is_fine: whether something that is not there is said, but no failure.
+        absent_is_fine: print NOT_FOUND errors, but do not count them as failures.
     """
     return session.run(lambda client: each_of(session, client, refs, get, absent_is_fine=absent_is_fine))
 
@@ -34,7 +34,7 @@ async def each_of(
     *,
     absent_is_fine: bool = False,
 ) -> tuple[list[tuple[str, T]], int]:
-    """Do as `of_each`, within what asks for more."""
+    """Async version of `of_each`, for callers that already have a client."""
     found, failed = [], 0
     for ref in refs:
         try:
@@ -52,7 +52,7 @@ def to_each(
     *,
     absent_is_fine: bool = False,
 ) -> int:
-    """Do `work` to each in turn, and write its reference once it is done; return the exit status."""
+    """Call `work` for each name or ID in order, printing the ref on success. Return the exit status."""
 
     async def done(client: Client, ref: str) -> None:
         await work(client, ref)
@@ -62,7 +62,7 @@ def to_each(
 
 
 def confirmed(session: Session, warning: str) -> bool:
-    """Ask whether to go on."""
+    """Print a warning and a y/N prompt, and return whether the user confirmed."""
     session.out.write(f"{warning}\nAre you sure you want to continue? [y/N] ")
     session.out.flush()
     answer = session.stdin().readline().strip().casefold() in ("y", "yes")
@@ -72,5 +72,5 @@ def confirmed(session: Session, warning: str) -> bool:
 
 
 def say_reclaimed(session: Session, freed_bytes: int) -> None:
-    """End what a clean-up says."""
+    """Print the last line of a prune command: the total disk space reclaimed."""
     session.echo(f"Total reclaimed space: {units.human_bytes(freed_bytes)}")

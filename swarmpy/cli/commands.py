@@ -9,7 +9,7 @@ from swarmpy.cli.lazy import Entry
 ABOUT: Final = "Run services on a cluster of nodes: the verbs and flags of Docker Swarm."
 
 HERE: Final = "commands are about this machine's node, and ssh leads to others"
-"""What there is in place of other machines."""
+"""Hint shown when the user tries to target a remote machine."""
 
 SWARM: Final = "The swarm"
 CONTAINERS: Final = "Containers of this node"

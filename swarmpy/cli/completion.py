@@ -1,4 +1,4 @@
-"""`swarmpy completion`, and what a shell offers after Tab: commands and flags by click, names by the node."""
+"""`swarmpy completion` and shell tab completion. click completes commands and flags; the node supplies object names."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
 
 TIMEOUT_S: Final = 1.0
-"""Nobody waits longer after Tab: a node that does not answer until then has no names to offer."""
+"""Timeout for fetching names during tab completion. If it expires, no names are offered."""
 
 SHELLS: Final = ("bash", "zsh", "fish")
 NAMED: Final = ("SERVICE", "CONTAINER", "NODE", "NETWORK", "VOLUME", "IMAGE", "STACK", "CONFIG")
@@ -45,14 +45,14 @@ def completion(ctx: click.Context, shell: str) -> None:
 
 
 def offer_values(command: click.Command) -> None:
-    """Have a command's parameters complete what their help says that they take."""
+    """Enable tab completion for a command's string parameters, based on their metavars."""
     for param in command.params:
         if param.type in (click.STRING, click.UNPROCESSED):
             param.type = _Values((param.metavar or param.name or "").removeprefix("--"))
 
 
 class _Values(click.ParamType[str]):
-    """Anything; offered are the names of what `metavar` says, its files, or the words that it lists."""
+    """A string parameter that completes according to its metavar: object names, file paths or the listed choices."""
 
     name = "value"
 
@@ -71,7 +71,7 @@ class _Values(click.ParamType[str]):
 
 
 def _names(root: click.Context, kind: str) -> list[str]:
-    """Return the names that the node knows; none where it does not answer within a moment."""
+    """Return the names of all objects of one kind, or an empty list if the request fails or times out."""
     session: Session = root.obj
     session = session.asking(state_dir=root.params.get("state_dir"), timeout_s=TIMEOUT_S)
     try:
@@ -88,7 +88,7 @@ async def _listed(client: Client, kind: str) -> set[str]:
             return {listed.service.stack for listed in await client.services.list()} - {""}
         case "CONTAINER":
             found = await client.containers.list(every=True)
-            # A service's past ones would fill the screen, and nobody types their names.
+            # Skip finished service containers: there are many, and users rarely refer to them by name.
             return {one.name for one in found if not (one.service_id and one.state.is_over)}
         case "NODE":
             return {node.name for node in await client.nodes.list()}

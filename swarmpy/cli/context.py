@@ -1,4 +1,4 @@
-"""`swarmpy context`: there is one, `default`, this machine's node. Scripts go back to it, and ask for its socket."""
+"""`swarmpy context`, for scripts that switch to `default` or query its socket. The local node is the only context."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`swarmpy help`: what `--help` behind a command says, for who asks in front of it."""
+"""`swarmpy help COMMAND`, equivalent to `swarmpy COMMAND --help`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def help_(ctx: click.Context, words: tuple[str, ...]) -> None:
     for word in words:
         if not isinstance(context.command, click.Group):
             context.fail(f"{context.command_path} has no commands of its own")
-        # It knows the synonyms, and what is close to a word that nobody knows.
+        # resolve_command handles aliases and suggests corrections for typos.
         _, command, _ = context.command.resolve_command(context, [word])
         assert command is not None, "or it would have refused"
         context = click.Context(command, info_name=word, parent=context)

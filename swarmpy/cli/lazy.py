@@ -1,4 +1,4 @@
-"""Groups of commands; those of a `LazyGroup` are imported when they are called, so that help costs nothing."""
+"""click command groups. `LazyGroup` imports a command only when it is invoked, which keeps `--help` fast."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ if TYPE_CHECKING:
 
 
 SYNONYMS: Final = {"list": "ls", "remove": "rm"}
-"""What Docker calls the verbs, too."""
+"""Docker's alternative names for subcommands."""
 
 
 class Entry(NamedTuple):
     """A command of a `LazyGroup`.
 
     Attributes:
-        target: where it is defined, as `module:attribute`; empty for a command of Docker's that is not supported.
-        help: its line in the group's help, or what to use instead of an unsupported command.
+        target: its location, as `module:attribute`; empty for an unsupported Docker command.
+        help: its line in the group's help, or the alternative to an unsupported command.
         section: its heading in the group's help.
     """
 
@@ -34,7 +34,7 @@ class Entry(NamedTuple):
 
 
 class Noun(click.Group):
-    """A group of commands whose switches may have values; `synonyms` are further names of its own verbs."""
+    """A command group that accepts `--flag=true|false`. `synonyms` maps alternative names to subcommands."""
 
     def __init__(self, *args: Any, synonyms: Mapping[str, str] = MappingProxyType({}), **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -58,7 +58,7 @@ class Noun(click.Group):
 
 
 class LazyGroup(Noun):
-    """A group made from a table of `Entry`; `aliases` are commands that its help does not list."""
+    """A command group that imports its subcommands on demand. `aliases` are commands hidden from its help."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class LazyGroup(Noun):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args and not args[0].startswith("-") and args[0] not in self._callable and not ctx.resilient_parsing:
-            import difflib  # for who mistypes only
+            import difflib  # only needed for typos
 
             close = difflib.get_close_matches(args[0], self._callable, n=1)
             hint = f", did you mean {close[0]}?" if close else ""
@@ -98,7 +98,7 @@ class LazyGroup(Noun):
         return super().resolve_command(ctx, args)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Return the commands from the table: to ask each for its help would import them all."""
+        """Complete command names from the entry table. click's default would import every command for its help."""
         from click.shell_completion import CompletionItem
 
         commands = [
@@ -119,7 +119,7 @@ class LazyGroup(Noun):
 
 
 def refused(what: str, name: str, instead: str) -> click.Command:
-    """Return a command that takes anything and answers that it is not supported, and what there is in its place."""
+    """Return a stub command that accepts any arguments and fails with NOT_SUPPORTED, suggesting `instead`."""
     from swarmpy.errors import not_supported
 
     @click.command(

@@ -1,4 +1,4 @@
-"""The entry point: the nouns, the options before them, and the boundary where every failure becomes a sentence."""
+"""The CLI entry point: root command group, global options, and conversion of exceptions to error messages."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ MAX_HELP_WIDTH: Final = 120
 INSTEAD: Final = {
     "plugin": "plugins for volumes are found where they run, and logs need none",
 }
-"""What there is in place of commands that only Docker has."""
+"""Alternatives to suggest for unsupported Docker commands."""
 
-# What Docker's users type without the noun works, too; it is in the help of its noun.
+# Docker's top-level shortcuts, such as `rm` for `container rm`. They are listed in their group's help only.
 ALIASES: Final = {
     name: Entry(f"swarmpy.cli.{place}", "")
     for name, place in {
@@ -70,7 +70,7 @@ ALIASES: Final = {
 } | {name: Entry("", INSTEAD.get(name, "")) for name in ("checkpoint", "import", "plugin", "trust")}
 
 ELSEWHERE: Final = "context/c=default host/H= tls tlscacert= tlscert= tlskey= tlsverify"
-"""What Docker's users say to talk to another machine."""
+"""Docker's flags for connecting to a remote daemon, which are unsupported."""
 
 
 def _show_version(ctx: click.Context, _option: click.Parameter, asked: bool) -> None:
@@ -108,7 +108,7 @@ def _show_version(ctx: click.Context, _option: click.Parameter, asked: bool) -> 
     "--stale", is_flag=True, help="Read this manager's local state, which may be outdated; works without a quorum."
 )
 @click.option("--config", "docker_config", default="", hidden=True)
-@click.option("-D", "--debug", is_flag=True, hidden=True, expose_value=False)  # nothing is logged, more or less of it
+@click.option("-D", "--debug", is_flag=True, hidden=True, expose_value=False)  # ignored: the CLI does not log
 @click.option("-l", "--log-level", hidden=True, expose_value=False)
 @refuse(ELSEWHERE, HERE)
 @click.option(
@@ -140,21 +140,21 @@ def _refuse_remote_engine(environ: Mapping[str, str]) -> None:
 
 def main() -> NoReturn:
     """Run the command line of this process."""
-    # A stream that was closed before the start (`>&-`) is None; what goes there is lost, as with other programs.
+    # A stream closed before startup (`>&-`) is None. Discard its output, as other programs do.
     sys.stdout = sys.stdout or Path(os.devnull).open("w")  # noqa: SIM115  # for as long as the process lives
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
-        sys.stdout.reconfigure(errors="backslashreplace")  # a terminal that has no umlauts shows the rest
+        sys.stdout.reconfigure(errors="backslashreplace")  # escape characters the terminal cannot encode
     sys.stderr = sys.stderr or Path(os.devnull).open("w")  # noqa: SIM115  # the same
     status = run(sys.argv[1:], Session.of_process())
-    with contextlib.suppress(OSError):  # what could not be written was reported
+    with contextlib.suppress(OSError):  # write errors were already reported
         sys.stdout.flush()
         sys.stderr.flush()
-    # To take gRPC, the modules and a long list apart takes 20 ms and more; the system frees all of it at once.
+    # Skip interpreter shutdown: tearing down gRPC, modules and large results takes 20 ms or more.
     os._exit(status)
 
 
 def run(argv: Sequence[str], session: Session) -> int:
-    """Run one command and return its exit status; what goes wrong is one sentence on standard error."""
+    """Run one command and return its exit status. Errors are printed as a short message on stderr."""
     try:
         result = cli.main(args=list(argv), prog_name="swarmpy", standalone_mode=False, obj=session)
         session.out.flush()
@@ -178,7 +178,7 @@ def run(argv: Sequence[str], session: Session) -> int:
     except SwarmError as error:
         session.warn(f"Error: {error.message}")
         return EXIT_FAILED
-    except Exception as error:  # the boundary: a bug of ours is a sentence too
+    except Exception as error:  # process boundary: report bugs without a traceback
         if _is_of_output(error):
             session.warn(
                 f"Error: cannot write the output: {str(error.strerror).lower()};"
@@ -202,21 +202,21 @@ def run(argv: Sequence[str], session: Session) -> int:
 
 
 def _is_of_output(error: Exception) -> TypeGuard[OSError]:
-    """Tell whether a stream could not be written: a full disk behind it, say. A failed open() would name its file."""
+    """Return whether writing to a stream failed, such as on a full disk. Errors from open() have a filename."""
     return isinstance(error, OSError) and error.errno in OUTPUT_FAULTS and error.filename is None
 
 
 def _is_of_path(error: Exception) -> TypeGuard[OSError]:
-    """Tell whether a path that the user gave is closed to him, or too long to be one."""
+    """Return whether the error is a permission or name-too-long error for a path."""
     return isinstance(error, OSError) and error.errno in PATH_FAULTS and error.filename is not None
 
 
 def _is_of_text(error: Exception) -> TypeGuard[UnicodeEncodeError]:
-    """Tell whether the user gave bytes that are no text, which Python keeps as characters that nobody can send."""
+    """Return whether the error comes from input that is not valid UTF-8, which Python decodes to surrogates."""
     return isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8"
 
 
 def _discard_output(session: Session) -> None:
-    """Keep the interpreter's last flush from complaining about a reader that has gone."""
+    """Redirect stdout to /dev/null so that the final flush does not raise another `BrokenPipeError`."""
     if session.out is sys.stdout:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

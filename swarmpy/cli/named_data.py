@@ -41,7 +41,7 @@ TIMES: Final = {"CREATED": "CreatedAt", "UPDATED": "UpdatedAt"}
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """Configs or secrets: what they are called, hold at most, and are looked after with."""
+    """The settings that differ between the config and secret commands: name, size limit, client API and columns."""
 
     noun: str
     most_bytes: int
@@ -54,7 +54,7 @@ class Kind:
 
 
 def shown_config(one: Config) -> Document:
-    """Return a config as `inspect` shows it."""
+    """Return the `inspect` JSON document for a config."""
     from swarmpy.template import Octets
 
     document = config_document(one)
@@ -85,7 +85,7 @@ SECRET: Final = Kind(
 
 
 def add_commands(group: click.Group, kind: Kind) -> None:
-    """Give a group the commands of its kind."""
+    """Add the create, ls, inspect, update or rotate, and rm subcommands to the config or secret group."""
     for make in (_create, _ls, _inspect, _change, _rm):
         group.add_command(make(kind))
 
@@ -112,9 +112,9 @@ def _create(kind: Kind) -> click.Command:
 
 
 def read(session: Session, kind: Kind, file: str) -> bytes:
-    """Return what a file holds, or with `-` standard input. INVALID_ARGUMENT: too much, or it cannot be read."""
+    """Read a file, or stdin for `-`. Raise INVALID_ARGUMENT if it is too large or unreadable."""
     if file == "-":
-        standard_input = session.stdin()  # its buffer is closed with it
+        standard_input = session.stdin()  # keep a reference: finalizing it closes the buffer
         return read_data(standard_input.buffer, "standard input", kind.most_bytes)
     return read_data_file(Path(file), kind.most_bytes)
 

@@ -1,4 +1,4 @@
-"""`swarmpy compose` and `buildx`: Docker's plugins of these names, where they are installed, working on this node."""
+"""`swarmpy compose` and `buildx`: run the installed Docker CLI plugins against this node."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ INSTEAD: Final = {
     "compose": "deploy its file with `swarmpy stack deploy -c FILE NAME`, or install Docker's plugin"
     " (docker-compose-plugin), which works on this node",
 }
-"""What there is in their place where they are not installed."""
+"""Alternatives to suggest when a plugin is not installed."""
 
 
 def find_plugin(name: str, environ: Mapping[str, str], folders: Sequence[Path]) -> Path | None:
-    """Return the program of a plugin: this user's own, else the machine's in `folders`, else that in PATH."""
+    """Find a plugin's executable in the user's plugin directory, then in `folders`, then in PATH."""
     own = environ.get("DOCKER_CONFIG") or (f"{environ['HOME']}/.docker" if environ.get("HOME") else "")
     places: list[Path] = [Path(own, "cli-plugins"), *folders] if own else [*folders]
     for folder in places:
@@ -34,7 +34,7 @@ def find_plugin(name: str, environ: Mapping[str, str], folders: Sequence[Path]) 
 
 
 def told_of(socket: Path, environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that have a plugin talk to the node with that socket, whatever the user has chosen."""
+    """Return an environment that points a plugin at the node's socket, overriding the user's Docker settings."""
     kept = {name: value for name, value in environ.items() if name not in ("DOCKER_CONTEXT", "DOCKER_TLS_VERIFY")}
     return {**kept, "DOCKER_HOST": f"unix://{socket}"}
 
@@ -42,7 +42,7 @@ def told_of(socket: Path, environ: Mapping[str, str]) -> dict[str, str]:
 def _plugin(name: str) -> click.Command:
     @click.command(
         name,
-        add_help_option=False,  # the plugin has its own
+        add_help_option=False,  # the plugin handles --help
         context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
     )
     @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)

@@ -1,4 +1,4 @@
-"""What a command is given: the node to talk to, the streams to write to, a clock, an environment."""
+"""The context of a CLI command: target node, standard streams, clock and environment."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 DOCKER: Final = "docker"
-"""A link of this name makes scripts for Docker go on; many search what `swarm join-token` says for it."""
+"""When invoked through a symlink with this name, the CLI calls itself `docker`, as scripts that parse it expect."""
 PLUGINS: Final = tuple(
     Path(place, "docker/cli-plugins") for place in ("/usr/local/lib", "/usr/local/libexec", "/usr/lib", "/usr/libexec")
 )
@@ -35,7 +35,7 @@ def _standard_input() -> TextIO:
 
 
 class Session:
-    """One run of the command line."""
+    """The context of one CLI invocation: output streams, global options and access to the node."""
 
     def __init__(
         self,
@@ -53,15 +53,16 @@ class Session:
         now: Callable[[], float] = time.time,
         stdin: Callable[[], TextIO] = _standard_input,
     ) -> None:
-        """
+        """Create a session.
+
         Args:
-            terminal: whether `out` is a terminal, so that progress may be redrawn in place.
-            timeout_s: deadline of each call, seconds.
-            stale: whether reads take what this node's manager has, current or not.
-            called: the name of the command line, as others are to type it: `docker` where it has that by a link.
-            plugins: where the machine has plugins of Docker's command line.
-            clock: None takes the machine's, once something waits.
-            now: wall seconds, for "5 seconds ago".
+            terminal: whether `out` is a terminal, so that progress can be redrawn in place.
+            timeout_s: the deadline of each RPC.
+            stale: allow possibly outdated reads from the local manager.
+            called: the program name to show in output; `docker` if invoked through a symlink of that name.
+            plugins: the system directories that hold Docker CLI plugins.
+            clock: the clock for waits; None means the system clock.
+            now: returns the Unix time, for texts such as "5 seconds ago".
         """
         self.out = out
         self.err = err
@@ -97,7 +98,7 @@ class Session:
         stale: bool = False,
         environ: Mapping[str, str] | None = None,
     ) -> Self:
-        """Return this session with what is given in place of its own: another node to ask, or another way to do it."""
+        """Return a copy of this session with the given connection settings overridden."""
         other = copy.copy(self)
         other.state_dir = state_dir or self.state_dir
         other.timeout_s = timeout_s or self.timeout_s
@@ -106,7 +107,7 @@ class Session:
         return other
 
     def version(self, own: str) -> str:
-        """Return a version, or where this is called docker that of the engine it is taken for: scripts compare it."""
+        """Return `own`, or the emulated Docker Engine version if invoked as `docker`, because scripts compare it."""
         if self.called != DOCKER:
             return own
         from swarmpy.docker.node_info import ENGINE_VERSION
@@ -122,14 +123,14 @@ class Session:
         self.err.write(f"{text}\n")
 
     def warn_once(self, text: str) -> None:
-        """Write a line to standard error, unless this run of the command line has said it before."""
+        """Write a line to standard error, unless this session already did."""
         if text not in self._said:
             self._said.add(text)
             self.warn(text)
 
     @contextmanager
     def explaining(self, text: str, after_s: float = 10.0) -> Iterator[None]:
-        """Write a line to standard error if what is done inside takes longer than that: what it waits for."""
+        """Print `text` to stderr if the block takes longer than `after_s`, to explain the delay."""
         import threading
 
         timer = threading.Timer(after_s, self.warn, (text,))
@@ -141,7 +142,7 @@ class Session:
             timer.cancel()
 
     def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
-        """Return what `work` returns, given a client of the node.
+        """Connect to the node, run the coroutine function `work` with the client, and return its result.
 
         Raises:
             click.Abort: the user pressed Ctrl-C.
@@ -152,7 +153,7 @@ class Session:
         from swarmpy.old_asyncio import mend_timeouts
 
         mend_timeouts()
-        # Not returned: asyncio writes the task with its result out when it gives SIGINT back, to throw the text away.
+        # Keep the result off the task: asyncio.run calls repr() on it when restoring SIGINT, which is slow.
         results: list[T] = []
 
         async def with_client() -> None:
@@ -168,6 +169,6 @@ class Session:
         try:
             asyncio.run(with_client())
         except KeyboardInterrupt as error:
-            # Of click's own kind: it would write an empty line to standard error for the other.
+            # click would print a blank line to stderr for a KeyboardInterrupt.
             raise click.Abort("Interrupted.") from error
         return results[0]

@@ -1,4 +1,4 @@
-"""What was wrong with a command line, as a sentence."""
+"""Formatting of command-line usage errors."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import click
 
 
 def usage_sentence(error: click.UsageError) -> str:
-    """Return what is wrong, and which help says what is right."""
+    """Return a usage error's message with a pointer to the relevant `--help`."""
     command = error.ctx.command_path if error.ctx else "swarmpy"
     return f"{_fault(error)} (see '{command} --help')"
 
@@ -14,7 +14,7 @@ def usage_sentence(error: click.UsageError) -> str:
 def _fault(error: click.UsageError) -> str:
     match error:
         case click.NoSuchOption():
-            import difflib  # for who mistypes only
+            import difflib  # only needed for typos
 
             close = difflib.get_close_matches(error.option_name, error.possibilities or [], n=1)
             return f"no such option {error.option_name}" + (f", did you mean {close[0]}?" if close else "")

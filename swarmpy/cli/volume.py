@@ -52,7 +52,7 @@ def volume() -> None:
 @volume.command()
 @add_flags(CREATE)
 @refuse(CLUSTER_VOLUMES)
-@click.option("--name", "named", default="", hidden=True)  # as it was said to Docker before 1.13
+@click.option("--name", "named", default="", hidden=True)  # Docker's syntax before 1.13
 @click.argument("name", metavar="[NAME]", default="")
 @click.pass_obj
 def create(session: Session, /, name: str, named: str, **values: Any) -> None:
@@ -127,14 +127,14 @@ def rm(session: Session, names: Sequence[str], force: bool) -> int:
 def prune(session: Session, every: bool, force: bool, filters: Sequence[str]) -> None:
     """Remove volumes that no container uses, anonymous ones only unless -a is given."""
     wanted = parse_filters(filters, ("all", "label", "label!"))
-    asked = asked_pruning(wanted, float)  # it takes no time
+    asked = asked_pruning(wanted, float)  # no `until` filter, so the time parser is unused
     every = every or any(map(parse_switch, wanted["all"]))
     if force or confirmed(session, EVERY if every else ANONYMOUS):
         say_reclaimed(session, remove_unused(session, asked, every=every))
 
 
 def remove_unused(session: Session, asked: Pruning, *, every: bool) -> int:
-    """Remove and name the volumes that no container uses; return how many bytes they took."""
+    """Remove unused volumes, print their names, and return the bytes freed."""
     names, freed_bytes = session.run(
         lambda client: client.volumes.prune(every=every, labels=asked.labels, kept=asked.kept)
     )

@@ -1,1 +1,1 @@
-"""`swarmpy container`, `swarmpy run` and their like: single containers on this node, in Docker's words."""
+"""Docker-compatible commands for containers on this node: `swarmpy container`, `swarmpy run` and others."""

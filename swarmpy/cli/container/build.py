@@ -1,4 +1,4 @@
-"""The flags of `swarmpy run` -> what a container is to be."""
+"""Conversion of `swarmpy run` flags to a `ContainerConfig`."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ _TIMING = ("health-interval", "health-retries", "health-start-interval", "health
 def container_config(
     given: Given, image: str, command: tuple[str, ...], *, environ: Mapping[str, str], here: Path
 ) -> ContainerConfig:
-    """Return what the flags ask for.
+    """Build a `ContainerConfig` from the command-line flags.
 
     Args:
-        environ: where `-e KEY` without a value is looked up.
-        here: the directory that relative paths of mounts begin at.
+        environ: supplies the value for `-e KEY` without a value.
+        here: the base directory for relative mount paths.
     """
     container = _container(given, image, command, environ, here)
     if (gpus := given.parse("gpus", parse_gpus)) is not None:
@@ -78,7 +78,7 @@ def container_config(
 
 
 def _changed(struct: S, **values: Any) -> S:
-    """Return `struct` with the values that are neither None nor empty."""
+    """Return a copy of `struct` with the given fields replaced, ignoring None and empty values."""
     return msgspec.structs.replace(struct, **{k: v for k, v in values.items() if v not in (None, (), {}, "")})
 
 
@@ -101,7 +101,7 @@ def _container(
         init=given.switch("init"),
         read_only=given.switch("read-only"),
         stop_signal=given.text("stop-signal"),
-        drain_timeout_s=0.0,  # who stops one container does not wait for its clients
+        drain_timeout_s=0.0,  # standalone containers stop without draining connections
         stop_grace_period_s=None if (number := given.number("stop-timeout", lowest=-1)) is None else float(number),
         healthcheck=_healthcheck(given),
         hosts=tuple(map(host_entry, given.items("add-host"))),
@@ -171,7 +171,7 @@ def _networks(given: Given) -> tuple[NetworkAttachment, ...]:
         else msgspec.structs.replace(one, aliases=tuple(dict.fromkeys((*one.aliases, *aliases))))
         for one in joined
     ]
-    # What is said of none of several networks is about the first.
+    # --ip, --mac-address and --link apply to the first network.
     first = found[0]
     found[0] = msgspec.structs.replace(
         first, address=first.address or address, mac_address=first.mac_address or mac, links=links

@@ -62,7 +62,7 @@ def start(session: Session, refs: Sequence[str], attached: bool, interactive: bo
 
 
 def told(session: Session, ended: Ended) -> int:
-    """Say why a program did not run, if it did not; return the exit status of the command that was at it."""
+    """Print the session's error, if any, and return the exit status for the attached CLI command."""
     if ended.error:
         session.warn(f"Error: {ended.error}")
         return 1 if ended.exit_code is None else ended.exit_code
@@ -190,7 +190,7 @@ def prune(session: Session, filters: Sequence[str], force: bool) -> int:
 
 
 def remove_stopped(session: Session, asked: Pruning) -> tuple[int, int]:
-    """Remove and name the containers that do not run; return how many bytes they took, and the exit status."""
+    """Remove stopped containers and print their IDs. Return the bytes freed and the exit status."""
 
     def goes(one: Container) -> bool:
         return one.is_left_over and asked.takes(one.config.task.container.labels, one.created_at)
@@ -203,7 +203,7 @@ def remove_stopped(session: Session, asked: Pruning) -> tuple[int, int]:
                 try:
                     await client.containers.remove(one.id)
                 except SwarmError as error:
-                    if error.code is not Code.NOT_FOUND:  # else the swarm has forgotten its task meanwhile
+                    if error.code is not Code.NOT_FOUND:  # NOT_FOUND: the swarm already removed its task
                         failed = 1
                         session.warn(f"Error: {error.message}")
                 else:

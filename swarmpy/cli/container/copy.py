@@ -1,4 +1,4 @@
-"""`swarmpy container cp`: files into a container, and out of one."""
+"""`swarmpy container cp`: copy files to and from a container."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def cp(session: Session, source: str, target: str, owners: bool, follow: bool, q
 
 @dataclass(frozen=True, slots=True)
 class Local:
-    """A file or directory of this machine. `only_contents`: what is in it is copied, not itself."""
+    """A local file or directory to copy. With `only_contents`, copy its contents but not the directory itself."""
 
     path: Path
     name: str
@@ -66,9 +66,10 @@ class Local:
 
     @classmethod
     def of(cls, text: str, *, follow: bool) -> Local:
-        """
+        """Resolve a local source path from the command line.
+
         Raises:
-            SwarmError: NOT_FOUND, it is not there.
+            SwarmError: NOT_FOUND if the path cannot be accessed.
         """
         from swarmpy.archive import means_contents
 
@@ -85,7 +86,7 @@ class Local:
 
 
 def _place(text: str) -> tuple[str, str]:
-    """Return container and path; of a path of this machine, none. `./a:b` is one, as in Docker."""
+    """Split `CONTAINER:PATH`. The container is empty for a local path, which includes `./a:b`, as in Docker."""
     ref, colon, path = text.partition(":")
     return (ref, path) if colon and ref and not ref.startswith((".", "/")) else ("", text)
 
@@ -105,12 +106,14 @@ async def _out(
 
 
 def _destination(text: str, found: FileStat) -> tuple[Path, str]:
-    """Return the directory to unpack in, and what the top entry is called there: nothing where it is the directory.
+    """Return the local directory to extract into and the new name of the archive's top-level entry.
+
+    The name is empty if the entry's contents go directly into that directory.
 
     Raises:
-        SwarmError: the target is not what the source can be copied to.
+        SwarmError: the source cannot be copied to this destination.
     """
-    place = Path(os.path.realpath(text))  # a link stays, and its target is written
+    place = Path(os.path.realpath(text))  # write to a symlink's target instead of replacing the link
     only_contents = found.name in (".", "/")
     if place.is_dir():
         return place, "" if only_contents else found.name
@@ -137,11 +140,11 @@ async def _in(client: Client, local: Local, ref: str, path: str, *, owners: bool
 
 
 async def _inner_destination(client: Client, ref: str, path: str, local: Local) -> tuple[str, str]:
-    """Return the directory of the container to unpack in, and what the top entry is called there."""
+    """Return the container directory to extract into and the name for the archive's top-level entry."""
     whole = posixpath.normpath("/" + path.lstrip("/"))
     try:
         found = await client.containers.stat(ref, whole)
-        if found.link_target:  # the link stays, and its target is written
+        if found.link_target:  # write to a symlink's target instead of replacing the link
             whole = found.link_target
             found = await client.containers.stat(ref, whole)
     except SwarmError as error:
@@ -171,7 +174,7 @@ def _pass_on(source: IO[bytes], out: IO[bytes]) -> None:
 
 
 async def _stream(write: Callable[[IO[bytes]], None]) -> AsyncIterator[bytes]:
-    """Yield what `write`, in a thread of its own, writes."""
+    """Run `write` in a thread and yield its output in chunks."""
     import asyncio
 
     reading, writing = os.pipe()
@@ -182,7 +185,7 @@ async def _stream(write: Callable[[IO[bytes]], None]) -> AsyncIterator[bytes]:
             with os.fdopen(writing, "wb") as out:
                 write(out)
         except BrokenPipeError:
-            pass  # the other end has said why it wants no more
+            pass  # the reader stopped and reports its own error
         except BaseException as error:  # noqa: BLE001 - carried to whoever reads
             failed.append(error)
 
@@ -199,7 +202,7 @@ async def _stream(write: Callable[[IO[bytes]], None]) -> AsyncIterator[bytes]:
 
 
 async def _unpack(pieces: AsyncIterator[bytes], place: Path, *, rename: str, owners: bool) -> None:
-    """Unpack an archive that comes in pieces, in a thread of its own."""
+    """Extract a streamed tar archive in a worker thread."""
     import asyncio
 
     from swarmpy import archive
@@ -216,7 +219,7 @@ async def _unpack(pieces: AsyncIterator[bytes], place: Path, *, rename: str, own
             async for piece in pieces:
                 await asyncio.to_thread(out.write, piece)
         except BrokenPipeError:
-            pass  # the archive was over, or could not be unpacked, which is told below
+            pass  # the archive ended, or extraction failed and raises below
     try:
         await unpacking
     except OSError as error:

@@ -1,4 +1,4 @@
-"""The noun `container`."""
+"""The `swarmpy container` command group."""
 
 from __future__ import annotations
 

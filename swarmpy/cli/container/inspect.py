@@ -31,7 +31,7 @@ def inspect(session: Session, refs: Sequence[str], size: bool, format_: str) -> 
 
 
 async def look(client: Client, ref: str, *, size: bool = False) -> dict[str, Any]:
-    """Return the document of a container."""
+    """Return the `inspect` JSON document for a container."""
     one = await client.containers.get(ref, size=size)
     has_volumes = any(mount.type is MountType.VOLUME for mount in one.mounts)
     volumes = await client.volumes.list() if has_volumes else ()

@@ -1,4 +1,4 @@
-"""The flags of `run`, `create` and `update` about a container's control group, beyond those that services have."""
+"""cgroup limit flags of `run`, `create` and `update`, beyond those that services also have."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ UPDATE: Final = (
 
 
 def with_limits(config: ContainerConfig, given: Given, *, whole: bool = False) -> ContainerConfig:
-    """Return what a container is to be with the limits that the flags say; others stay.
+    """Return `config` with the resource limit flags applied. Other limits are unchanged.
 
     Args:
-        whole: whether the limits that services have, too, are among the flags.
+        whole: also apply `--cpus`, `--memory` and `--pids-limit`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, they cannot be.
+        SwarmError: INVALID_ARGUMENT if the limits are invalid.
     """
     asked = {
         "BlkioWeight": given.number("blkio-weight"),

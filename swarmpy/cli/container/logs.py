@@ -32,7 +32,7 @@ def logs(
     session: Session, ref: str, follow: bool, tail: str, since: str, until: str, timestamps: bool, details: bool
 ) -> None:
     """Show the output of a container."""
-    tail = "all" if tail.startswith("-") and tail[1:].isdecimal() else tail  # -1 is what programs say
+    tail = "all" if tail.startswith("-") and tail[1:].isdecimal() else tail  # scripts pass -1 for all lines
     if tail != "all" and not is_whole_number(tail):
         raise usage_error(f'invalid argument "{tail}" for "--tail": use a number or "all"')
     last = None if tail == "all" else int(tail)
@@ -55,7 +55,7 @@ def logs(
 
 
 def _told(config: ContainerConfig) -> dict[str, str]:
-    """Return the labels and variables that the log driver's options choose; without such options all labels."""
+    """Return the labels and environment variables that the log options select, or all labels without such options."""
     container, options = config.task.container, config.task.log_driver.options
     if not CHOOSING & options.keys():
         return dict(container.labels)

@@ -14,7 +14,7 @@ from swarmpy.model.states import word
 from swarmpy.process_table import TITLES, process_row
 
 _LOAD: Final = TITLES.index("C")
-"""A column of which nothing is known."""
+"""Index of the CPU usage column, which is omitted because there is no data for it."""
 _EVERY: Final = "0.0.0.0"
 
 

@@ -53,7 +53,7 @@ COLUMNS: Final = {
 }
 _COMMAND_WIDTH: Final = 20
 _STATES: Final = (*(status.name.lower() for status in ContainerStatus), "dead")
-"""Nothing is ever dead here: what Docker could not remove is removed in the end. Clean-up scripts ask for it."""
+"""Valid `status` filter values. Containers here never become `dead`, but cleanup scripts filter on it."""
 _HEALTHS: Final = tuple(health.name.lower() for health in HealthState)
 
 
@@ -101,7 +101,7 @@ def ls(
 
 
 def container_row(one: Container, now: float, *, no_trunc: bool = False) -> dict[str, Any]:
-    """Return what the list or a template shows of a container."""
+    """Return a container's fields for the `ls` table and for `--format` templates."""
     listed = container_summary(one, now)
     return {
         "ID": short_id(one.id, no_trunc=no_trunc),
@@ -123,7 +123,7 @@ def container_row(one: Container, now: float, *, no_trunc: bool = False) -> dict
 
 
 def _is_of(one: Container, image: str) -> bool:
-    """Tell whether a container was made from an image: named with or without its tag or digest, or by its ID."""
+    """Return whether a container was created from `image`, given as an ID or a name with optional tag or digest."""
     name = one.config.task.container.image
     names = {name, without_digest(name), f"{name}:latest"}
     has_id = bool(one.image_id) and one.image_id.removeprefix("sha256:").startswith(image.removeprefix("sha256:"))
@@ -131,10 +131,10 @@ def _is_of(one: Container, image: str) -> bool:
 
 
 def matches(one: Container, wanted: Mapping[str, Sequence[str]], times: Mapping[str, float]) -> bool:
-    """Tell whether a container is chosen by the values of `FILTERS`.
+    """Return whether a container matches the `--filter` values.
 
     Args:
-        times: when the containers were made that `before` and `since` name, wall seconds.
+        times: creation times (Unix seconds) of the containers named by `before` and `since`.
     """
     tests: dict[str, Callable[[str], Any]] = {
         "ancestor": lambda value: _is_of(one, value),

@@ -1,4 +1,4 @@
-"""What is said while a container's missing image comes: on standard error, as standard output is the container's."""
+"""Pull progress for a container's missing image. It goes to stderr because stdout carries the container's output."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Pulling:
-    """Called with each step."""
+    """Progress callback that prints each step of an image pull."""
 
     def __init__(self, session: Session, image: str) -> None:
         self._session = session
@@ -25,7 +25,7 @@ class Pulling:
         is_over = step.stage == "done" and not step.digest
         if not self._begun:
             if is_over:
-                return  # it was here
+                return  # the image was already present
             self._begun = True
             self._session.warn(f"Unable to find image '{self._image}' locally")
         if is_over:

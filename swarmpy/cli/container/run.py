@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _PULLS: Final = ("missing", "always", "never")
 _STREAMS: Final = ("stdin", "stdout", "stderr")
-# `-h` is the host name here, as in `docker run`; what follows the image belongs to its command.
+# As in `docker run`, `-h` sets the hostname, and arguments after the image belong to the container's command.
 _SETTINGS: Final = {"help_option_names": ["--help"], "ignore_unknown_options": False, "allow_interspersed_args": False}
 
 
@@ -38,7 +38,7 @@ class _Failure(click.ClickException):
 
 @contextmanager
 def _told_apart() -> Iterator[None]:
-    """Give every failure of ours one status: all others are the program's."""
+    """Exit with status 125 on swarmpy's own errors, to distinguish them from the container's exit codes."""
     try:
         yield
     except click.UsageError as error:
@@ -85,7 +85,7 @@ def run(session: Session, /, image: str, command: tuple[str, ...], **values: Any
         return made, ended
 
     made, ended = session.run(work)
-    if streams <= {"stdin"} and not ended.error:  # its output is not shown, but its id
+    if streams <= {"stdin"} and not ended.error:  # not attached to the output, so print the ID
         session.echo(made.id)
         return 0
     return told(session, ended)
@@ -109,7 +109,7 @@ def create(session: Session, /, image: str, command: tuple[str, ...], **values: 
 
 
 def streams_of(given: Given) -> frozenset[str]:
-    """Return which streams of the container are this process's; none in the background."""
+    """Return the names of the container's standard streams to attach to; empty with `--detach`."""
     chosen = frozenset(name.lower() for name in given.items("attach"))
     if unknown := chosen.difference(_STREAMS):
         raise usage_error(f'invalid argument "{min(unknown)}" for "--attach": use stdin, stdout or stderr')
@@ -149,7 +149,7 @@ async def _create(session: Session, client: Client, given: Given, config: Contai
 
 
 async def _check_platform(client: Client, wanted: str) -> None:
-    """Refuse another platform than the node's, whose images it pulls and runs anyway."""
+    """Raise NOT_SUPPORTED unless `--platform` matches the node's platform."""
     from swarmpy.registry.platforms import normalised, parse_platform
 
     node = (await client.node.info()).description.platform
@@ -161,7 +161,7 @@ async def _check_platform(client: Client, wanted: str) -> None:
 async def _follow(
     session: Session, client: Client, made: Container, streams: frozenset[str], *, proxy: bool, keys: bytes
 ) -> Ended:
-    """Start a container with this process attached to its streams, and return how that ended."""
+    """Start a container, attach to its streams, and return the session's result."""
     from swarmpy.cli.container.terminal import converse, window_size
 
     stdin = "stdin" in streams and made.config.open_stdin

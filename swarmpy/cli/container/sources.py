@@ -1,4 +1,4 @@
-"""What `run` finds and leaves on this machine: directories that `-v` makes, and the id's file."""
+"""Host-side helpers for `run`: bind mount directories, proxy environment variables and the `--cidfile` file."""
 
 from __future__ import annotations
 
@@ -16,13 +16,12 @@ from swarmpy.notation.mounts import parse_volume
 
 
 def make_directories(volumes: Iterable[str]) -> None:
-    """Make the directories that `-v` names and that are missing: as this user, where Docker's would be root's.
+    """Create missing host directories for `-v` bind mounts. They belong to the current user, not root as in Docker.
 
-    What a container sees of its engine is never made, nor what this user cannot look at: the node has it, or says that
-    it has not.
+    Engine paths such as the Docker socket, and paths that this user cannot access, are skipped. The node checks those.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, one cannot be made.
+        SwarmError: INVALID_ARGUMENT if a directory cannot be created.
     """
     for text in volumes:
         mount = parse_volume(text, Path.cwd())
@@ -36,7 +35,7 @@ def make_directories(volumes: Iterable[str]) -> None:
 
 
 def with_proxies(config: ContainerConfig, variables: Mapping[str, str]) -> ContainerConfig:
-    """Return what is asked for with variables about proxies, but for those that it gives itself."""
+    """Return `config` with the proxy environment variables added, except those it already sets."""
     container = config.task.container
     given = {entry.partition("=")[0] for entry in container.env}
     more = tuple(f"{name}={value}" for name, value in variables.items() if name not in given)
@@ -45,7 +44,7 @@ def with_proxies(config: ContainerConfig, variables: Mapping[str, str]) -> Conta
 
 
 class IdFile:
-    """The file of `--cidfile`, new for each container; without a name there is none."""
+    """Writer for `--cidfile`. The file must not exist yet. Does nothing if no file name is given."""
 
     def __init__(self, name: str | None) -> None:
         self._path = Path(name) if name else None

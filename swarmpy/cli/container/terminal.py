@@ -1,4 +1,4 @@
-"""This process's terminal and standard streams at a container: raw mode, window size, signals, detach keys."""
+"""Connects the local terminal and standard streams to a container: raw mode, window size, signals, detach keys."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 
 FORWARDED: Final = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGCONT")
 MOST_ENDING: Final = 3
-"""A first process ignores what it has no handler for: who asks so often to end wants to leave at any rate."""
+"""Number of SIGINT or SIGTERM signals after which the CLI exits anyway, since PID 1 may ignore them."""
 _READ_BYTES: Final = 64 * 1024
 _AHEAD: Final = 16
 
 
 def window_size() -> tuple[int, int] | None:
-    """Return columns and lines of this process's terminal; None without one."""
+    """Return the terminal size as (columns, lines), or None if there is no terminal."""
     for descriptor in (1, 0, 2):
         with contextlib.suppress(OSError):
             size = os.get_terminal_size(descriptor)
@@ -41,21 +41,22 @@ def window_size() -> tuple[int, int] | None:
 
 
 def need_terminal(tty: bool, stdin: bool) -> None:
-    """
+    """Check that stdin is a TTY when both `-t` and `-i` are given.
+
     Raises:
-        SwarmError: INVALID_ARGUMENT, a terminal is asked for and standard input is none.
+        SwarmError: INVALID_ARGUMENT if it is not.
     """
     if tty and stdin and not os.isatty(0):
         raise invalid("the input device is not a TTY: leave -t out, or run this in a terminal")
 
 
 async def converse(session: Session, at: ContainerSession, *, stdin: bool, sig_proxy: bool, keys: bytes = b"") -> Ended:
-    """Pass everything between this process and a container until the session's end, and return how it ended.
+    """Relay input and output between this process and a container until the session ends, and return the result.
 
     Args:
-        stdin: whether standard input is passed on; with a terminal at the other end it becomes raw.
-        sig_proxy: whether signals are passed on where there is no terminal.
-        keys: what leaves the session, if typed at a terminal.
+        stdin: forward stdin. If the container has a TTY, the local terminal is put in raw mode.
+        sig_proxy: forward signals, unless the terminal is in raw mode.
+        keys: the key sequence that detaches when typed at a terminal.
     """
     with ungrouped():
         return await _converse(session, at, stdin=stdin, sig_proxy=sig_proxy, keys=keys)
@@ -102,7 +103,7 @@ async def _type(at: ContainerSession, keys: bytes) -> None:
 
 
 async def _input() -> AsyncIterator[bytes]:
-    """Yield what comes on standard input. A thread reads it: it may be a file, a pipe or a terminal."""
+    """Yield chunks of stdin. A thread reads them because stdin may be a file, a pipe or a terminal."""
     loop = asyncio.get_running_loop()
     queue: asyncio.Queue[bytes] = asyncio.Queue(_AHEAD)
 
@@ -119,7 +120,7 @@ async def _input() -> AsyncIterator[bytes]:
             if not data:
                 return
 
-    # Nobody waits for it: the last read ends with the process.
+    # The thread is never joined: its last read may block until the process exits.
     threading.Thread(target=read, daemon=True, name="stdin").start()
     while data := await queue.get():
         yield data
@@ -127,7 +128,7 @@ async def _input() -> AsyncIterator[bytes]:
 
 @contextmanager
 def _raw(descriptor: int) -> Iterator[None]:
-    """Have what is typed come as it is, key by key."""
+    """Put the terminal in raw mode, and restore it on exit."""
     import termios
     import tty
 

@@ -1,1 +1,1 @@
-"""Flags of commands: declared as rows of a table (`flag`), read as typed values (`values`), in Docker's spellings."""
+"""Docker-compatible command-line flags: table-based declarations (`flag`) and typed value parsing (`values`)."""

@@ -1,4 +1,4 @@
-"""A flag as a row of a table, and the decorators that give a command such rows."""
+"""Declarative flag definitions, and the decorator that adds them to a click command."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """One flag. `metavar` empty is a switch; `also` is another spelling."""
+    """A command-line flag. An empty `metavar` makes it boolean, `also` is an alias, and `many` allows repetition."""
 
     name: str
     metavar: str
@@ -27,12 +27,12 @@ class Flag:
 
     @property
     def key(self) -> str:
-        """The name under which click hands the value over."""
+        """The keyword argument name that click uses for the value."""
         return self.name.replace("-", "_")
 
 
 def add_flags(flags: Iterable[Flag]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return a decorator that gives a command these flags, sorted by name, and has its refusals name them."""
+    """Return a decorator that adds these flags to a command, sorted by name, and names them in validation errors."""
     flags = sorted(flags, key=lambda f: f.name, reverse=True)
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -54,7 +54,7 @@ def add_flags(flags: Iterable[Flag]) -> Callable[[Callable[..., Any]], Callable[
 
 
 def _naming(command: Callable[..., Any], flags: Collection[str]) -> Callable[..., Any]:
-    """Return a command that fails with the names of flags, where a spec is refused by those of its fields."""
+    """Wrap a command so that INVALID_ARGUMENT errors name command-line flags instead of spec fields."""
 
     @functools.wraps(command)
     def called(*arguments: Any, **values: Any) -> Any:
@@ -63,7 +63,7 @@ def _naming(command: Callable[..., Any], flags: Collection[str]) -> Callable[...
         except SwarmError as error:
             if error.code is not Code.INVALID_ARGUMENT:
                 raise
-            from swarmpy.cli.flags.origins import with_flags  # for who is refused only
+            from swarmpy.cli.flags.origins import with_flags  # only needed on errors
 
             raise SwarmError(error.code, with_flags(error.message, flags)) from error
 

@@ -1,4 +1,4 @@
-"""The flags of `run`, `service create` and `update` about what sets containers apart from their node."""
+"""Container isolation flags (namespaces, devices, security options) of `run`, `service create` and `update`."""
 
 from __future__ import annotations
 
@@ -30,10 +30,11 @@ LISTS: Final = (
 
 
 def changed_isolation(present: Isolation, given: Given, *, added: str = "", removed: str = "") -> Isolation:
-    """Return `present` with what the flags say.
+    """Return `present` with the isolation flags applied.
 
     Args:
-        added, removed: what the names of the lists' flags end with; nothing is removed where `removed` is empty.
+        added, removed: name suffixes of the list flags, such as `-add` and `-rm`. If `removed` is empty, nothing is
+            removed.
     """
     if given.any("no-privileged") and given.switch("privileged"):
         raise usage_error("--privileged conflicts with --no-privileged")
@@ -67,5 +68,5 @@ def _security_field(name: str) -> str:
 
 
 def _place(device: DeviceMapping) -> str:
-    """Return where a device is in the container: what it is known by."""
+    """Return a device's path inside the container, which identifies it."""
     return device.target or device.source

@@ -1,4 +1,4 @@
-"""Which flag a field of a spec comes from: what is refused is called what the user has typed. Pure."""
+"""Mapping from spec fields to command-line flags, so that validation errors name what the user typed."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 _FIELD: Final = re.compile(r"(?<![^ ])(?:^|(?<=; ))(?P<field>[a-z_]+(?:\.[a-z_]+|\[(?:\d+|'[^';]*')\])*): ")
 _STEP: Final = re.compile(r"(?P<name>[a-z_]+)|\[(?:\d+|'(?P<item>[^']*)')\]")
 _WHOLES: Final = ("task", "task.container")
-"""What so many flags are about that the sentence has to do without."""
+"""Field paths that cover too many flags to name one. They are dropped from the message."""
 
 _OTHERS: Final = {
     "ports": ("publish",),
@@ -45,11 +45,11 @@ _OTHERS: Final = {
     "remove_dead_managers_after_s": ("remove-dead-managers",),
     "default_addr_mask": ("default-addr-pool-mask-length",),
 }
-"""Flags that are not called as their fields are, by the end of the field's path."""
+"""Flags whose names differ from their fields, keyed by the suffix of the field path."""
 
 
 def with_flags(message: str, flags: Collection[str]) -> str:
-    """Return a refusal with the flags of a command in place of fields; a field that none of them sets stays."""
+    """Replace field paths in an error message with flag names. Fields without a matching flag are left as is."""
 
     def named(match: re.Match[str]) -> str:
         if match["field"] in _WHOLES:
@@ -61,15 +61,15 @@ def with_flags(message: str, flags: Collection[str]) -> str:
 
 
 def flag_of(field: str, flags: Collection[str]) -> str:
-    """Return the flag that sets a field, without its dashes: `log-opt tag` of `task.log_driver.options['tag']`.
+    """Return the flag that sets a field, without dashes: `log-opt tag` for `task.log_driver.options['tag']`.
 
     Args:
-        flags: those of the command; an update has `mount-add` for `mount`.
+        flags: the command's flag names. Update commands have `mount-add` instead of `mount`.
     """
     names: list[str] = []
     item = ""
     for step in _STEP.finditer(field):
-        if not step["name"]:  # what is below an item was said by the same flag
+        if not step["name"]:  # the same flag sets all fields of an item
             item = f" {step['item']}" if step["item"] else ""
             break
         names.append(step["name"])
@@ -83,7 +83,7 @@ def flag_of(field: str, flags: Collection[str]) -> str:
 
 
 def _alike(names: list[str]) -> tuple[str, str]:
-    """Return what a flag for a field would be called, and one for one of several."""
+    """Derive a flag name from a field path, and return it along with its singular form."""
     prefixes = {"healthcheck": "health", "readiness": "ready"}
     flag = "-".join(prefixes.get(name, name) for name in names).replace("_", "-").removesuffix("-s")
     return flag, flag.removesuffix("s")

@@ -1,4 +1,4 @@
-"""`--filter` of clean-ups: what of all that is unused they take."""
+"""The `--filter` flag of prune commands."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 def prune_filter_option(command: Command) -> Command:
-    """Add `--filter` to a command that removes what is unused; see `parse_pruning`."""
+    """Add `--filter` to a prune command; see `parse_pruning`."""
     return click.option(
         "--filter",
         "filters",
@@ -26,5 +26,5 @@ def prune_filter_option(command: Command) -> Command:
 
 
 def parse_pruning(filters: Iterable[str], now: float) -> Pruning:
-    """Return what a `prune` is narrowed to."""
+    """Parse the `--filter` values of a prune command."""
     return asked_pruning(parse_filters(filters, PRUNING), lambda text: moment("filter", text, now))

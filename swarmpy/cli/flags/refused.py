@@ -1,4 +1,4 @@
-"""Flags that Docker has, and that are refused here. Loaded by every command, for those before its noun."""
+"""Rejection of unsupported Docker flags. Every command loads this module, for the global flags."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 def refuse(flags: str, instead: str = "") -> Callable[[Command], Command]:
-    """Return a decorator that refuses flags which Docker has: their name says more than "no such option".
+    """Return a decorator that rejects Docker flags as unsupported, which is clearer than "no such option".
 
     Args:
-        flags: names between spaces; `name=` takes a value, `name/n` has a short form, and `name!` is refused only where
-            it is switched off. `name=word` is refused with any value but that, which is so anyway.
-        instead: what there is in their place.
+        flags: space-separated names. `name=` takes a value, `name/n` has a short form, `name!` is rejected only when
+            set to false, and `name=word` accepts only the default value `word`.
+        instead: the alternative to suggest in the error message.
     """
 
     def decorate(command: Command) -> Command:

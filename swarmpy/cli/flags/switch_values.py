@@ -1,4 +1,4 @@
-"""What Docker's users write and click does not read: `--detach=false`, a switch with a value, and `-e=A=1`. Pure."""
+"""Support for Docker flag syntax that click cannot parse: `--detach=false` and `-e=A=1`."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from swarmpy.errors import SwarmError
 from swarmpy.notation.choices import parse_switch
 
 _Said: TypeAlias = tuple[click.Parameter | None, tuple[str, ...]]
-"""Words of a command line that belong together: an option with its value, or a positional."""
+"""A group of command-line words: an option with its value, or a positional argument."""
 
 
 def without_values(command: click.Command, args: Sequence[str]) -> tuple[list[str], dict[str, bool]]:
-    """Return the arguments as click reads them, and the switches that are off by the names of their parameters.
+    """Rewrite arguments for click. Return them with the boolean flags set to false, keyed by parameter name.
 
-    `--init=true` becomes `--init`. `--init=false` is left out, as is the same switch before it: the last word counts.
+    `--init=true` becomes `--init`. `--init=false` is dropped along with any earlier `--init`, so the last one wins.
     `-e=A=1` becomes `-e A=1`.
 
     Raises:
-        click.UsageError: the value is neither true nor false.
+        click.UsageError: a boolean flag's value is neither true nor false.
     """
     options = {name: option for option in command.params for name in (*option.opts, *option.secondary_opts)}
     if not any(_is_option(word) and "=" in word for word in args):
@@ -46,7 +46,7 @@ def without_values(command: click.Command, args: Sequence[str]) -> tuple[list[st
         elif option is not None and equals and not word.startswith("--"):
             said.append((option, (name, value)))
         elif option is None and _is_option(word) and not word.startswith("--"):
-            first, others = word[:2], word[2:]  # `-it`: one letter after the other, until one takes a value
+            first, others = word[:2], word[2:]  # split `-it` into flags until one takes a value
             if others and _is_switch(options.get(first)):
                 said.append((options[first], (first,)))
                 rest.insert(0, f"-{others}")

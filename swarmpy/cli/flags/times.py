@@ -1,4 +1,4 @@
-"""Moments as people write them: a time, or how long ago."""
+"""Parsing of absolute and relative times in flags such as `--since`."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ _NUMBER: Final = re.compile(r"\d+(\.\d+)?")
 
 
 def moment(flag: str, text: str, now: float) -> float:
-    """Return wall seconds for a time, seconds since the epoch, or a duration before `now`.
+    """Parse an ISO 8601 time, a Unix timestamp or a duration before `now`, and return Unix seconds.
 
-    A time that names no zone is in the caller's.
+    A time without a time zone is local time.
     """
     if _NUMBER.fullmatch(text):
         return float(text)

@@ -1,4 +1,4 @@
-"""The flags that one call was given, read as typed values; a wrong one is a usage error that names it."""
+"""Typed access to a command's flag values. An invalid value raises a usage error that names the flag."""
 
 from __future__ import annotations
 
@@ -18,22 +18,21 @@ E = TypeVar("E", bound=enum.IntEnum)
 
 
 class Given:
-    """Flag values by name (without the dashes); None and empty are "not given", False is `--flag=false`."""
+    """Flag values by name, without dashes. None and empty tuples mean "not given"; False means `--flag=false`."""
 
     def __init__(self, values: Mapping[str, Any], flags: Iterable[Flag]) -> None:
-        """Take click's values."""
         self._values = {flag.name: value for flag in flags if (value := values.get(flag.key)) not in (None, ())}
 
     def any(self, *names: str) -> bool:
-        """Tell whether any of the flags was given."""
+        """Return whether any of the named flags was given."""
         return any(name in self._values for name in names)
 
     def changes(self, ignoring: Iterable[str] = ()) -> bool:
-        """Tell whether any flag but those was given."""
+        """Return whether any flag not in `ignoring` was given."""
         return bool(set(self._values) - set(ignoring))
 
     def on_or_off(self, name: str) -> bool | None:
-        """Return whether a switch is on; None where it was not given, so that what it is about stays as it is."""
+        """Return a boolean flag's value, or None if it was not given."""
         return self._values.get(name)
 
     def switch(self, name: str) -> bool:
@@ -47,12 +46,12 @@ class Given:
         return tuple(self._values.get(name, ()))
 
     def parse(self, name: str, parser: Callable[[str], T]) -> T | None:
-        """Return the flag's value as `parser` reads it."""
+        """Return the flag's value parsed by `parser`, or None if it was not given."""
         text = self.text(name)
         return None if text is None else self._read(name, text, parser)
 
     def parse_items(self, name: str, parser: Callable[[str], T]) -> tuple[T, ...]:
-        """Return each value of a flag that may be repeated."""
+        """Parse each value of a repeatable flag."""
         return tuple(self._read(name, text, parser) for text in self.items(name))
 
     def number(self, name: str, *, lowest: int = 0, highest: int = 2**31 - 1) -> int | None:
@@ -83,7 +82,7 @@ class Given:
 
 
 def usage_error(sentence: str) -> click.UsageError:
-    """Return a usage error of the running command."""
+    """Return a `click.UsageError` for the current command."""
     return click.UsageError(sentence, click.get_current_context(silent=True))
 
 

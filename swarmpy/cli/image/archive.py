@@ -1,4 +1,4 @@
-"""`swarmpy image import` and `save`: images as files."""
+"""`swarmpy image import` and `save`: read and write image archives."""
 
 from __future__ import annotations
 

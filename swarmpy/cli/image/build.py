@@ -1,4 +1,4 @@
-"""`swarmpy image build`: an installed buildah builds, the node imports the result."""
+"""`swarmpy image build`: build with the installed buildah, then import the image into the node."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ PASSED: Final = (
     Flag("target", "STAGE", "Stop at a stage", many=True),
     Flag("ulimit", "NAME=SOFT[:HARD]", "Resource limit of the steps", many=True),
 )
-"""What buildah knows by the same names."""
+"""Flags passed to buildah unchanged."""
 PASSED_SWITCHES: Final = (
     Flag("force-rm", "", "Remove what a failed build leaves, too"),
     Flag("no-cache", "", "Do not use what earlier builds left"),
@@ -113,7 +113,7 @@ def build(session: Session, /, path: str, **values: Any) -> None:
 
 
 async def _say_nothing(_said: bytes) -> None:
-    """Hear what buildah says, and keep it to oneself."""
+    """Discard buildah's output."""
 
 
 def _progress(text: str) -> str:
@@ -130,7 +130,7 @@ def _write(file: Path, text: str) -> None:
 
 
 def _found(file: str) -> str:
-    """Return the Dockerfile's path from here, as buildah would look for it in the context first."""
+    """Return the Dockerfile's absolute path, because buildah looks up relative paths in the build context first."""
     if file != "-" and not Path(file).is_file():
         raise invalid(f"there is no Dockerfile {file}: give its path from the present directory")
     return file if file == "-" else str(Path(file).absolute())

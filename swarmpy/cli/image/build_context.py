@@ -1,4 +1,4 @@
-"""The files that an image is built of: a directory, or what comes by standard input."""
+"""The build context of an image, from a directory or from stdin."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ STREAM: Final = "-"
 
 @contextmanager
 def build_context(path: str, stdin: Callable[[], TextIO]) -> Iterator[Path]:
-    """Yield the directory to build in; for `-` one that lasts as long as the build.
+    """Yield the build context directory. For `-`, it is a temporary directory filled from stdin.
 
     Args:
-        stdin: returns what has a Dockerfile then, or an archive with one.
+        stdin: returns the stream with a Dockerfile, or with a tar archive that contains one.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, there are no such files.
+        SwarmError: INVALID_ARGUMENT if `path` is not a directory, or stdin is a terminal.
     """
     if path != STREAM:
         if not Path(path).is_dir():

@@ -1,4 +1,4 @@
-"""`swarmpy builder`: what scripts that clean up machines say to Docker."""
+"""`swarmpy builder`, for compatibility with cleanup scripts that run `docker builder prune`."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ def prune(session: Session, every: bool, force: bool, filters: Sequence[str]) ->
 
 
 def remove_unused(session: Session, asked: Pruning, *, every: bool) -> int:
-    """Remove and name the images that no container uses; return how many bytes they took."""
+    """Remove unused images, print their names, and return the bytes freed."""
     removed = session.run(
         lambda client: client.images.prune(every=every, before=asked.before, labels=asked.labels, kept=asked.kept)
     )

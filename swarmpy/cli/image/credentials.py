@@ -1,4 +1,4 @@
-"""What Docker's configuration of this user has for registries, containers and builds."""
+"""Registry credentials and proxy settings from the user's Docker config file."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def docker_config(session: Session) -> DockerConfig:
-    """Return the user's configuration, `~/.docker/config.json` or that in $DOCKER_CONFIG; it need not be there."""
+    """Return the user's Docker config, from $DOCKER_CONFIG or `~/.docker/config.json`. The file may be missing."""
     from swarmpy.registry.docker_config import GIVEN, DockerConfig, config_path
 
     path = config_path(session.environ, Path(session.environ.get("HOME", "/")))
@@ -22,7 +22,7 @@ def docker_config(session: Session) -> DockerConfig:
 
 
 async def proxy_variables(session: Session) -> dict[str, str]:
-    """Return the variables that tell containers and builds of this user's proxies; a broken file is a warning."""
+    """Return the proxy environment variables for containers and builds. An invalid config file only warns."""
     try:
         return await docker_config(session).proxies()
     except SwarmError as error:
@@ -31,7 +31,7 @@ async def proxy_variables(session: Session) -> dict[str, str]:
 
 
 async def login_name(session: Session) -> str:
-    """Return who this user is to the registry of short names, empty if Docker's configuration does not say it."""
+    """Return the user's Docker Hub username from the Docker config, or an empty string."""
     from swarmpy.registry.reference import DEFAULT_DOMAIN
 
     try:
@@ -42,14 +42,14 @@ async def login_name(session: Session) -> str:
 
 
 async def auth_for(session: Session, image: str, *, needed: bool = True) -> RegistryAuth | None:
-    """Return who this user is to an image's registry; None if nothing says it.
+    """Return the user's credentials for an image's registry, or None if there are none.
 
     Args:
-        needed: False for what may be everybody's or here already: a configuration or a helper that fails is then a
-            warning. Many have one that names the helper of a program that is gone.
+        needed: pass False if the image may be public or already present. A broken config or credential helper then only
+            warns; many configs name a helper that is no longer installed.
 
     Raises:
-        SwarmError: the name of the image, or the configuration, cannot be read.
+        SwarmError: the image name is invalid, or the config cannot be read.
     """
     from swarmpy.registry.reference import parse_reference
 

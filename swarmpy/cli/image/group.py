@@ -1,4 +1,4 @@
-"""The noun `image`."""
+"""The `swarmpy image` command group."""
 
 from __future__ import annotations
 

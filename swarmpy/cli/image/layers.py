@@ -1,4 +1,4 @@
-"""How far the layers of an image are, one line each: redrawn on a terminal, elsewhere said once they are done."""
+"""Per-layer pull and push progress. Lines are redrawn on a terminal, and otherwise printed when a layer finishes."""
 
 from __future__ import annotations
 
@@ -17,12 +17,13 @@ _BAR: Final = 50
 
 
 class Layers:
-    """Called with each step."""
+    """Progress callback that prints one status line per image layer."""
 
     def __init__(self, out: TextIO, words: Mapping[str, str], *, live: bool) -> None:
-        """
+        """Create a progress display that writes to `out`.
+
         Args:
-            words: what each stage is called.
+            words: the display text for each stage.
             live: whether `out` is a terminal.
         """
         self._out = out
@@ -57,7 +58,7 @@ class Layers:
 
 
 def bar(done_bytes: int, total_bytes: int) -> str:
-    """Return a bar with figures: `[=====>     ]  1.5MiB/3MiB`."""
+    """Return a progress bar with byte counts: `[=====>     ]  1.5MiB/3MiB`."""
     width = min(_BAR, _BAR * done_bytes // max(1, total_bytes))
     drawn = ("=" * width)[:-1] + (">" if width else "")
     return f"[{drawn.ljust(_BAR)}]  {units.human_bytes(done_bytes)}/{units.human_bytes(total_bytes)}"

@@ -1,4 +1,4 @@
-"""`swarmpy login` and `logout`: credentials in Docker's configuration of this user, or its credential helper."""
+"""`swarmpy login` and `logout`. Credentials are stored in the user's Docker config or its credential helper."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ def ls(
 
 
 def image_rows(image: LocalImage, now: float, *, no_trunc: bool, digests: bool) -> Iterator[dict[str, Any]]:
-    """Yield a row for each name with a tag; one without any for an image that has only digests."""
+    """Yield one table row per tag, or a single `<none>` row for an untagged image."""
     short = short_id(image.id, no_trunc=no_trunc)
     size = units.human_bytes(image.size_bytes) if not image.problem else "damaged"
     for name in image.tags or (NONE,):

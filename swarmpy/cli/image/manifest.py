@@ -1,4 +1,4 @@
-"""`swarmpy manifest inspect`: whether a registry has an image, as scripts ask before they build or deploy it."""
+"""`swarmpy manifest inspect`, which scripts use to check that an image exists in a registry."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ for _verb in ("annotate", "create", "push", "rm"):
 
 
 @manifest.command()
-@click.option("-v", "--verbose", is_flag=True, hidden=True)  # it is always told what is known
-@click.option("--insecure", is_flag=True, hidden=True, expose_value=False)  # the node asks, as its node.toml says
+@click.option("-v", "--verbose", is_flag=True, hidden=True)  # the output is always verbose
+@click.option("--insecure", is_flag=True, hidden=True, expose_value=False)  # configured in node.toml
 @click.argument("name", metavar="NAME[:TAG|@DIGEST]")
 @click.pass_obj
 def inspect(session: Session, name: str, verbose: bool) -> None:

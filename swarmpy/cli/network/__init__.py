@@ -1,1 +1,1 @@
-"""`swarmpy network`: networks of the swarm and of this node."""
+"""`swarmpy network`: commands for swarm-scoped and node-local networks."""

@@ -61,12 +61,12 @@ _NOT_NEEDED: Final = {
     INGRESS: "published ports are served on every node without it",
     "docker_gwbridge": "each node has a bridge of its own, on a subnet that is free there",
 }
-"""Networks of Docker Swarm that scripts make anew, mostly for another subnet, and what is there instead."""
+"""Docker Swarm networks that scripts recreate (usually to change the subnet), and why each is unnecessary here."""
 PRUNE_WARNING: Final = "WARNING! This will remove all custom networks that no service joins and no container runs on."
 
 
 class Scope(enum.IntEnum):
-    """Who keeps a network."""
+    """Whether a network is swarm-wide or local to one node."""
 
     SWARM = 0
     LOCAL = 1
@@ -251,14 +251,14 @@ def prune(session: Session, filters: Sequence[str], force: bool) -> None:
 
 
 def _pass_over(session: Session, name: str, *, echoes: bool = True) -> None:
-    """Say that there is nothing to do for a network that only Docker Swarm needs."""
+    """Warn that a Docker Swarm system network is not needed and that nothing was done."""
     session.warn(f"{name} is not needed, and nothing is done: {_NOT_NEEDED.get(name, _NOT_NEEDED[INGRESS])}")
     if echoes:
         session.echo(name)
 
 
 async def _known(client: Client) -> list[Listed]:
-    """Return all networks that this node knows; loaded here, as most commands are about something else."""
+    """Return all networks known to this node. The import is deferred because most commands do not need it."""
     from swarmpy.client.known_networks import known_networks
 
     return await known_networks(client)
@@ -305,7 +305,7 @@ def _matches(one: Listed, wanted: dict[str, tuple[str, ...]]) -> bool:
 
 
 async def _services(client: Client, network_id: str) -> Document:
-    """Return the services on a network with their tasks there, by name."""
+    """Return the services attached to a network, with their tasks, keyed by service name."""
     from swarmpy.client import TaskFilter
 
     joined = [

@@ -1,1 +1,1 @@
-"""`swarmpy node`: the nodes of the swarm."""
+"""`swarmpy node`: commands that manage swarm nodes."""

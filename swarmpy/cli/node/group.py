@@ -58,11 +58,11 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> N
     for membership in wanted["membership"]:
         if membership not in _MEMBERSHIPS:
             raise invalid(f'invalid filter "membership={membership}": use {" or ".join(_MEMBERSHIPS)}')
-    labels = label_filter(wanted["label"])  # those of the machine; `node.label` are the swarm's
+    labels = label_filter(wanted["label"])  # engine labels; `node.label` filters on spec labels
     shows_tls = "json" in format_ or "TLSStatus" in format_
 
     async def work(client: Client) -> tuple[list[Node], str, RootCA]:
-        # Nobody waits to be accepted: who has a token is a member.
+        # No node is ever pending: a valid join token grants membership immediately.
         is_member = not wanted["membership"] or "accepted" in wanted["membership"]
         nodes = await client.nodes.list(_selection(wanted)) if is_member else []
         found = [one for one in nodes if has_labels(one.description.engine_labels, labels)]

@@ -1,4 +1,4 @@
-"""`node inspect --pretty`: a node for reading."""
+"""Human-readable output for `node inspect --pretty`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _WIDTH = 24
 
 
 def pretty_node(node: Node, member: ConsensusMember | None = None) -> str:
-    """Return the lines about a node; `member` is what the managers' leader knows of a manager."""
+    """Format a node as text. For a manager, `member` is its Raft status as reported by the leader."""
     return "\n".join(_lines(node, member))
 
 

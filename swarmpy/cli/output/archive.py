@@ -1,4 +1,4 @@
-"""Archives that a node sends, as files: whole, or not at all."""
+"""Saving of archives streamed from the node. Files are written atomically."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ Pieces: TypeAlias = "Callable[[Client], AsyncIterator[bytes]]"
 
 
 def write_archive(session: Session, output: str, pieces: Pieces) -> None:
-    """Write what `pieces` gives to a file, or where `output` is empty to standard output.
+    """Write the chunks from `pieces` to the file `output`, or to stdout if `output` is empty.
 
     Raises:
-        SwarmError: standard output is a terminal, or the file cannot be written.
+        SwarmError: stdout is a terminal, or the file cannot be written.
     """
     if not output:
         if session.terminal:

@@ -1,4 +1,4 @@
-"""`-f key=value`: what a list is narrowed to."""
+"""The `--filter key=value` flag of list commands."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ def filter_option(command: Command) -> Command:
 
 
 def parse_filters(filters: Iterable[str], known: Iterable[str]) -> dict[str, tuple[str, ...]]:
-    """Return the values of each known key, empty where it was not given.
+    """Parse `key=value` filters and return the values for each known key, empty if it was not given.
 
-    As with Docker an empty filter is none, and neither spaces around key and value count, nor capital letters in keys.
+    As in Docker, empty filters and surrounding whitespace are ignored, and keys are case-insensitive.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, an unknown key or a filter without a value.
+        SwarmError: INVALID_ARGUMENT for an unknown key or a filter without `=`.
     """
     values: dict[str, tuple[str, ...]] = dict.fromkeys(known, ())
     for text in filter(None, filters):
@@ -46,10 +46,10 @@ def parse_filters(filters: Iterable[str], known: Iterable[str]) -> dict[str, tup
 
 
 def matches_name(name: str, wanted: Sequence[str]) -> bool:
-    """Tell whether a regular expression finds something in a name, as Docker reads `-f name=`; none is no condition.
+    """Return whether any regular expression in `wanted` is found in `name`, or `wanted` is empty (`-f name=`).
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, one of them is none.
+        SwarmError: INVALID_ARGUMENT for an invalid regular expression.
     """
     for pattern in wanted:
         try:

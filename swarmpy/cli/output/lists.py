@@ -1,4 +1,4 @@
-"""How lists and objects leave: as a table, as JSON, through a template, or as ids only."""
+"""Output formats for lists and objects: table, JSON, template or IDs only."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ def list_options(command: Command) -> Command:
 
 
 def is_table(format_: str) -> bool:
-    """Tell whether the format is the plain table."""
+    """Return whether `--format` selects the default table."""
     return format_ in (TABLE, "")
 
 
 def is_of_table(format_: str) -> bool:
-    """Tell whether the format is a table, with the usual columns or with others."""
+    """Return whether `--format` selects a table, with default or custom columns."""
     return is_table(format_) or format_.startswith(TABLE)
 
 
@@ -52,11 +52,11 @@ def show_list(
     quiet: bool,
     key: str = "ID",
 ) -> None:
-    """Write `rows`.
+    """Print `rows` in the requested format.
 
     Args:
-        columns: header of each column of the table -> field of the rows that it shows.
-        key: the field that `quiet` shows.
+        columns: maps each column header to the row field that it shows.
+        key: the field to print with `quiet`.
     """
     if quiet and is_table(format_):
         _lines(session, (str(row[key]) for row in rows))
@@ -73,14 +73,14 @@ def show_list(
 
 
 def _texts(values: list[Any]) -> list[str]:
-    """Return what a column shows. Most hold nothing but texts, and need none of what templates do."""
+    """Convert a column's values to strings, with a fast path for columns that contain only strings."""
     if {*map(type, values)} <= {str}:
         return values
     return ["" if value is None else template.text_of(value) for value in values]
 
 
 def _in_text(row: Row) -> Row:
-    """Return a row as templates print it; as JSON it stays the same."""
+    """Prepare a row for a template: None becomes empty, and dicts print as key=value pairs."""
     texts = {name: "" for name, value in row.items() if value is None}
     return {name: template.Pairs(value) if isinstance(value, dict) else value for name, value in row.items()} | texts
 
@@ -96,7 +96,7 @@ def _templated_table(session: Session, columns: Mapping[str, str], rows: Sequenc
 
 
 def _header(field: str) -> str:
-    """Return the header of a field that the usual table does not show: `TLS STATUS`, and of a label its last word."""
+    """Derive a header for a custom column: `TLS STATUS` for `TLSStatus`, or a label key's last component."""
     kind, _, label = field.partition(".")
     if kind == "Label":
         return label.rpartition(".")[2].replace("-", " ").replace("_", " ")
@@ -104,7 +104,7 @@ def _header(field: str) -> str:
 
 
 def show_objects(session: Session, documents: Sequence[Row], *, format_: str) -> None:
-    """Write documents as `inspect` does: a JSON array, or each through a template."""
+    """Print `inspect` output: a JSON array, or each document rendered with a template."""
     if format_ in ("", "json"):
         documents = list(documents)
         session.echo(template.as_json(documents) if format_ else json.dumps(documents, indent=4, ensure_ascii=False))
@@ -114,7 +114,7 @@ def show_objects(session: Session, documents: Sequence[Row], *, format_: str) ->
 
 
 def show_pretty(session: Session, texts: Iterable[str]) -> None:
-    """Write what `inspect --pretty` shows of each thing, with an empty line between two."""
+    """Print `inspect --pretty` texts, separated by blank lines."""
     if shown := "\n\n".join(texts):
         session.echo(shown)
 

@@ -1,4 +1,4 @@
-"""Writes what tasks and containers have printed, byte for byte, with something before each line."""
+"""Output of task and container logs, byte for byte, with a prefix on each line."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MOST_HELD_BYTES: Final = 16 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class _Part:
-    """Something printed by `source`; `head` stands before it if a line begins with it."""
+    """A chunk of log output from `source`. `head` is the prefix to print if the chunk starts a line."""
 
     source: str
     head: bytes
@@ -24,7 +24,7 @@ class _Part:
 
 
 class LineJoiner:
-    """Keeps the lines of several sources whole on one output: while one is within a long line, the others wait."""
+    """Merges logs from several sources without mixing lines: while one is partway through a long line, others wait."""
 
     def __init__(self, write: Callable[[bytes], None]) -> None:
         self._write = write
@@ -35,9 +35,10 @@ class LineJoiner:
         self._waiting_bytes = 0
 
     def put(self, source: str, head: bytes, data: bytes) -> None:
-        """
+        """Queue a chunk of log output and write whatever is ready.
+
         Args:
-            data: a line, a part of a long one, or a program's last word.
+            data: a line, part of a long line, or a program's final output without a newline.
         """
         self._waiting.append(_Part(source, head, data))
         self._waiting_bytes += len(data)
@@ -46,7 +47,7 @@ class LineJoiner:
             self.end()
 
     def end(self) -> None:
-        """Write all that waits: whoever is within a line is not waited for."""
+        """Write all queued chunks without waiting for partial lines to finish."""
         while self._waiting:
             self._goes_on = False
             self._write_some()
@@ -64,14 +65,14 @@ class LineJoiner:
             self._last, self._ended, self._goes_on = part.source, part.data.endswith(b"\n"), goes_on(part.data)
 
     def _next(self) -> int | None:
-        """Return the place of what may be written now."""
+        """Return the queue index of the next chunk that can be written, or None."""
         if not self._goes_on:
             return 0 if self._waiting else None
         return next((place for place, part in enumerate(self._waiting) if part.source == self._last), None)
 
 
 class LogOutput:
-    """Standard output and standard error of tasks, each on ours. `flush` writes what was put so far."""
+    """Buffers task stdout and stderr, and writes them to the matching local streams on `flush`."""
 
     def __init__(self, out: TextIO, err: TextIO) -> None:
         self._joiners = {False: LineJoiner(partial(self._add, out)), True: LineJoiner(partial(self._add, err))}
@@ -87,7 +88,7 @@ class LogOutput:
             self._pieces.clear()
 
     def end(self) -> None:
-        """Write everything: nothing more comes."""
+        """Write all remaining output at the end of the log stream."""
         for joiner in self._joiners.values():
             joiner.end()
         self.flush()

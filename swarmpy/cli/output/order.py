@@ -1,4 +1,4 @@
-"""The order of names in lists: as people count, `web2` before `web10`."""
+"""Natural sort order for names: `web2` before `web10`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _DIGITS: Final = re.compile(r"([0-9]+)")
 
 
 def natural(name: str) -> tuple[Any, ...]:
-    """Return what to sort names by: their texts, and between them numbers by what they are worth."""
+    """Return a sort key that compares runs of digits numerically."""
     parts: list[Any] = _DIGITS.split(name)
     for at in range(1, len(parts), 2):
         parts[at] = (int(parts[at]), len(parts[at]))

@@ -1,4 +1,4 @@
-"""Progress for people: bars that are redrawn on a terminal, lines of what changed anywhere else."""
+"""Service convergence progress: live bars on a terminal, otherwise one line per change."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from swarmpy.client.progress import Progress, SlotProgress
 
 BAR_LIMIT: Final = 20
-"""Above so many tasks only the sum is drawn."""
+"""With more tasks than this, only the overall bar is drawn."""
 
 STAGES: Final = tuple(state for state in TaskState if state <= TaskState.RUNNING)
 
 
 class Display(Protocol):
-    """Shows one service on its way."""
+    """A progress display for one converging service."""
 
     def __enter__(self) -> Self: ...
 
@@ -33,14 +33,14 @@ class Display(Protocol):
 
 
 def display(session: Session, *, quiet: bool, monitor_s: float) -> Display:
-    """Return what fits the session's output."""
+    """Return the progress display to use: silent if `quiet`, bars on a terminal, otherwise plain lines."""
     if quiet:
         return Silent()
     return Bars(session, monitor_s) if session.terminal else Lines(session, monitor_s)
 
 
 class Silent:
-    """Shows nothing."""
+    """A progress display that prints nothing."""
 
     def __enter__(self) -> Self:
         return self
@@ -55,7 +55,7 @@ class Silent:
 
 
 class Lines(Silent):
-    """Writes a line for each thing that changed."""
+    """A progress display that prints one line per change."""
 
     def __init__(self, session: Session, monitor_s: float) -> None:
         self._session = session
@@ -71,7 +71,7 @@ class Lines(Silent):
             self._line("note", progress.note)
         for index, slot in enumerate(progress.slots, 1):
             text = f"{index}/{max(progress.wanted, len(progress.slots))}: {_words(slot)}"
-            # A task that fails again and again is told once for each reason.
+            # Report a repeatedly failing task only once per reason.
             if not (slot.reason and text in self._reasons):
                 self._line(f"slot {slot.place}", text)
             if slot.reason:
@@ -94,7 +94,7 @@ class Lines(Silent):
 
 
 class Bars:
-    """Draws a bar for each task, and one for all."""
+    """A progress display with one bar per task and an overall bar."""
 
     def __init__(self, session: Session, monitor_s: float) -> None:
         from rich.console import Console
@@ -103,7 +103,7 @@ class Bars:
 
         self._bars = RichProgress(
             TextColumn("{task.description}"),
-            # Colours of any terminal: with sixteen of them rich's own for a full bar is that of an empty one.
+            # On 16-color terminals, rich's default colors for full and empty bars look the same.
             BarColumn(bar_width=16, complete_style="cyan", finished_style="green"),
             TextColumn("{task.fields[words]}", markup=False),
             console=Console(file=session.out, highlight=False),
@@ -149,7 +149,7 @@ class Bars:
 
 
 def _sum(progress: Progress) -> str:
-    """Return how many tasks are there, or of a job's run how many have completed."""
+    """Return the overall progress text: how many tasks are up or, for a job, completed."""
     if not progress.run:
         return f"{progress.done} out of {progress.wanted} tasks"
     active = sum(slot.state <= TaskState.RUNNING for slot in progress.slots)
@@ -157,7 +157,7 @@ def _sum(progress: Progress) -> str:
 
 
 def _stage(slot: SlotProgress) -> int:
-    """Return how many of the stages a slot has behind it."""
+    """Return how many task startup stages a slot has reached."""
     if slot.done:
         return len(STAGES)
     return sum(slot.state >= stage for stage in STAGES) if slot.state <= TaskState.RUNNING else 0

@@ -1,4 +1,4 @@
-"""Bytes on standard output and standard error."""
+"""Binary output to stdout and stderr."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import TextIO
 
 
 def write_bytes(stream: TextIO, data: bytes) -> None:
-    """Write bytes to a text stream as they are, where it has a byte stream below."""
+    """Write bytes to a text stream's underlying buffer, or decode them as UTF-8 if it has none."""
     below = getattr(stream, "buffer", None)
     if below is None:
         stream.write(data.decode("utf-8", "replace"))

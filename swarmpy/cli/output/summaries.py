@@ -1,4 +1,4 @@
-"""How services and tasks are named and summed up in tables."""
+"""Table cell formatting for services and tasks."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 COMMAND_WIDTH = 40
 
 
-@functools.cache  # services have many words in common
+@functools.cache  # many services share the same arguments
 def _quoted(word: str) -> str:
     return shlex.quote(word)
 
 
 def what_runs(task: TaskSpec, *, no_trunc: bool = False) -> str:
-    """Return the image, or of plain processes the command line."""
+    """Return a container task's image, or a process task's command line."""
     if task.runtime is Runtime.CONTAINER:
         image = task.container.image
         return image if no_trunc else without_digest(image)
@@ -37,7 +37,7 @@ def what_runs(task: TaskSpec, *, no_trunc: bool = False) -> str:
 
 
 def what_runs_header(templates: Iterable[TaskSpec]) -> str:
-    """Return the header above what runs: it depends on what there is."""
+    """Return the column header IMAGE, COMMAND or IMAGE/COMMAND, depending on the runtimes listed."""
     runtimes = {task.runtime for task in templates}
     if runtimes == {Runtime.PROCESS}:
         return "COMMAND"
@@ -45,10 +45,11 @@ def what_runs_header(templates: Iterable[TaskSpec]) -> str:
 
 
 def replicas(service: Service, status: ServiceStatus, *, ready: bool = True) -> str:
-    """Return how many tasks run of how many: `2/3`, with what holds it back, or how far a job has come.
+    """Return the REPLICAS cell: running/desired tasks (`2/3`), plus any per-node limit or job completion count.
 
     Args:
-        ready: whether to say how many are ready, if not all; scripts compare the rest with what Docker says.
+        ready: also show the ready count if some tasks are not ready. Without it, the text matches Docker's, which
+            scripts rely on.
     """
     text = f"{status.running}/{status.desired}"
     mode = service.spec.mode
@@ -64,7 +65,7 @@ def replicas(service: Service, status: ServiceStatus, *, ready: bool = True) -> 
 
 
 def published_ports(service: Service) -> str:
-    """Return the ports published through the balancer: `*:8080->8000/tcp`."""
+    """Format the ports published through the load balancer: `*:8080->8000/tcp`."""
     if not service.endpoint.ports:
         return ""
     shown = [p for p in service.endpoint.ports if p.published and p.mode is PublishMode.INGRESS]
@@ -72,7 +73,7 @@ def published_ports(service: Service) -> str:
 
 
 def host_ports(task: Task, service: Service | None) -> str:
-    """Return the ports that are published on a running task's node alone; others lead to all tasks of its service."""
+    """Format the ports that a running task publishes only on its own node, excluding load-balanced ports."""
     if task.state is not TaskState.RUNNING or service is None:
         return ""
     return ", ".join(
@@ -82,7 +83,7 @@ def host_ports(task: Task, service: Service | None) -> str:
 
 
 def why(task: Task) -> str:
-    """Return the reason that a person looks for: of a failure, of waiting, of not being ready, of being stopped."""
+    """Return the reason why a task failed, is pending, is not ready or was stopped, after any volume warning."""
     return "; ".join(filter(None, (task.volume_warning, _state_reason(task))))
 
 
@@ -97,5 +98,5 @@ def _state_reason(task: Task) -> str:
 
 
 def title(text: str) -> str:
-    """Return a state as tables show it: `Running`."""
+    """Capitalize the first letter of a state for display: `Running`."""
     return text[:1].upper() + text[1:]

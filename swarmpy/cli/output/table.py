@@ -11,12 +11,12 @@ GAP: Final = 3
 
 
 def render(rows: Sequence[Sequence[str]]) -> str:
-    """Return `rows` (the first may be the header) as lines, without the last line's end."""
+    """Format rows, including any header row, as a table without a trailing newline."""
     return render_columns(zip_longest(*rows, fillvalue=""))
 
 
 def render_columns(columns: Iterable[Sequence[str]]) -> str:
-    """Return the table of these columns, which are of one length: by columns a long one takes half the time."""
+    """Format equal-length columns as a table. For long tables this is twice as fast as passing rows."""
     return "\n".join("".join(line).rstrip() for line in zip(*map(_aligned, columns), strict=True))
 
 
@@ -26,5 +26,5 @@ def _aligned(column: Sequence[str]) -> list[str]:
 
 
 def shorten(text: str, width: int) -> str:
-    """Return `text` in at most `width` characters, its end replaced by an ellipsis where it is longer."""
+    """Truncate `text` to at most `width` characters, ending with an ellipsis if it was cut."""
     return text if len(text) <= width else text[: width - 1] + "…"

@@ -58,7 +58,7 @@ def task_options(command: Command) -> Command:
 
 @dataclass(frozen=True, slots=True)
 class TaskView:
-    """How tasks are shown: what the options of `task_options` hold."""
+    """Display options for a task table, from the flags that `task_options` adds."""
 
     filters: Sequence[str]
     format_: str
@@ -69,19 +69,19 @@ class TaskView:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """Tasks with what their table refers to, by id."""
+    """Tasks to list, plus the services, nodes and task specs that they refer to, keyed by ID."""
 
     tasks: Sequence[Task]
     services: Mapping[str, Service]
     nodes: Mapping[str, Node]
     templates: Mapping[str, TaskSpec]
-    unserved: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # by service: ports that nodes cannot serve
+    unserved: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # port errors by service, then node
 
     @classmethod
     async def fetch(
         cls, client: Client, tasks: Sequence[Task], services: Iterable[Service], nodes: Iterable[Node] | None = None
     ) -> Listing:
-        """Return the listing of `tasks`; nodes that are not given, and what older tasks run, are asked for."""
+        """Build a listing for `tasks`, fetching the specs of older tasks and, if not given, the nodes."""
         known = {service.id: service for service in services}
         templates = {version_id(s.id, s.spec_version): s.spec.task for s in known.values()}
         for task in tasks:
@@ -93,7 +93,7 @@ class Listing:
         return cls(tasks, known, {node.id: node for node in found}, templates, ports)
 
     def why(self, task: Task) -> str:
-        """Return the task's own reason, else which of its service's ports its node, or another one, cannot serve."""
+        """Return the task's status reason, or else an error about a service port that a node cannot serve."""
         ports = self.unserved.get(task.service_id, {}) if task.is_wanted else {}
         return why(task) or ports.get(task.node_id) or next(iter(ports.values()), "")
 
@@ -108,7 +108,7 @@ class Listing:
 
 
 def show_tasks(session: Session, listing: Listing, view: TaskView) -> None:
-    """Write tasks place by place, the newest first, older ones below it as a branch."""
+    """Print tasks grouped by slot, newest first, with older tasks indented below."""
     selected = _select(session, listing, view)
     names = {service_id: natural(service.name) for service_id, service in listing.services.items()}
     ordered = sorted(
@@ -155,7 +155,7 @@ def _row(session: Session, listing: Listing, task: Task, view: TaskView, *, bran
 
 
 def standing(task: Task, now: float) -> str:
-    """Return a task's state and since when it is in it: `Running about a minute ago`."""
+    """Return a task's state and how long ago it entered it: `Running about a minute ago`."""
     return f"{title(word(task.state))} {ago(task.status_at or task.created_at, now).lower()}".rstrip()
 
 

@@ -1,4 +1,4 @@
-"""Published ports that nodes cannot serve: told where a service is waited for, and beside its tasks."""
+"""Warnings about published ports that a node cannot serve, shown in task lists and while waiting for a service."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState
 
 VIRTUAL: Final = "127.64.0.0/10"
-"""Where services' virtual addresses on a node are: their ports are no published ones."""
+"""Range of node-local service VIPs. Ports on these addresses are not published ports."""
 
 
 def unserved(service: Service, nodes: Iterable[Node]) -> Mapping[str, str]:
-    """Return what is wrong with the service's published ports, by the ids of the nodes that cannot serve one."""
+    """Return an error message, keyed by node ID, for each ready node that cannot serve one of the service's ports."""
     published = {(p.published, p.transport) for p in service.endpoint.ports if p.mode is PublishMode.INGRESS}
     chosen = {port.address for port in service.endpoint.ports}
     found: dict[str, str] = {}

@@ -1,1 +1,1 @@
-"""`swarmpy resolve`: what a name is to a task or node, by its name server and by what the managers know."""
+"""`swarmpy resolve`: resolve a DNS name as a task or node would, and explain the result from cluster state."""

@@ -1,4 +1,4 @@
-"""The answer of a name server beside what the swarm's rows say of the name: sentences and a table. Pure."""
+"""Explanation of a DNS response by comparing it with cluster state. No I/O."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ NO_SUCH_NAME: Final = "NXDOMAIN"
 
 
 class Answer(NamedTuple):
-    """What a name server has said: a code of DNS, addresses, and records of other kinds as text."""
+    """A DNS response: the response code, the addresses, and other records as text."""
 
     code: str
     addresses: tuple[str, ...] = ()
@@ -34,7 +34,7 @@ class Answer(NamedTuple):
 
 
 class Swarm(NamedTuple):
-    """What there is: subjects, the names of networks by id, and which of these each node has for itself."""
+    """Cluster state for name resolution: services and containers, network names by ID, and node-local network IDs."""
 
     subjects: Sequence[Subject]
     networks: Mapping[str, str]
@@ -42,14 +42,14 @@ class Swarm(NamedTuple):
 
 
 class Account(NamedTuple):
-    """Lines for a person; `difference` is what is wrong with the answer, empty if nothing is."""
+    """The explanation of a DNS response. `difference` describes any mismatch with cluster state."""
 
     lines: tuple[str, ...]
     difference: str = ""
 
 
 def headline(name: str, answer: Answer) -> str:
-    """Return the answer in a line."""
+    """Return a one-line summary of a DNS response."""
     found = (*answer.addresses, *answer.others)
     if found:
         more = f" and {len(found) - MOST_SHOWN} more" if len(found) > MOST_SHOWN else ""
@@ -58,7 +58,7 @@ def headline(name: str, answer: Answer) -> str:
 
 
 def account(name: str, answer: Answer, asker: Asker, swarm: Swarm) -> Account:
-    """Say what the name is, which tasks are behind it, and where it is if it is not here."""
+    """Explain what a name resolves to and which tasks back it, or why the querying task or node cannot see it."""
     found = meaning(name, swarm.subjects, asker.networks, swarm.networks)
     if found is None:
         return Account(tuple(_of_absent(name, answer, asker, swarm)))
@@ -76,7 +76,7 @@ def account(name: str, answer: Answer, asker: Asker, swarm: Swarm) -> Account:
 
 
 def _what(found: Meaning, wanted: Expected, swarm: Swarm) -> str:
-    """Return what the addresses are of."""
+    """Return a sentence that says whether the addresses are a VIP, task addresses or node addresses."""
     subjects = " and ".join(subject.title for subject, _ in found.subjects)
     there = sorted({swarm.networks.get(n, n) for _, networks in found.subjects for n in networks})
     where = f" on {', '.join(there)}" if there else ""
@@ -100,7 +100,7 @@ def _table(found: Meaning, asker: Asker, swarm: Swarm) -> str:
 
 
 def _of_absent(name: str, answer: Answer, asker: Asker, swarm: Swarm) -> Iterator[str]:
-    """Say where a name is that does not exist for the asker, or which others are like it."""
+    """Explain a name that has no match for the querying task or node: where it does exist, or similar names."""
     if answer.addresses or answer.others:
         yield "Nothing in the swarm has that name: servers of the outside have answered."
         return
@@ -130,7 +130,7 @@ def _names(networks: Collection[str], swarm: Swarm) -> str:
 
 
 def _names_for(subject: Subject, asker: Asker) -> Iterator[str]:
-    """Yield what the asker could call something, but for ids."""
+    """Yield the DNS names, excluding IDs, by which `asker` can reach a service or container."""
     if not asker.networks:
         yield from [subject.name.lower()] if subject.noun == "service" else []
         return

@@ -1,4 +1,4 @@
-"""DNS's own format, by dnslib: questions, and what comes back."""
+"""Encoding, sending and parsing of DNS messages with dnslib."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ WITHIN_S: Final = 5.0
 
 
 def question(name: str) -> bytes:
-    """Return the question for a name: for its addresses, or for what `_port._tcp.NAME` or an address stands for.
+    """Encode a DNS query: SRV for `_port._tcp.NAME`, PTR for an IP address, otherwise A.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, that is no name.
+        SwarmError: INVALID_ARGUMENT if `name` is not a valid DNS name.
     """
     kind = "SRV" if is_of_port(name) else "A"
     if is_address(name):
@@ -33,10 +33,10 @@ def question(name: str) -> bytes:
 
 
 def read(packet: bytes) -> Answer:
-    """Return what an answer says.
+    """Parse a DNS response.
 
     Raises:
-        SwarmError: CORRUPT, it is none.
+        SwarmError: CORRUPT if the packet is malformed.
     """
     try:
         record = dnslib.DNSRecord.parse(packet)
@@ -48,10 +48,10 @@ def read(packet: bytes) -> Answer:
 
 
 async def ask(query: bytes, server: str) -> bytes:
-    """Return the answer of a name server, `host:port`, that this machine reaches.
+    """Send a DNS query to `server` (`host:port`) and return the response, retrying over TCP if it is truncated.
 
     Raises:
-        SwarmError: UNAVAILABLE, there is none.
+        SwarmError: UNAVAILABLE if the server does not respond.
     """
     host, _, port = server.rpartition(":")
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from swarmpy.model.attachment import ContainerAttachment
 
 TASKS_OWN: Final = "127.0.0.11"
-"""The address of a name server that a task has for itself."""
+"""Address of the embedded DNS server in a task's own network namespace."""
 
 
 @click.command()
@@ -39,7 +39,7 @@ def resolve(session: Session, name: str, ref: str | None) -> int:
         status = 0 if found.answer.addresses or found.answer.others else 1
         is_pointer = is_address(found.name)
         if is_pointer:
-            # It stands for a name, and that may stand for many tasks.
+            # Explain the name from the PTR record, which may cover many tasks.
             pointed = next(iter(found.answer.others), "").rstrip(".")
             found = found._replace(name=pointed, answer=Answer(found.answer.code, (found.name,)))
         if not found.name:
@@ -51,7 +51,7 @@ def resolve(session: Session, name: str, ref: str | None) -> int:
             return status
         for line in told.lines:
             session.echo(line)
-        if told.difference and not is_pointer:  # a task that is not ready has its address all the same
+        if told.difference and not is_pointer:  # a task that is not ready still has a PTR record
             session.warn(f"Warning: {told.difference}")
             return 1
         return status
@@ -60,7 +60,7 @@ def resolve(session: Session, name: str, ref: str | None) -> int:
 
 
 class Found(NamedTuple):
-    """What was asked for in the end, what came back, and who asked."""
+    """The result of a DNS lookup: the final query name, the response, and the querying task or node."""
 
     name: str
     answer: Answer
@@ -94,13 +94,15 @@ async def _from_node(client: Client, name: str) -> Found:
 
 
 def _below_apex(name: str) -> str:
-    """Return the name as a node's own name server knows it: there the swarm's end in `.swarm`."""
+    """Append the `.swarm` suffix that the node's DNS server expects, unless it is present or `name`
+    is an IP address.
+    """
     bare = name.rstrip(".")
     return name if is_address(name) or not bare or bare.lower().endswith(f".{APEX}") else f"{bare}.{APEX}"
 
 
 async def _swarm(client: Client, found: Found) -> Swarm:
-    """Return what the managers know, with the tasks of services that the name may mean."""
+    """Fetch cluster state from the managers, including the tasks of services that the name could refer to."""
     from swarmpy.client import TaskFilter
 
     nodes = {node.id: node for node in await client.nodes.list()}

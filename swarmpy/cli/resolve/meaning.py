@@ -1,4 +1,4 @@
-"""What a name means to who asks, told from the swarm's rows alone: no name server has a part in it. Pure."""
+"""Computation of the expected DNS result for a name from cluster state alone, without querying a DNS server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ EVERY_TASK: Final = "tasks"
 
 
 class Asker(NamedTuple):
-    """Who asks. `networks` are the ids of those that it is on; `is_near` tells that its name server is the node's."""
+    """The task or node making a DNS query. `networks` holds its network IDs; `is_near` means it uses the node's DNS."""
 
     title: str
     node_id: str
@@ -23,7 +23,10 @@ class Asker(NamedTuple):
 
 
 class Meaning(NamedTuple):
-    """The subjects of a name, each with the networks on which it has it; `part` is what of their tasks is meant."""
+    """The services or containers that match a DNS name, each with the networks where it matches.
+
+    `part` selects their tasks: a slot, node or task ID, or `tasks` for all.
+    """
 
     subjects: tuple[tuple[Subject, frozenset[str]], ...]
     part: str = ""
@@ -35,14 +38,14 @@ class Meaning(NamedTuple):
 
 
 class Expected(NamedTuple):
-    """Addresses, and what they are of: `vip`, `tasks` or `nodes`."""
+    """The expected addresses for a DNS name, and their kind: `vip`, `tasks` or `nodes`."""
 
     addresses: frozenset[str]
     kind: str
 
 
 def is_address(name: str) -> bool:
-    """Tell whether what is asked for is an IPv4 address: whose it is."""
+    """Return whether `name` is an IPv4 address, which needs a reverse lookup."""
     try:
         return bool(IPv4Address(name))
     except ValueError:
@@ -50,18 +53,18 @@ def is_address(name: str) -> bool:
 
 
 def is_of_port(name: str) -> bool:
-    """Tell whether a name is that of a port: `_80._tcp.web`."""
+    """Return whether `name` is an SRV name such as `_80._tcp.web`."""
     return name.startswith("_") and name.lower().split(".")[1:2] in (["_tcp"], ["_udp"])
 
 
 def labels_of(name: str) -> list[str]:
-    """Return the labels of the service that a name is about, without the swarm's own."""
+    """Split a name into DNS labels, without any SRV prefix or `.swarm` suffix."""
     labels = name.lower().rstrip(".").split(".")[2 if is_of_port(name) else 0 :]
     return labels[:-1] if labels[-1:] == [APEX] and len(labels) > 1 else labels
 
 
 def could_be(name: str) -> frozenset[str]:
-    """Return all names of services that a name may go by."""
+    """Return all service names that a DNS name could refer to."""
     labels = labels_of(name)
     joined = {".".join(labels[i:j]) for i in range(len(labels)) for j in range(i + 1, len(labels) + 1)}
     return frozenset(joined | {f"{after}_{before}" for before, after in pairwise(labels)})
@@ -70,11 +73,11 @@ def could_be(name: str) -> frozenset[str]:
 def meaning(
     name: str, subjects: Sequence[Subject], networks: Collection[str], titles: Mapping[str, str]
 ) -> Meaning | None:
-    """Return what a name means on these networks; None if nothing has it there.
+    """Return the services or containers that a DNS name matches on the given networks, or None.
 
     Args:
-        networks: ids; without any it is what services are called on nodes.
-        titles: names of networks, by id.
+        networks: network IDs. If empty, match service names as a node's DNS server does.
+        titles: network names by ID.
     """
     labels = labels_of(name) or [""]
     whole, rest = ".".join(labels), ".".join(labels[1:])
@@ -83,7 +86,7 @@ def meaning(
     if rest and (found := _with_part(labels[0], _named(rest, subjects, networks))):
         return Meaning(found, labels[0])
     if len(labels) > 2 and (found := _with_part(labels[2], _named(labels[0], subjects, networks))):
-        return Meaning(found, labels[2])  # what an address of a task stands for: SERVICE.SLOT.ID
+        return Meaning(found, labels[2])  # a task's PTR name: SERVICE.SLOT.ID
     if len(labels) in (2, 3):
         stack = labels[-1]
         found = _named(f"{stack}_{labels[-2]}", subjects, networks)
@@ -101,7 +104,7 @@ def meaning(
 def _calling_themselves(
     name: str, subjects: Iterable[Subject], networks: Collection[str]
 ) -> Iterator[tuple[Subject, frozenset[str]]]:
-    """Give the services with tasks of a host name, each with these tasks alone."""
+    """Yield the services that have tasks with hostname `name`, each reduced to those tasks."""
     for subject in subjects:
         members = tuple(member for member in subject.members if member.hostname == name)
         there = frozenset(network for network in networks if network in subject.names)
@@ -112,7 +115,7 @@ def _calling_themselves(
 def _named(
     name: str, subjects: Iterable[Subject], networks: Collection[str]
 ) -> tuple[tuple[Subject, frozenset[str]], ...]:
-    """Return who has a name, and on which networks: the one whose own it is, else all that have it for an alias."""
+    """Return the services or containers called `name`, with their networks. Real names take priority over aliases."""
     if not networks:
         return tuple((s, frozenset[str]()) for s in subjects if s.noun == "service" and s.name.lower() == name)
     found = [(s, frozenset(n for n in networks if name in s.names.get(n, ()))) for s in subjects]
@@ -129,10 +132,10 @@ def _with_part(
 
 
 def expected(found: Meaning, asker: Asker, local: Collection[str]) -> tuple[Expected, ...]:
-    """Return what the name may be answered with, the usual first.
+    """Return the acceptable DNS results for a matched name, most likely first.
 
     Args:
-        local: the ids of the networks that each node has for itself.
+        local: the IDs of node-local networks.
     """
     if asker.networks:
         return (_on_networks(found, asker, local),)
@@ -140,7 +143,7 @@ def expected(found: Meaning, asker: Asker, local: Collection[str]) -> tuple[Expe
     nodes = Expected(frozenset(member.node_address for member in found.members if not member.flaw), "nodes")
     if not asker.is_near or not subject.vip_index or found.part:
         return (nodes,)
-    # Each node has a range of its own for virtual addresses; one that could have none answers with nodes.
+    # Each node has its own VIP range. A node without one responds with node addresses.
     end = f"{subject.vip_index >> 8}.{subject.vip_index & 255}"
     return Expected(frozenset({f"127.*.{end}"}), "vip"), nodes
 
@@ -152,7 +155,7 @@ def _on_networks(found: Meaning, asker: Asker, local: Collection[str]) -> Expect
         ready = [member for member in found.members if member in subject.members and not member.flaw]
         vips = [network_id for network_id in subject.names if network_id in there and subject.vips.get(network_id)]
         if vips and not found.part:
-            # On several networks it is the one with more ready tasks behind it.
+            # With several networks, use the VIP that has the most ready tasks.
             best = max(vips, key=lambda network_id: sum(network_id in member.addresses for member in ready))
             addresses.add(subject.vips[best])
             kind = "vip"
@@ -162,14 +165,14 @@ def _on_networks(found: Meaning, asker: Asker, local: Collection[str]) -> Expect
 
 
 def reached(member: Member, networks: Collection[str], asker: Asker, local: Collection[str]) -> str:
-    """Return the address of a task that the asker reaches on some networks; empty if it reaches none."""
+    """Return the task's address that `asker` can reach on one of `networks`, or an empty string."""
     is_here = member.node is not None and member.node.id == asker.node_id
     places = member.addresses.items()
     return next((a for n, a in places if n in networks and (is_here or n not in local)), "")
 
 
 def agrees(answered: Collection[str], wanted: Expected) -> bool:
-    """Tell whether an answer is what was expected."""
+    """Return whether the addresses in a DNS response match the expected ones."""
     start, star, end = next(iter(wanted.addresses), "").partition("*")
     if star:
         return bool(answered) and all(one.startswith(start) and one.endswith(end) for one in answered)

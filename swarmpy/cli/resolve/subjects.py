@@ -1,4 +1,4 @@
-"""What can have a name in a swarm: services and single containers, with their names, addresses and tasks. Pure."""
+"""Services and standalone containers as DNS sees them: their names, addresses and tasks. No I/O."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from swarmpy.model.task import Task
 
 
 class Member(NamedTuple):
-    """A task, or a single container.
+    """A task or standalone container behind a DNS name.
 
     Args:
-        labels: what stands for it before its service's name: its slot or node, and its id.
-        addresses: those on networks, by these.
-        flaw: why it gets no connections; empty if it does.
-        hostname: what it calls itself, where its service says that.
+        labels: the DNS labels that select it within its service: its slot or node, and its ID.
+        addresses: its IP addresses by network ID.
+        flaw: why it receives no connections; empty if it does.
+        hostname: its hostname, if the service sets one.
     """
 
     name: str
@@ -42,13 +42,13 @@ class Member(NamedTuple):
 
 
 class Subject(NamedTuple):
-    """A service, or a single container.
+    """A service or standalone container that has DNS names.
 
     Args:
-        noun: which of the two.
-        names: all that it has, its own among them, by network.
-        vips: its virtual addresses, by network; none with round-robin names.
-        vip_index: what its virtual address on nodes is made of; 0 if it has none.
+        noun: "service" or "container".
+        names: its name and aliases, by network ID.
+        vips: its virtual IPs by network ID; empty with DNS round-robin.
+        vip_index: the index from which its node-local VIP is derived; 0 if it has none.
     """
 
     noun: str
@@ -65,7 +65,7 @@ class Subject(NamedTuple):
 
 
 def of_service(service: Service, tasks: Iterable[Task], nodes: Mapping[str, Node]) -> Subject:
-    """Return a service with those of its tasks that run, or are to."""
+    """Build a `Subject` from a service and its tasks that are running or should be."""
     there = [task for task in tasks if task.service_id == service.id and (task.is_wanted or task.occupies_node)]
     has_vip = service.spec.endpoint.mode is not EndpointMode.DNSRR
     return Subject(
@@ -84,7 +84,7 @@ def of_service(service: Service, tasks: Iterable[Task], nodes: Mapping[str, Node
 
 
 def of_container(row: ContainerAttachment, nodes: Mapping[str, Node]) -> Subject:
-    """Return a single container that is on networks of the swarm."""
+    """Build a `Subject` from a standalone container attached to swarm networks."""
     node = nodes.get(row.node_id)
     lost = node is None or node.state is NodeState.DOWN
     flaw = "its node is down" if lost else "" if row.running else "it does not run"
@@ -111,7 +111,7 @@ def _of_task(service: Service, task: Task, nodes: Mapping[str, Node]) -> Member:
 
 
 def _flaw(task: Task) -> str:
-    """Say why a task gets no connections."""
+    """Return the reason why a task receives no connections."""
     if task.desired_state > TaskState.RUNNING:
         return f"it is stopping: {task.desired_reason}" if task.desired_reason else "it is stopping"
     if task.state is TaskState.RUNNING:

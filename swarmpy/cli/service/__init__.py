@@ -1,1 +1,1 @@
-"""`swarmpy service`: flags to specs (pure), and the commands that send and show them."""
+"""`swarmpy service`: the commands, and the conversion of their flags to service specs."""

@@ -1,4 +1,4 @@
-"""From the flags of one call to the spec that is sent: pure."""
+"""Conversion of `service create` and `service update` flags to a `ServiceSpec`."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from swarmpy.notation.names import service_name
 from swarmpy.notation.pairs import merge_env, parse_env, read_env_file
 
 NOT_SENT: Final = ("detach", "no-resolve-image", "quiet", "resolve-image")
-"""Flags that are not about the spec."""
+"""Flags that do not affect the spec."""
 
 
 def new_spec(given: Given, arguments: tuple[str, ...], environ: Mapping[str, str], *, suffix: str) -> ServiceSpec:
-    """Return the spec of a new service.
+    """Build the spec of a new service.
 
     Args:
-        arguments: `IMAGE [COMMAND...]`, or with `--process` the command.
-        environ: where `--env KEY` takes its value from.
-        suffix: makes the name unique where none is given.
+        arguments: `IMAGE [COMMAND...]`, or just the command with `--process`.
+        environ: supplies the value for `--env KEY` without a value.
+        suffix: makes the generated name unique if `--name` is not given.
     """
     mode = new_mode(given)
     if given.switch("process"):
@@ -42,10 +42,10 @@ def new_spec(given: Given, arguments: tuple[str, ...], environ: Mapping[str, str
 def changed_spec(
     spec: ServiceSpec, given: Given, environ: Mapping[str, str], networks: Mapping[str, str] = NO_NAMES
 ) -> ServiceSpec:
-    """Return `spec` as the flags of an update change it.
+    """Return `spec` with the `service update` flags applied.
 
     Args:
-        networks: the names of all networks by id; needed for the flags about networks only.
+        networks: network names by ID; only needed for the network flags.
     """
     if given.any("image") and spec.task.runtime is Runtime.PROCESS:
         raise usage_error(f"service {spec.name} runs plain processes and has no image: change its command with --args")

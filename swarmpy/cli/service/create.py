@@ -60,7 +60,7 @@ def create(session: Session, /, arguments: tuple[str, ...], **values: Any) -> No
 
 
 def _left_behind(task: TaskSpec) -> str:
-    """Return the first file of this directory that the command of a plain process names, if it is to run elsewhere."""
+    """Return the first argument of a process task that is a relative path to a local file, if no workdir is set."""
     container = task.container
     if task.runtime is not Runtime.PROCESS or container.workdir:
         return ""

@@ -1,4 +1,4 @@
-"""`swarmpy service explain`: what the scheduler says of each node."""
+"""`swarmpy service explain`: show the scheduler's placement decision for each node."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def explain(session: Session, ref: str) -> None:
 
 
 def rows(verdicts: Iterable[NodeVerdict], here: Mapping[str, Sequence[str]], *, on_each_node: bool) -> list[list[str]]:
-    """Return the table: each node with the service's tasks there, and what is said of the next one."""
+    """Return the table rows: each node, the service's tasks on it, and whether the next task can be placed there."""
     lines = [["NODE", "TASKS", "THE NEXT TASK"]]
     for one in verdicts:
         sentences = list(one.obstacles) or [_why(one, on_each_node=on_each_node)]

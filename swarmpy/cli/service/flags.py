@@ -109,7 +109,7 @@ LISTS: Final = (
     Flag("ulimit", "NAME=SOFT[:HARD]", "Resource limit of the task's processes", many=True),
 )
 
-# Not in pairs: an added one takes a dropped one's place, and the other way round.
+# These have no -add/-rm pairs: --cap-add undoes --cap-drop, and vice versa.
 CAPABILITIES: Final = (
     Flag("cap-add", "CAPABILITY", "Add a Linux capability, or ALL", many=True),
     Flag("cap-drop", "CAPABILITY", "Drop a Linux capability, or ALL", many=True),

@@ -1,4 +1,4 @@
-"""The noun `service`."""
+"""The `swarmpy service` command group."""
 
 from __future__ import annotations
 

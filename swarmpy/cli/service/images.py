@@ -1,6 +1,6 @@
-"""What a service's image stands for, and whom its tasks pull it as: found out before the service is sent.
+"""Resolution of a service's image digest and registry credentials before its spec is submitted.
 
-With a digest in place of a tag that moves, all tasks run the same content, whichever node pulls it and when.
+Pinning a mutable tag to a digest makes all tasks run the same image, whichever node pulls it and when.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
 
 ASK_TIMEOUT_S: Final = 15.0
-"""A registry that does not answer holds a command up for so long; the nodes may reach it by another way."""
+"""Timeout for a digest lookup. A timeout is not fatal, since the nodes may still reach the registry."""
 
 
 class ResolveImage(enum.IntEnum):
-    """When a registry is asked which digest a tag has: at each change, if the image is another, or not at all."""
+    """When to resolve an image tag to a digest: on every update, only if the image name changed, or never."""
 
     ALWAYS = 0
     CHANGED = 1
@@ -33,7 +33,7 @@ class ResolveImage(enum.IntEnum):
 
 
 def resolve_image(given: Given, default: ResolveImage) -> ResolveImage:
-    """Return what the flags ask for."""
+    """Return the policy selected by `--resolve-image` or `--no-resolve-image`."""
     if not given.switch("no-resolve-image"):
         chosen = given.choice("resolve-image", ResolveImage)
         return default if chosen is None else chosen
@@ -43,10 +43,10 @@ def resolve_image(given: Given, default: ResolveImage) -> ResolveImage:
 
 
 class ImageDesk:
-    """Answers for one command: each registry is asked once about each image.
+    """Resolves image digests and registry credentials for one command. Digest lookups are cached.
 
     Args:
-        with_auth: hand this user's credentials to the nodes.
+        with_auth: send the user's registry credentials to the nodes.
     """
 
     def __init__(self, session: Session, client: Client, policy: ResolveImage, *, with_auth: bool) -> None:
@@ -57,16 +57,16 @@ class ImageDesk:
         self._asked: dict[str, str] = {}
 
     async def resolved(self, spec: ServiceSpec, before: ServiceSpec | None = None) -> ServiceSpec:
-        """Return the spec, whose image the user has named, with that image's digest where the policy asks for one.
+        """Return the spec with its image pinned to a digest, if the policy requires it.
 
-        A digest that the user gives is what he wants, and stays. A registry that cannot be asked is said and no error:
-        the nodes may be able to, or have the image.
+        A digest given by the user is kept. A failed lookup is only a warning, because the nodes may reach the registry
+        or already have the image.
 
         Args:
-            before: the spec that is there; an image that is the same by name keeps its digest unless it is asked anew.
+            before: the current spec. An image with an unchanged name keeps its digest unless it is resolved again.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, the name of the image or the user's configuration cannot be read.
+            SwarmError: INVALID_ARGUMENT if the image name is invalid or the user's Docker config cannot be read.
         """
         image = spec.task.container.image
         if not image or "@" in image:
@@ -78,17 +78,17 @@ class ImageDesk:
         return _with_image(spec, await self._ask(image) or kept or image)
 
     async def followed(self, spec: ServiceSpec) -> ServiceSpec:
-        """Return the spec of a change that names no image: only `always` asks what the tag of the present one has now.
+        """For an update without `--image`, resolve the current tag again, but only under the `always` policy.
 
         Raises:
-            SwarmError: as `resolved`.
+            SwarmError: as for `resolved`.
         """
         if self._policy is not ResolveImage.ALWAYS:
             return spec
         return await self.resolved(_with_image(spec, without_digest(spec.task.container.image)), spec)
 
     async def credentials(self, spec: ServiceSpec) -> RegistryAuth | None:
-        """Return whom the service's tasks are to pull as; None if nothing is to be handed over."""
+        """Return the registry credentials to send with the service, or None."""
         if not self._with_auth or not spec.task.container.image:
             return None
         from swarmpy.cli.image.credentials import auth_for
@@ -101,7 +101,7 @@ class ImageDesk:
         return found
 
     async def _ask(self, tag: str) -> str:
-        """Return the image with its digest; an empty string if it cannot be had, which is said once."""
+        """Return the image reference with its digest. On failure, warn once and return an empty string."""
         if tag in self._asked:
             return self._asked[tag]
         import asyncio
@@ -125,7 +125,7 @@ class ImageDesk:
 
 
 def _same_by_name(image: str, before: str) -> str | None:
-    """Return the present image if it is this one, perhaps with a digest."""
+    """Return `before` if it names the same image as `image`, ignoring its digest; otherwise None."""
     from swarmpy.registry.reference import parse_reference
 
     if image == before:

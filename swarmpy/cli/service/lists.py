@@ -1,4 +1,4 @@
-"""Flags that hold several values -> the parts of a spec: added, and for an update removed."""
+"""Repeatable service flags: adding and removing items in a spec's lists and maps."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ def apply_lists(
     removed: str = "",
     networks: Mapping[str, str] = NO_NAMES,
 ) -> ServiceSpec:
-    """Return `spec` with the flags' items added and removed.
+    """Return `spec` with the items from repeatable flags added and removed.
 
     Args:
-        added, removed: what the names of the flags end with: empty for create, `-add` and `-rm` for update.
-        networks: names of networks by id: flags name them as people do, stored specs by id.
+        added, removed: flag name suffixes: empty for create, `-add` and `-rm` for update.
+        networks: network names by ID. Flags use names, but stored specs use IDs.
     """
     gone = _removals(given, removed)
 
@@ -110,12 +110,12 @@ def _container(
 
 
 def _names(removed: Iterable[str]) -> list[str]:
-    """Return the names of what is removed as it was added, too: `nofile=1024`."""
+    """Strip values from the items to remove, so that `nofile=1024` removes `nofile`."""
     return [text.partition("=")[0] for text in removed]
 
 
 def _removals(given: Given, removed: str) -> Callable[[str], tuple[str, ...]]:
-    """Return what tells which items of a list the flags of an update remove."""
+    """Return a function that maps a flag name to the values of its `-rm` flag."""
     return lambda name: given.items(name + removed) if removed else ()
 
 
@@ -125,7 +125,7 @@ def _env(given: Given, flag: str, environ: Mapping[str, str]) -> tuple[str, ...]
 
 
 def _amounts(present: Mapping[str, int], given: Given, added: str, removed: Iterable[str]) -> dict[str, int]:
-    """Return amounts by kind: `gpu=2` sets one."""
+    """Return the generic resource amounts by kind, with flags such as `gpu=2` applied."""
     amounts = {kind: amount for kind, amount in present.items() if kind not in set(removed)}
     return {**amounts, **dict(given.parse_items(f"generic-resource{added}", _amount))}
 
@@ -145,14 +145,14 @@ def _labels(present: Mapping[str, str], given: Given, flag: str, removed: Iterab
 
 
 def _hosts(present: Iterable[str], added: Iterable[str], removed: Iterable[str]) -> tuple[str, ...]:
-    """Return the entries `NAME:ADDRESS`; what is removed is one of them, or a name with all its addresses."""
+    """Return the updated `NAME:ADDRESS` host entries. Removing a bare name removes all of its addresses."""
     gone = set(map(host_entry, removed))
     kept = [entry for entry in present if entry not in gone and entry.partition(":")[0] not in gone]
     return tuple(dict.fromkeys((*kept, *map(host_entry, added))))
 
 
 def _mounts(present: Iterable[Mount], added: Sequence[Mount], removed: Iterable[str]) -> tuple[Mount, ...]:
-    """Return the mounts: an added one takes the place of what is at its target; two added there are for the check."""
+    """Return the updated mounts. An added mount replaces the one at its target; validation rejects two added there."""
     gone = set(removed)
     by_target = {mount.target: mount for mount in added}
     kept = [by_target.get(mount.target, mount) for mount in present if mount.target not in gone]
@@ -160,9 +160,9 @@ def _mounts(present: Iterable[Mount], added: Sequence[Mount], removed: Iterable[
 
 
 def _capabilities(container: ContainerSpec, given: Given) -> dict[str, tuple[str, ...]]:
-    """Return what is added and dropped. An update that says the reverse of what there is takes that back, and no more.
+    """Return the updated `cap_add` and `cap_drop` lists. A flag that reverses an existing entry only removes it.
 
-    So `--cap-drop ALL` after `--cap-add ALL` leaves the default set, as with Docker. RESET forgets what was there.
+    So `--cap-drop ALL` after `--cap-add ALL` leaves the default set, as in Docker. RESET clears the list.
     """
     added, dropped = (list(map(_capability, given.items(flag))) for flag in ("cap-add", "cap-drop"))
     now_added = [] if _RESET in added else list(map(_capability, container.cap_add))
@@ -180,7 +180,7 @@ def _capabilities(container: ContainerSpec, given: Given) -> dict[str, tuple[str
 
 
 def _capability(name: str) -> str:
-    """Return a capability's full name, or RESET; one that is none stays as it is, and is refused with the spec."""
+    """Return a capability's canonical name, or RESET. Unknown names are left for spec validation to reject."""
     return capability_name(name) or (_RESET if name.upper() == _RESET else name)
 
 
@@ -195,13 +195,13 @@ def _compact(expression: str) -> str:
 
 
 def _ports(present: Iterable[PortSpec], given: Given, added: str, removed: str) -> tuple[PortSpec, ...]:
-    """Return the ports; an added one replaces what it clashes with: the same published port, or the same free one.
+    """Return the updated ports. An added port replaces one with the same published port or auto-assigned target.
 
-    Two added ones that clash are for the check of the spec.
+    Conflicts between two added ports are left to spec validation.
     """
     ports = list(present)
     if removed:
-        for named in given.parse_items(f"publish{removed}", parse_publish):  # 8080:80 means its target, as with Docker
+        for named in given.parse_items(f"publish{removed}", parse_publish):  # matched by target port, as in Docker
             for one in named:
                 ports = [p for p in ports if not _is_target(p, one.target, one.transport, publish=True)]
         for target, transport in given.parse_items(f"expose{removed}", parse_target):

@@ -72,7 +72,7 @@ def logs(
 
 
 class _Names:
-    """What stands before each line: `web.1.abcdef@node`."""
+    """Builds the prefix of each log line: `web.1.abcdef@node`."""
 
     def __init__(self, tasks: dict[str, str], nodes: dict[str, str], *, ids: bool, full: bool) -> None:
         self._tasks = tasks

@@ -41,7 +41,7 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool, no_t
 def show_services(
     session: Session, found: Sequence[ListedService], *, format_: str, quiet: bool, no_trunc: bool = False
 ) -> None:
-    """Write services in order of name."""
+    """Print the service list, sorted by name."""
     found = sorted(found, key=lambda listed: natural(listed.service.name))
     columns = {
         "ID": "ID",
@@ -57,7 +57,7 @@ def show_services(
 
 
 def _row(listed: ListedService, *, no_trunc: bool, in_full: bool) -> dict[str, Any]:
-    """Return a row's fields; those that no table shows are left out unless it is to be `in_full`."""
+    """Return a service's row. Fields that the default table omits are included only if `in_full` is set."""
     service, spec = listed.service, listed.service.spec
     row: dict[str, Any] = {
         "ID": short_id(service.id, no_trunc=no_trunc),
@@ -83,7 +83,7 @@ def _details(service: Service) -> dict[str, Any]:
 
 
 def chosen_services(wanted: Mapping[str, tuple[str, ...]]) -> ServiceFilter:
-    """Return what the values of `FILTERS` choose."""
+    """Convert `--filter` values to a `ServiceFilter`."""
     from swarmpy.client import ServiceFilter
     from swarmpy.model.spec import STACK_LABEL
 

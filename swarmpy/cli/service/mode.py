@@ -1,4 +1,4 @@
-"""The flags about a service's mode, each of which some modes have a use for."""
+"""Service flags that apply only to some modes, such as `--replicas` and `--schedule`."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ _MODES: Final[Mapping[str, tuple[ModeKind, ...]]] = {
         for what in ("delay", "failure-action", "max-failure-ratio", "monitor", "order", "parallelism")
     },
 }
-"""The modes that a flag is for, where it is not for all."""
+"""The service modes that each mode-specific flag is valid for."""
 
 
 def new_mode(given: Given) -> ServiceMode:
-    """Return the mode of a new service, before any other flag."""
+    """Return a new service's `--mode` with one replica, before other flags are applied."""
     kind = given.choice("mode", ModeKind) or ModeKind.REPLICATED
     return with_replicas(ServiceMode(kind=kind), 1)
 
 
 def changed_mode(mode: ServiceMode, given: Given) -> ServiceMode:
-    """Return the mode of a service as the flags change it.
+    """Return `mode` with the replica, concurrency and schedule flags applied.
 
     Raises:
-        click.UsageError: a flag is for other modes.
+        click.UsageError: a flag is not valid for this mode.
     """
     for name, kinds in _MODES.items():
         if given.any(name) and mode.kind not in kinds:
@@ -56,7 +56,7 @@ def changed_mode(mode: ServiceMode, given: Given) -> ServiceMode:
 
 
 def _schedule(present: Schedule | None, given: Given) -> Schedule | None:
-    """Return the schedule as the flags change it; an empty one ends it."""
+    """Return the job schedule with the flags applied. An empty `--schedule` removes it."""
     said = {
         "cron": given.parse("schedule", _cron),
         "timezone": given.parse("schedule-timezone", _timezone),

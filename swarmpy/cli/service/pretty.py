@@ -1,4 +1,4 @@
-"""`service inspect --pretty`: a service for reading."""
+"""Human-readable output for `service inspect --pretty`."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ _WIDTH = 16
 
 
 def pretty_service(listed: ListedService, now: float, networks: Mapping[str, str]) -> str:
-    """Return the lines about a service.
+    """Format a service as text.
 
     Args:
-        now: wall seconds.
-        networks: names of networks by id.
+        now: the current Unix time in seconds.
+        networks: network names by ID.
     """
     return "\n".join(_lines(listed, now, networks))
 
@@ -89,7 +89,7 @@ def _job(service: Service, now: float) -> Iterator[str]:
         yield "Runs:"
     for run in reversed(service.runs):
         at = f"began {ago(run.started_at, now)}" + (f", ended {ago(run.ended_at, now)}" if run.ended_at else "")
-        at = at.lower()  # "About a minute" stands in the middle
+        at = at.lower()  # "About a minute" appears mid-sentence
         yield _line(str(run.iteration), f"{word(run.state)}, {at}" + (f": {run.message}" if run.message else ""), 1)
 
 
@@ -217,7 +217,7 @@ def _container(name: str, container: ContainerSpec) -> Iterator[str]:
 
 
 def _isolation(isolation: Isolation) -> Iterator[str]:
-    """Yield what is not as containers have it by default."""
+    """Yield a line for each isolation setting that differs from the default."""
     usual = isolation_document(DEFAULT_ISOLATION)
     for name, value in isolation_document(isolation).items():
         if value != usual[name]:

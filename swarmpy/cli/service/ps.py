@@ -34,6 +34,6 @@ def ps(session: Session, /, refs: Sequence[str], **view: Any) -> int:
 
     listing, failed = session.run(work)
     if listing is not None:
-        view["no_trunc"] |= view["quiet"]  # as Docker has it here, and in no other list of tasks
+        view["no_trunc"] |= view["quiet"]  # Docker's -q prints full task IDs only in this command
         show_tasks(session, listing, TaskView(**view))
     return failed

@@ -51,7 +51,7 @@ def rebalance(session: Session, refs: Sequence[str], detach: bool, quiet: bool) 
 
 
 async def _told(client: Client, service: Service) -> Iterator[str]:
-    """Return a line for each task that moves."""
+    """Return one line per moving task, with its old and new node."""
     from swarmpy.client import TaskFilter
 
     names = {node.id: node.name for node in await client.nodes.list()}

@@ -1,4 +1,4 @@
-"""Flags that hold one value -> the parts of a spec; a flag that was not given leaves its part as it is."""
+"""Single-value service flags applied to a spec. Fields whose flags are not given stay unchanged."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ from swarmpy.notation.probes import http_test, tcp_test
 S = TypeVar("S", bound=msgspec.Struct)
 
 READY_INTERVAL_S = 1.0
-"""Between two readiness probes: a task that has just started should not wait half a minute for its first request."""
+"""Default readiness probe interval. It is short so that a new task receives traffic quickly."""
 
 
 def apply_scalars(spec: ServiceSpec, given: Given) -> ServiceSpec:
-    """Return `spec` with what the flags say; its ports must be final, because a probe may refer to the first."""
+    """Return `spec` with the single-value flags applied. Set its ports first: a probe may default to the first one."""
     return _changed(
         spec,
         task=_task(spec.task, given, spec.endpoint.ports),
@@ -52,7 +52,7 @@ def apply_scalars(spec: ServiceSpec, given: Given) -> ServiceSpec:
 
 
 def words(text: str) -> tuple[str, ...]:
-    """Return the words of a command line, quoted as for a shell."""
+    """Split a command line into words using shell quoting rules."""
     try:
         return tuple(shlex.split(text))
     except ValueError as error:
@@ -60,7 +60,7 @@ def words(text: str) -> tuple[str, ...]:
 
 
 def _changed(struct: S, **values: Any) -> S:
-    """Return `struct` with the values that are not None."""
+    """Return a copy of `struct` with the given fields replaced, ignoring None values."""
     return msgspec.structs.replace(struct, **{k: v for k, v in values.items() if v is not None})
 
 
@@ -84,7 +84,7 @@ def _task(task: TaskSpec, given: Given, ports: tuple[PortSpec, ...]) -> TaskSpec
 def _log_driver(driver: LogDriver, given: Given) -> LogDriver:
     options = given.parse_items("log-opt", lambda text: parse_labels((text,)))
     merged = {key: value for item in options for key, value in item.items()}
-    # Options of another driver mean nothing to the new one.
+    # Setting the log driver discards the previous driver's options.
     kept = {} if given.any("log-driver") else driver.options
     return _changed(driver, name=given.text("log-driver"), options={**kept, **merged})
 
@@ -126,7 +126,7 @@ def _rollout(config: UpdateConfig, given: Given, kind: str) -> UpdateConfig:
         parallelism=given.number(f"{kind}-parallelism"),
         delay_s=given.duration_s(f"{kind}-delay"),
         failure_action=action,
-        # 0 says nothing, as with Docker.
+        # 0 selects the default, as in Docker.
         monitor_s=UpdateConfig().monitor_s if monitor_s == 0 else monitor_s,
         max_failure_ratio=given.ratio(f"{kind}-max-failure-ratio"),
         order=given.choice(f"{kind}-order", UpdateOrder),
@@ -165,7 +165,7 @@ def _healthcheck(present: Healthcheck | None, given: Given, ports: tuple[PortSpe
         return None
     return _changed(
         Healthcheck() if present is None or present.test == ("NONE",) else present,
-        test=() if given.text("health-cmd") == "" else _test(given, "health", ports),  # empty: as the image has it
+        test=() if given.text("health-cmd") == "" else _test(given, "health", ports),  # empty: use the image's check
         interval_s=given.duration_s("health-interval"),
         timeout_s=given.duration_s("health-timeout"),
         retries=given.number("health-retries"),

@@ -42,7 +42,7 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
             networks = {network.id: network.name for network in await client.networks.list()}
         spec = changed_spec(service.spec, given, session.environ, networks)
         desk = ImageDesk(session, client, policy, with_auth=given.switch("with-registry-auth"))
-        # An image that is named is asked for, though its name be the same: that is how a moved tag is followed.
+        # Resolve --image even if the name is unchanged, so that users can pick up a tag that has moved.
         wanted = await (desk.resolved(spec) if given.any("image") else desk.followed(spec))
         return await client.services.update(service, wanted, auth=await desk.credentials(wanted))
 

@@ -1,4 +1,4 @@
-"""Sending a change of a service, and waiting until it has taken effect."""
+"""Submitting a service change and waiting for it to converge."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ def send(
     quiet: bool = False,
     rollback: bool = False,
 ) -> None:
-    """Make a change, say it, and unless it is detached wait until the service has converged.
+    """Submit a service change, print the result and, unless detached, wait for the service to converge.
 
     Args:
-        said: the line for a person once the manager has taken the change.
+        said: returns the line to print once the manager has accepted the change.
 
     Raises:
-        click.Abort: the user stopped waiting; its text says that the change goes on.
+        click.Abort: the user interrupted the wait. Its message says that the change continues in the background.
     """
     sent: list[str] = []
 
@@ -74,13 +74,13 @@ async def wait(
 
 
 async def print_warnings(session: Session, client: Client, services: Sequence[Service]) -> None:
-    """Print what is wrong with services although they have converged."""
+    """Print port and volume warnings for services that have converged."""
     await _warn_of_ports(session, client, services)
     await _warn_of_data(session, client, services)
 
 
 async def _warn_of_ports(session: Session, client: Client, services: Sequence[Service]) -> None:
-    """Say which published ports of services that run cannot be reached on some node."""
+    """Warn about published ports that some node cannot serve."""
     if not any(service.spec.endpoint.ports for service in services):
         return
     nodes = await client.nodes.list()
@@ -91,7 +91,7 @@ async def _warn_of_ports(session: Session, client: Client, services: Sequence[Se
 
 
 async def _warn_of_data(session: Session, client: Client, services: Sequence[Service]) -> None:
-    """Warn about each task that runs on another node than data of its slot."""
+    """Warn about each task that runs on a different node than its slot's volume data."""
     from swarmpy.client import TaskFilter
     from swarmpy.model.mounts import local_mounts
 

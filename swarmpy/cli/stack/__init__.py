@@ -1,1 +1,1 @@
-"""`swarmpy stack`: services, networks and configs of a Compose file, carried out as one."""
+"""`swarmpy stack`: deploy and manage the services, networks, secrets and configs of a Compose file."""

@@ -1,4 +1,4 @@
-"""The secrets and configs of a stack: made or changed before its services, and removed after them."""
+"""A stack's secrets and configs, which are created or updated before its services and removed after them."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 
 class Version(NamedTuple):
-    """The version of a secret's or config's data that tasks get, and whether it is a template, as services have it."""
+    """The payload version of a secret or config and whether it is a template, as stored in a service spec."""
 
     payload: str
     is_template: bool
 
 
 Payloads = dict[tuple[str, str], Version]
-"""By kind and name."""
+"""Payload versions keyed by (kind, name)."""
 
 
 def _calls(client: Client, kind: DataKind) -> Any:
@@ -34,10 +34,10 @@ def _calls(client: Client, kind: DataKind) -> Any:
 
 
 async def present_data(client: Client, data: Collection[StackData]) -> dict[tuple[str, str], Any]:
-    """Return the secrets and configs of the cluster by kind and name; none where a stack has none.
+    """Return the cluster's secrets and configs by (kind, name), for the kinds that the stack uses.
 
     Raises:
-        SwarmError: NOT_FOUND, an external one is not there.
+        SwarmError: NOT_FOUND if an external secret or config does not exist.
     """
     found = {}
     for kind in {one.kind.noun: one.kind for one in data}.values():
@@ -59,13 +59,14 @@ async def make_data(
     services: Collection[str],
     planned: list[str] | None = None,
 ) -> Payloads:
-    """Create what is missing, and give the others what their files hold; services that use these follow.
+    """Create missing secrets and configs, update the rest, and return their versions. Services that use them update
+    too.
 
     Args:
-        data: with what it holds.
-        present: as `present_data` returns it.
-        services: names of the stack's own services, which the deploy brings up to date itself.
-        planned: takes what would be made and changed, and nothing is.
+        data: the declarations, with their contents loaded.
+        present: the result of `present_data`.
+        services: the stack's own service names. They are excluded because the deploy updates them itself.
+        planned: if given, do a dry run and append the planned changes to this list.
     """
 
     def note(sign: str, doing: str, what: str) -> None:
@@ -96,7 +97,7 @@ async def make_data(
 
 
 def with_payloads(service: StackService, payloads: Mapping[tuple[str, str], Version]) -> StackService:
-    """Return a service with the versions of its secrets and configs, as it is stored."""
+    """Return a service with payload versions filled into its secret and config references, as in a stored spec."""
 
     def named(noun: str, references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
         return tuple(msgspec.structs.replace(one, **payloads[noun, one.source]._asdict()) for one in references)
@@ -108,7 +109,7 @@ def with_payloads(service: StackService, payloads: Mapping[tuple[str, str], Vers
 
 
 async def data_of(client: Client, stack: str) -> list[tuple[str, str]]:
-    """Return the secrets and configs that were made for a stack, by kind and name."""
+    """Return (kind, name) for each secret and config that belongs to a stack."""
     from swarmpy.client import SecretFilter
 
     wanted = SecretFilter(labels={STACK_LABEL: stack})
@@ -116,7 +117,7 @@ async def data_of(client: Client, stack: str) -> list[tuple[str, str]]:
 
 
 async def remove_data(session: Session, client: Client, data: Sequence[tuple[str, str]]) -> None:
-    """Remove secrets and configs; one that other services use is left, with a word of warning."""
+    """Remove secrets and configs. Any that another service still uses is kept, with a warning."""
     for noun, name in sorted(data):
         session.echo(f"Removing {noun} {name}")
         try:
@@ -129,6 +130,6 @@ async def remove_data(session: Session, client: Client, data: Sequence[tuple[str
 
 
 def unused_data(present: Sequence[tuple[str, str]], desired: Sequence[StackData]) -> list[tuple[str, str]]:
-    """Return those of a stack that its files do not name any more."""
+    """Return the stack's secrets and configs that its Compose files no longer declare."""
     kept = {(one.kind.noun, one.name) for one in desired}
     return [place for place in present if place not in kept]

@@ -1,4 +1,4 @@
-"""Carrying out the plan of a stack, and taking a stack down."""
+"""Stack deployment and removal."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ def deploy_stack(
     detach: bool,
     quiet: bool,
 ) -> None:
-    """Bring the stack `name` to `desired`, and unless detached wait until it has converged.
+    """Deploy `desired` as the stack `name` and, unless detached, wait for it to converge.
 
     Args:
-        desk_of: gives what knows the digests and credentials of images.
+        desk_of: creates the `ImageDesk` that resolves image digests and credentials.
 
     Raises:
-        SwarmError: a step was refused (those before it stay done), or a service will not converge.
+        SwarmError: a step failed (earlier steps are not undone), or a service cannot converge.
     """
     sent: list[Step] = []
     data = filled(desired.data)
@@ -68,7 +68,7 @@ def deploy_stack(
         await check_volumes(client, name, desired, present)
         desk = desk_of(client)
         before = {service.name: service.spec for service in present}
-        known = await present_data(client, data)  # what is missing is told before anything is made
+        known = await present_data(client, data)  # fail on missing externals before creating anything
         joined = await make_networks(session, client, await permitted(session, client, desired))
         payloads = await make_data(session, client, data, known, [service.spec.name for service in joined])
         services = [
@@ -80,7 +80,8 @@ def deploy_stack(
             for step in plan(services, present, prune=prune, tasks=tasks):
                 if step.action in _CHANGES:
                     await ahead.healthy(step.name)
-                current = replace(step, service=ahead.made.get(step.name, step.service))  # a release has changed it
+                # a RELEASE step may have updated it
+                current = replace(step, service=ahead.made.get(step.name, step.service))
                 ahead.made[step.name] = await _carry_out(session, client, current, desk, warnings)
                 sent.append(step)
         if prune:
@@ -115,7 +116,7 @@ async def present_services(client: Client, name: str) -> list[Service]:
 
 
 async def present_state(client: Client, name: str) -> tuple[list[Service], list[Task]]:
-    """Return the services of a stack, and the tasks of those that run fewer than they should."""
+    """Return a stack's services, and the tasks of those with fewer running tasks than desired."""
     from swarmpy.client import ServiceFilter, TaskFilter
 
     found = await client.services.list(ServiceFilter(labels={STACK_LABEL: name}))
@@ -125,7 +126,7 @@ async def present_state(client: Client, name: str) -> tuple[list[Service], list[
 
 
 class _Warnings:
-    """What managers have to say of services: one line for all of which they say the same."""
+    """Collects the managers' warnings about services and merges identical ones into one line."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -136,7 +137,7 @@ class _Warnings:
             self._names.setdefault(warning, []).append(name)
 
     def tell(self) -> None:
-        """Write what there is; whoever waits for a service is to know before why that may take long."""
+        """Print and clear the collected warnings. Call this before waiting, since they may explain a delay."""
         while self._names:
             warning = next(iter(self._names))
             self._session.warn(f"Warning: {listed(self._names.pop(warning))}: {warning}")
@@ -144,7 +145,7 @@ class _Warnings:
 
 @contextmanager
 def _told(session: Session) -> Iterator[_Warnings]:
-    """Collect warnings, and write what is left of them in the end, however that comes."""
+    """Collect warnings and print any that remain on exit, even after an error."""
     warnings = _Warnings(session)
     try:
         yield warnings
@@ -153,7 +154,7 @@ def _told(session: Session) -> Iterator[_Warnings]:
 
 
 async def _carry_out(session: Session, client: Client, step: Step, desk: ImageDesk, warnings: _Warnings) -> Service:
-    """Do one step and return the service as it is (of a removal: was)."""
+    """Execute one plan step and return the resulting service or, for a removal, the removed one."""
     match step:
         case Step(Action.CREATE, name, _, spec) if spec is not None:
             session.echo(f"Creating service {name}")
@@ -179,7 +180,7 @@ async def _carry_out(session: Session, client: Client, step: Step, desk: ImageDe
 
 @contextmanager
 def _refusals_by_key(name: str, spec: ServiceSpec) -> Iterator[None]:
-    """Have a manager's refusal name the service, and the keys of its file."""
+    """Rewrite a manager's validation error to name the service and its Compose keys."""
     try:
         yield
     except SwarmError as error:
@@ -189,7 +190,7 @@ def _refusals_by_key(name: str, spec: ServiceSpec) -> Iterator[None]:
 
 
 class _Ahead:
-    """Services that others wait for by a condition of `depends_on`. `made` are those that are sent."""
+    """Waits for a service's `depends_on` conditions during a deploy. `made` holds the services submitted so far."""
 
     def __init__(
         self,
@@ -209,9 +210,9 @@ class _Ahead:
         self.made: dict[str, Service] = {}
 
     async def healthy(self, name: str) -> None:
-        """Return once those that the service `name` comes after are healthy, or jobs that are done.
+        """Wait until the dependencies of service `name` are healthy or, for jobs, complete.
 
-        Detached, say that nobody waits.
+        When detached, print a warning instead of waiting.
         """
         others = self._before[name]
         if others and self._detach:
@@ -227,7 +228,7 @@ class _Ahead:
 async def _all_converged(
     session: Session, client: Client, changed: Sequence[Service], kept: Sequence[Service], *, quiet: bool
 ) -> None:
-    """Wait for all services; those that were kept need not prove themselves again once they run."""
+    """Wait for all services to converge. Unchanged services skip the monitor period."""
     failures = []
 
     async def one(service: Service, monitor_s: float) -> None:
@@ -249,7 +250,7 @@ async def _all_converged(
 
 
 class _StackLines:
-    """A line for each change of a service's sum, and for each new reason of one of its tasks."""
+    """Prints a service's deploy progress: a line for each new task count and each new task status reason."""
 
     def __init__(self, session: Session, *, quiet: bool) -> None:
         self._session = session

@@ -35,7 +35,7 @@ _FILES: Final = click.option(
 _PROFILES: Final = click.option(
     "--profile", "profiles", multiple=True, metavar="NAME", help="Take in the services of this profile; `*` is all."
 )
-_ORCHESTRATOR: Final = refuse("orchestrator=swarm")  # as it was said to Docker while there was another one
+_ORCHESTRATOR: Final = refuse("orchestrator=swarm")  # legacy Docker flag, accepted for old scripts
 _STRICT: Final = click.option("--strict", is_flag=True, help="Refuse what would only be warned of.")
 _RESOLVE: Final = click.option(
     "--resolve-image",
@@ -224,7 +224,7 @@ async def _services(client: Client, name: str) -> list[ListedService]:
     """Return the services of a stack.
 
     Raises:
-        SwarmError: NOT_FOUND, there are none.
+        SwarmError: NOT_FOUND if there are none.
     """
     from swarmpy.client import ServiceFilter
 
@@ -247,12 +247,12 @@ def _load(
 
 
 def _named(files: Sequence[str]) -> list[str]:
-    """Return the files that `-c a.yaml,b.yaml` names, too; a file that is there may have a comma in its name."""
+    """Split comma-separated `-c a.yaml,b.yaml` values, unless a file with that exact name exists."""
     return [name for text in files for name in (text.split(",") if is_missing(Path(text)) else [text])]
 
 
 def _converted(session: Session, loaded: Loaded, name: str, *, strict: bool) -> Converted:
-    """Return what files stand for, and warn of what they say in vain."""
+    """Convert loaded Compose files to specs, and print the conversion warnings."""
     from swarmpy.stack.convert import convert
 
     found = convert(

@@ -1,4 +1,4 @@
-"""The networks of a stack: made before its services, and removed after them."""
+"""A stack's networks, which are created before its services and removed after them."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 
 async def make_networks(session: Session, client: Client, desired: Converted) -> list[StackService]:
-    """Create what is missing; return the services with the networks' ids in place of names, as they are stored.
+    """Create missing networks, and return the services with network names replaced by IDs, as in stored specs.
 
     Raises:
-        SwarmError: NOT_FOUND, an external network is not there; nothing was created then.
+        SwarmError: NOT_FOUND if an external network does not exist. Nothing is created in that case.
     """
     if not desired.networks:
         return desired.services
@@ -47,10 +47,10 @@ async def make_networks(session: Session, client: Client, desired: Converted) ->
 
 
 def check_external(desired: Converted, present: Iterable[Network]) -> None:
-    """Refuse a stack that needs a network which somebody else was to make.
+    """Check that all of the stack's external networks exist.
 
     Raises:
-        SwarmError: NOT_FOUND.
+        SwarmError: NOT_FOUND if one is missing.
     """
     names = {network.name for network in present}
     for one in desired.networks:
@@ -62,7 +62,7 @@ def check_external(desired: Converted, present: Iterable[Network]) -> None:
 
 
 async def networks_of(client: Client, stack: str) -> list[Network]:
-    """Return the networks that were made for a stack, in order of name."""
+    """Return the networks that belong to a stack, sorted by name."""
     from swarmpy.client import NetworkFilter
 
     found = await client.networks.list(NetworkFilter(labels={STACK_LABEL: stack}))
@@ -70,7 +70,7 @@ async def networks_of(client: Client, stack: str) -> list[Network]:
 
 
 async def remove_networks(session: Session, client: Client, networks: Sequence[Network]) -> None:
-    """Remove networks; one that other services joined is left, with a word of warning."""
+    """Remove networks. Any that another service still uses is kept, with a warning."""
     for network in networks:
         session.echo(f"Removing network {network.name}")
         try:
@@ -83,13 +83,13 @@ async def remove_networks(session: Session, client: Client, networks: Sequence[N
 
 
 def unused(networks: Iterable[Network], desired: Converted) -> list[Network]:
-    """Return the networks of a stack that its files do not use any more."""
+    """Return the stack's networks that its Compose files no longer use."""
     kept = {one.name for one in desired.networks}
     return [network for network in networks if network.name not in kept]
 
 
 def with_ids(service: StackService, ids: Mapping[str, str]) -> StackService:
-    """Return a service with ids in place of the names of its networks, as far as they are known."""
+    """Return a service with its network names replaced by IDs, where known."""
     task = service.spec.task
     joined = tuple(msgspec.structs.replace(one, target=ids.get(one.target, one.target)) for one in task.networks)
     spec = msgspec.structs.replace(service.spec, task=msgspec.structs.replace(task, networks=joined))

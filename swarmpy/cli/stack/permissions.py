@@ -1,4 +1,4 @@
-"""What the services of a stack may have of the nodes that are there."""
+"""Check of a stack's privileged container settings against what the cluster's nodes allow."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 async def permitted(session: Session, client: Client, desired: Converted) -> Converted:
-    """Return a stack without what no node allows its containers, and warn of that."""
+    """Return the stack without the privileged settings that no node allows, and warn about each one removed."""
     if not any(needed_permissions(service.spec.task.container.isolation) for service in desired.services):
         return desired
     nodes = [node.description.capabilities for node in await client.nodes.list()]

@@ -1,4 +1,4 @@
-"""What a deploy would do, in words: nothing is changed."""
+"""`swarmpy stack plan`: a dry run that prints what a deploy would change."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 def show_plan(
     session: Session, name: str, desired: Converted, desk_of: Callable[[Client], ImageDesk], *, prune: bool
 ) -> bool:
-    """Show what a deploy of the stack `name` would do; return whether that is anything.
+    """Print what deploying the stack `name` would change, and return whether there are any changes.
 
     Raises:
-        SwarmError: it would be refused.
+        SwarmError: the deploy would be rejected.
     """
     data = filled(desired.data)
     planned: list[str] = []

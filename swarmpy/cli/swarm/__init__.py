@@ -1,1 +1,1 @@
-"""`swarmpy swarm`: begin, join, leave and manage the swarm; its snapshots, and how its managers agree."""
+"""`swarmpy swarm`: create, join, leave and manage the swarm, including snapshots and Raft status."""

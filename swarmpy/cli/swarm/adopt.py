@@ -1,4 +1,4 @@
-"""`swarmpy swarm adopt`: take over a Docker Swarm."""
+"""`swarmpy swarm adopt`: import the networks, configs and services of a Docker Swarm."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def _planned(adoption: Adoption) -> Iterator[str]:
 
 
 def _for_the_user(adoption: Adoption) -> Iterator[str]:
-    """Yield what this swarm cannot do by itself, each with what to do."""
+    """Yield instructions for the migration steps that the user must do by hand."""
     if adoption.left:
         yield _listed("Left out:", adoption.left)
     if adoption.secrets:

@@ -1,4 +1,4 @@
-"""`swarmpy swarm ca`: the root certificate, and another one in its place."""
+"""`swarmpy swarm ca`: show or rotate the root CA certificate."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FLAGS: Final = (
 )
 MOST_PEM_BYTES: Final = 64 * 1024
 PATIENCE_S: Final = 3.0
-"""Nodes that have not followed by then are named."""
+"""After this long without progress, list the nodes that have not rotated yet."""
 
 
 @click.command()
@@ -100,7 +100,7 @@ async def _wait(session: Session, client: Client, *, quiet: bool) -> None:
 
 
 class _Lines:
-    """Writes a line for each thing that changed; on a terminal they are the same, as all is over in seconds."""
+    """Prints CA rotation progress, one line per change. It takes only seconds, so terminals get no progress bars."""
 
     def __init__(self, session: Session, now_s: Any) -> None:
         self._session, self._now_s = session, now_s
@@ -118,7 +118,7 @@ class _Lines:
             self._line("behind", f"  still with the old ones:   {', '.join(progress.behind)}")
 
     def _line(self, key: str, text: str) -> bool:
-        """Write a line unless it was the last one of its kind; return whether it was written."""
+        """Print a line unless it repeats the last one for `key`. Return whether it was printed."""
         if self._said.get(key) == text:
             return False
         self._said[key] = text

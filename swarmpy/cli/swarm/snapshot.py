@@ -1,4 +1,4 @@
-"""`swarmpy swarm snapshot`: save the whole state as a file, look into one, bring a swarm back from one."""
+"""`swarmpy swarm snapshot`: save, inspect and restore snapshots of the cluster state."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def restore(session: Session, /, file: Path, **values: Any) -> None:
 
 
 def show_kept(session: Session, sentences: tuple[str, ...]) -> None:
-    """Show what a swarm that began anew has kept, and what not."""
+    """Print what was and was not preserved by a restore or `--force-new-cluster`."""
     for sentence in sentences:
         session.echo(f"- {sentence}")
 

@@ -1,4 +1,4 @@
-"""`swarmpy swarm status`: how the managers agree, from where this one stands."""
+"""`swarmpy swarm status`: Raft status as seen by the local manager."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`swarmpy swarm unlock` and `unlock-key`: managers that need a key when they are started anew."""
+"""`swarmpy swarm unlock` and `unlock-key`, for autolocked managers that need a key after a restart."""
 
 from __future__ import annotations
 

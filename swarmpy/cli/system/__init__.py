@@ -1,1 +1,1 @@
-"""`swarmpy system`, `info`, `version` and `inspect`: this node, its disk, and whatever has a name."""
+"""The `swarmpy system`, `info`, `version`, `events` and `inspect` commands."""

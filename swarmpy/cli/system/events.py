@@ -1,4 +1,4 @@
-"""`swarmpy events`: what happens on this node and in the swarm."""
+"""`swarmpy events`: stream node and cluster events."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from swarmpy.docker.parts import Document
 
 _LOOK_S: Final = 1.0
-"""How often a node that is no manager looks whether it has become one."""
+"""Interval for polling whether a worker node has become a manager."""
 
 
 @click.command()
@@ -56,7 +56,7 @@ def events(session: Session, since: str, until: str, format_: str, filters: Sequ
 
 
 def _lines(format_: str) -> Callable[[Document, float], str]:
-    """Return what makes a line of an event, and of the time at which it happened."""
+    """Return a function that formats an event and its timestamp as one line."""
     if format_ == "json":
         return lambda document, _: as_json(document)
     if format_:

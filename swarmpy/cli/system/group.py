@@ -1,4 +1,4 @@
-"""`swarmpy system`: what a node's disk holds, removing what nothing uses, and the end of the node."""
+"""`swarmpy system`: disk usage, pruning and node shutdown."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def df(ctx: click.Context, format_: str, verbose: bool) -> None:
 
 
 def _row(kind: str, found: Iterable[tuple[int, bool]]) -> dict[str, Any]:
-    """Return a row about things by their size and whether they are in use."""
+    """Return a `system df` row from (size in bytes, in use) pairs."""
     rows = list(found)
     return {
         "Type": kind,
@@ -125,7 +125,7 @@ def prune(ctx: click.Context, every: bool, volumes: bool, force: bool, filters: 
     try:
         ctx.invoke(prune_networks, force=True, filters=filters)
     except SwarmError as error:
-        if error.code is not Code.FAILED_PRECONDITION:  # a node that is no manager has none to remove
+        if error.code is not Code.FAILED_PRECONDITION:  # only managers can prune swarm networks
             raise
     if volumes:
         freed_bytes += remove_unused_volumes(session, asked, every=False)

@@ -108,7 +108,7 @@ def version(session: Session, format_: str) -> None:
 
 
 async def _dockers(session: Session, client: Client, node: NodeInfo, swarm: Swarm | None) -> dict[str, Any]:
-    """Return what Docker's users ask for; a node without containers has none, and no images."""
+    """Return the Docker-compatible info document. A node without container support reports no containers or images."""
     from swarmpy.docker.node_info import info_document
     from swarmpy.this_machine import this_machine
 
@@ -129,7 +129,7 @@ def _state_dir(session: Session) -> Path:
 
 
 def _place(node: NodeInfo) -> str:
-    """Return a node's place in a swarm as Docker calls it: scripts unlock a node that says `locked`."""
+    """Return the node's swarm state in Docker's terms. Scripts check for `locked` to unlock a node."""
     return "active" if node.cluster_id and node.state != "locked" else node.state
 
 
@@ -175,7 +175,7 @@ def _lines(session: Session, node: NodeInfo, swarm: Swarm | None, problem: str) 
 
 
 def _docker_lines(document: Mapping[str, Any]) -> Iterator[str]:
-    """Yield what else Docker's users know, in its words: scripts search `info` for them."""
+    """Yield the remaining `docker info` lines, with Docker's wording because scripts search for it."""
     yield f" Containers: {document['Containers']}"
     yield from (f"  {state}: {document[f'Containers{state}']}" for state in ("Running", "Paused", "Stopped"))
     yield f" Images: {document['Images']}"

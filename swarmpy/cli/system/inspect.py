@@ -1,4 +1,4 @@
-"""`swarmpy inspect`: whatever has that name or id."""
+"""`swarmpy inspect`: show any type of object by name or ID."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 Look: TypeAlias = "Callable[[Client, str], Awaitable[dict[str, Any]]]"
 
 _ELSEWHERE: Final = frozenset({Code.NOT_FOUND, Code.FAILED_PRECONDITION, Code.NOT_SUPPORTED})
-"""Refusals of a node that has none of a kind: no such object, no swarm, no containers."""
+"""Error codes that mean "try the next object type": not found, not in a swarm, or no container support."""
 
 
 async def _network(client: Client, ref: str) -> Document:
@@ -65,9 +65,9 @@ async def _task(client: Client, ref: str) -> Document:
 
 
 async def _with_task(client: Client, container: Document) -> Document:
-    """Add to a service's container its task, which has the same id: no field of one is the other's."""
+    """Merge a service container's task into its document. They share an ID, and their fields do not overlap."""
     if container.get("Service"):
-        with contextlib.suppress(SwarmError):  # who is no manager knows of no tasks
+        with contextlib.suppress(SwarmError):  # only managers can look up tasks
             container.update(await _task(client, container["Id"]))
     return container
 
@@ -91,7 +91,7 @@ KINDS: Final[Mapping[str, Look]] = {
     "secret": _secret,
     "config": _config,
 }
-"""In Docker's order: the first kind that has the name is shown."""
+"""Lookup functions by object type, in Docker's order. The first match is shown."""
 
 
 @click.command()
@@ -114,7 +114,7 @@ def inspect(session: Session, refs: Sequence[str], format_: str, size: bool, kin
                 document = await get(client, ref)
             except SwarmError as error:
                 if error.code not in _ELSEWHERE:
-                    problem = error  # an id that is short for several, say; another kind may have it as a name
+                    problem = error  # such as an ambiguous ID prefix; another type may still match
             else:
                 return await _with_task(client, document) if name == "container" else document
         raise problem

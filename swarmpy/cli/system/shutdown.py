@@ -1,4 +1,4 @@
-"""`swarmpy system shutdown`: the end of a node with its tasks, and what systemd runs when the machine goes down."""
+"""`swarmpy system shutdown`: stop a node and its tasks. systemd runs this when the machine shuts down."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
 
 STATE_DEADLINE_S: Final = 20.0
-"""A machine that goes down is busy, and to take silence for a no would have its tasks killed."""
+"""Timeout for `systemctl`. It is long because the machine is busy, and giving up would get tasks killed."""
 
 
 @click.command()
@@ -61,7 +61,7 @@ def shutdown(session: Session, only_with_machine: bool, within_s: float) -> None
 
 
 def machine_goes_down(environ: Mapping[str, str]) -> bool:
-    """Tell whether systemd is taking the machine down; where there is none, nobody says so."""
+    """Return whether systemd is shutting the machine down; False without systemd."""
     systemctl = shutil.which("systemctl", path=environ.get("PATH"))
     if systemctl is None:
         return False
@@ -74,9 +74,9 @@ def machine_goes_down(environ: Mapping[str, str]) -> bool:
 
 
 def state_dir_of_service(environ: Mapping[str, str]) -> Path | None:
-    """Return the state directory of the swarmpyd that systemd is stopping; None where systemd names no process.
+    """Return the `--state-dir` of the swarmpyd that systemd is stopping ($MAINPID), or None.
 
-    It may be among the service's options, which its other commands are not given.
+    It is read from that process's command line, since the unit's other commands do not receive its options.
     """
     from swarmpy.daemon import proc
 
