@@ -1,6 +1,6 @@
-"""Stack files: Compose files in, service specs and the steps to them out.
+"""Conversion of Compose files to service specs and a deploy plan.
 
-Owns reading (`load`, with file and line of every key), interpolation, merging, the keys that are honoured
-(`schema`), conversion, and the plan of a deploy. Reads the files that the user names, their `.env` and env files;
-writes nothing and talks to nobody.
+This package handles loading (`load`, which records the file and line of every key), interpolation, merging, the
+supported keys (`schema`), conversion and planning. It reads the files that the user names, their `.env` and their env
+files. It writes nothing and makes no network calls.
 """

@@ -1,4 +1,4 @@
-"""What differs between two specs of a service, by the keys of stack files. Pure."""
+"""Diff of two service specs, expressed in Compose keys. No I/O."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NOT_THE_USERS: Final = ("name", "task.force_update")
 
 
 class Change(NamedTuple):
-    """A key whose value differs: what is there no more, and what is new."""
+    """A changed Compose key, with the removed (`gone`) and added (`new`) values."""
 
     key: str
     gone: tuple[str, ...]
@@ -37,10 +37,10 @@ class Change(NamedTuple):
 
 
 def changes(old: ServiceSpec, new: ServiceSpec, networks: Mapping[str, str]) -> list[Change]:
-    """Return what differs, by key.
+    """Return the differences between two specs, sorted by Compose key.
 
     Args:
-        networks: names of networks by their ids.
+        networks: network names by ID.
     """
     before, after = (dict(_values(spec, "", networks)) for spec in (old, new))
     plain_before, plain_after = (dict(_values(plain(spec), "", networks)) for spec in (old, new))
@@ -50,19 +50,19 @@ def changes(old: ServiceSpec, new: ServiceSpec, networks: Mapping[str, str]) -> 
         if had != has and plain_before.get(field) != plain_after.get(field):
             gone, added = (tuple(one for one in a if one not in b) for a, b in ((had, has), (has, had)))
             key = key_of(field, new if field in after else old, {})
-            # What is left has another order only.
+            # If nothing was added or removed, only the order changed: show both lists in full.
             found.append(Change(key, gone or had, added or has) if not (gone or added) else Change(key, gone, added))
     return sorted(found)
 
 
 def replaces_tasks(old: ServiceSpec, new: ServiceSpec) -> bool:
-    """Tell whether an update gives a service new tasks, which it does unless only their number or placement differs."""
+    """Return whether an update replaces the service's tasks. Changing only replicas or placement does not."""
     before, after = (template_of(spec.task, target_ports(spec)) for spec in (old, new))
     return before != after
 
 
 def _values(value: object, field: str, networks: Mapping[str, str]) -> Iterator[tuple[str, tuple[str, ...]]]:
-    """Yield the fields that are set, each with its value in words: several of a list."""
+    """Flatten a spec into (field path, formatted values) pairs. A list field yields one value per item."""
     if field in _NOT_THE_USERS or value is None:
         return
     if isinstance(value, ServiceSpec):
@@ -83,7 +83,7 @@ def _values(value: object, field: str, networks: Mapping[str, str]) -> Iterator[
 
 
 def _without_own_name(spec: ServiceSpec) -> ServiceSpec:
-    """Return a spec without the alias that each service of a stack has on its networks."""
+    """Return a spec without the implicit network alias (its short name) that every stack service has."""
     own = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")
     joined = tuple(
         replace(one, aliases=tuple(alias for alias in one.aliases if alias != own)) for one in spec.task.networks

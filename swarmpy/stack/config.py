@@ -1,4 +1,4 @@
-"""What `stack config` shows: a document that means the same wherever it is read. Pure."""
+"""The output of `stack config`: a self-contained Compose document that deploys the same from anywhere."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ _TYPED: Final[Typed] = {
     "networks": {_EACH: {"external": {}, "internal": {}, "attachable": {}}},
     **{key: {_EACH: {"external": {}}} for key in ("volumes", "secrets", "configs")},
 }
-"""Where a number, true or false stands, which is text where a variable gave it, and Docker's client refuses then."""
+"""Keys with numeric or boolean values. Interpolation makes them strings, which the Docker CLI rejects."""
 
 
 def shown(document: Node, services: Iterable[StackService]) -> Node:
-    """Return a merged document with what its files of variables say in it.
+    """Return the merged document for `stack config`, with env files inlined into `environment`.
 
     Args:
-        services: what it was converted to.
+        services: the services converted from the document.
     """
     known = {service.short: service.spec.task.container.env for service in services}
     kept = document.mapping["services"]

@@ -1,4 +1,4 @@
-"""Services of a Compose file -> specs of services: pure but for env files."""
+"""Conversion of Compose services to service specs. The only I/O is reading env files."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ _STACK_NAME: Final = re.compile(r"[a-z0-9A-Z](?:[-_A-Za-z0-9]*[A-Za-z0-9])?")
 
 @dataclass(frozen=True)
 class Converted:
-    """What a stack consists of: services that join networks by name, these networks, and secrets and configs.
+    """A converted stack: its services (which refer to networks by name), networks, secrets and configs.
 
-    `remarks` say by file and line what does not mean here what it means to `docker compose up`.
+    `remarks` are warnings, with file and line, about keys that behave differently than in `docker compose up`.
     """
 
     services: list[StackService]
@@ -83,18 +83,18 @@ def convert(
     compose_volumes: Mapping[str, Node] | None = None,
     shell: Mapping[str, str] | None = None,
 ) -> Converted:
-    """Return what a merged document stands for, as the stack `stack` names it.
+    """Convert a merged Compose document to the specs of the stack named `stack`.
 
     Args:
-        found: what is to be said of it already.
-        directory: what env files are relative to.
-        environ: where variables without a value take theirs from.
-        strict: whether a remark is a fault.
+        found: errors and warnings from loading the document.
+        directory: the base directory for env files.
+        environ: supplies environment variables that are listed without a value.
+        strict: treat warnings as errors.
         compose_volumes: repeated volume declarations as Compose would merge them.
         shell: the caller's environment, if `environ` also holds the variables of `.env`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, with every fault by file and line.
+        SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
     """
     if not _STACK_NAME.fullmatch(stack) or len(stack) > 63:
         raise invalid(f'invalid stack name "{stack}": use letters, digits, - and _, at most 63')
@@ -128,7 +128,7 @@ def convert(
 
 
 def _needed(data: Mapping[str, Mapping[str, StackData]], specs: Iterable[ServiceSpec]) -> tuple[StackData, ...]:
-    """Return the secrets and configs that are the stack's own, and those of others that its services see."""
+    """Return the stack's own secrets and configs, plus the external ones that its services use."""
     containers = [spec.task.container for spec in specs]
     seen = {("secrets", one.source) for container in containers for one in container.secrets}
     seen |= {("configs", one.source) for container in containers for one in container.configs}
@@ -141,25 +141,25 @@ def _needed(data: Mapping[str, Mapping[str, StackData]], specs: Iterable[Service
 
 
 def _no_services(document: Node) -> str:
-    """Return what is said of a document without services; those of Compose's first files stand at the top."""
+    """Return the error for a document without services, with a hint if it uses Compose v1's top-level services."""
     bare = [name for name, node in document.mapping.items() if is_bare_service(name, node)]
     return "there are no services" + (f": write `services:` above {bare[0]}, and indent what follows" if bare else "")
 
 
 def _check_spec(spec: ServiceSpec, node: Node, path: str, written: Mapping[str, str], faults: Faults) -> None:
-    """Find what is wrong with a spec, and say it of the keys that it comes from.
+    """Validate a spec and report each problem at the Compose key that it came from.
 
     Args:
-        written: as `key_of` has it.
+        written: see `key_of`.
     """
     for problem in validate_service(spec):
         if problem.path in ("task.container.image", "task.container.command"):
-            continue  # it is missing, which is said already, or not wanted
+            continue  # already reported as missing, or not required
         key = key_of(problem.path, spec, written)
         if problem.path.endswith(".driver_options") and faults.concern("volumes"):
-            continue  # said of the volume
+            continue  # already reported for the volume
         if faults.concern(f"{path}.{key}") or (key.endswith(".test") and faults.concern(f"{path}.ports")):
-            continue  # it follows from another fault
+            continue  # caused by another error
         message = problem.message
         if problem.path == "name" and "." in (short := path.removeprefix("services.")):
             message += f"; call it {short.replace('.', '-')}, and write {short} under aliases of its networks"
@@ -222,12 +222,12 @@ def _preferences(keys: Keys, path: str, faults: Faults) -> tuple[str, ...]:
 
 
 def _endpoint_mode(node: Node) -> EndpointMode | None:
-    """Return the mode of a service's names, in capital letters or not."""
+    """Parse `endpoint_mode`, case-insensitively."""
     return values.choice(EndpointMode)(Node(values.text(node).lower(), node.place))
 
 
 def _constraints(node: Node, context: Context) -> tuple[str, ...]:
-    """Return constraints as they are stored; those about services of the stack name them as the file does."""
+    """Parse placement constraints into their stored form, adding the stack prefix to the stack's service names."""
 
     def named(short: str) -> str:
         return f"{context.stack}_{short}" if short in context.services else short
@@ -287,7 +287,7 @@ def _task(node: Node, path: str, context: Context, written: dict[str, str], faul
 
 
 def _most_on_a_node(deploy: Keys, path: str, faults: Faults) -> int | None:
-    """Return how many tasks a node may have, where the mode does not say it."""
+    """Parse `max_replicas_per_node`. In global modes it is ignored with a warning."""
     keys = below(deploy, "placement")
     most = faults.read(keys, "max_replicas_per_node", f"{path}.placement", values.integer())
     if most and "mode" in deploy and str(deploy["mode"].value).startswith("global"):
@@ -298,7 +298,7 @@ def _most_on_a_node(deploy: Keys, path: str, faults: Faults) -> int | None:
 
 
 def _reserved(resources: Keys, limits: Resources, path: str, faults: Faults) -> Resources:
-    """Return what is reserved: memory up to the limit, as no task gets more."""
+    """Parse resource reservations. A memory reservation above the limit is capped, with a warning."""
     keys, path = below(resources, "reservations"), f"{path}.reservations"
     found = _resources(keys, path, faults)
     if not 0 < limits.memory_bytes < found.memory_bytes:
@@ -349,7 +349,7 @@ def _rollout(keys: Keys, path: str, faults: Faults) -> UpdateConfig:
 
 
 def _monitor_s(keys: Keys, path: str, faults: Faults) -> float | None:
-    """Return for how long a new task is watched; 0 says nothing, as with Docker."""
+    """Parse the `monitor` period of an update or rollback. 0 selects the default, as in Docker."""
     found = faults.read(keys, "monitor", path, values.duration_s)
     if found == 0:
         usual = format_duration(UpdateConfig().monitor_s)

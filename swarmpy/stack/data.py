@@ -1,6 +1,6 @@
-"""Secrets and configs of a Compose file: those that it declares, and those that each of its services sees.
+"""Secrets and configs in a Compose file: top-level declarations and per-service references.
 
-Files are read when a stack is deployed or planned, not before: whoever checks a stack file need not have its secrets.
+Their files are read only for a deploy or plan, so a stack file can be validated without its secrets.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ Keys = dict[str, Node]
 
 _SOURCES: Final = ("file", "content", "environment")
 _DECIMAL: Final = re.compile(r"(?!500)[4-7][04-7]{2}", re.ASCII)
-"""A mode that lacks its zero. Others are decimal on purpose: `docker stack config` writes 256 for 0400."""
+"""Matches an octal mode missing its leading zero. Others are decimal: `docker stack config` writes 256 for 0400."""
 
 
 @dataclass(frozen=True)
 class DataKind:
-    """What `secrets` and `configs` of a stack file differ in."""
+    """The differences between secrets and configs: name, spec type, validator and size limit."""
 
     noun: str
     spec: Callable[..., Any]
@@ -43,7 +43,7 @@ class DataKind:
 
     @property
     def key(self) -> str:
-        """The key of stack files, and the field of a task's container."""
+        """The Compose key, which is also the `ContainerSpec` field name."""
         return f"{self.noun}s"
 
 
@@ -54,9 +54,9 @@ KINDS: Final = (SECRET, CONFIG)
 
 @dataclass(frozen=True)
 class StackData:
-    """A secret or config as a stack has it: its spec without the data, or None where it is somebody else's (external).
+    """A secret or config declared in a stack. `spec` excludes the data, and is None if it is external.
 
-    It is declared at `path`, as `node`. The data is `text`, or in `file`. What it holds is not printed.
+    `path` and `node` locate the declaration. The data is in `text` or `file`, and is left out of the repr.
     """
 
     kind: DataKind
@@ -71,11 +71,11 @@ class StackData:
 def declared_data(
     document: Node, kind: DataKind, stack: str, directory: Path, environ: Mapping[str, str], faults: Faults
 ) -> dict[str, StackData]:
-    """Return the secrets or configs of a document by their short names.
+    """Parse a document's top-level secrets or configs, keyed by their names in the file.
 
     Args:
-        directory: where relative paths begin.
-        environ: where `environment` takes data from.
+        directory: the base directory for relative paths.
+        environ: supplies the data for the `environment` key.
     """
     node = document.mapping.get(kind.key)
     found = {}
@@ -107,7 +107,7 @@ def _declared(
         template_driver=faults.read(keys, "template_driver", path, values.text) or "",
     )
     for problem in kind.problems(spec):
-        if problem.path != "data":  # which is not read yet
+        if problem.path != "data":  # the data is not loaded yet
             faults.add(node_at(node, problem.path), f"{path}.{problem.path}", problem.message)
     sources = [name for name in _SOURCES if name in keys]
     if len(sources) != 1 and "driver" not in keys:
@@ -124,7 +124,7 @@ def _declared(
 def seen(
     keys: Keys, path: str, kind: DataKind, declared: Mapping[str, StackData], faults: Faults
 ) -> tuple[FileReference, ...] | None:
-    """Return the secrets or configs that a service sees; None if it says nothing of them."""
+    """Parse a service's secret or config references. Return None if it has none."""
     found = []
     for key, reference in faults.read_each(keys, kind.key, path, _reference):
         item = node_at(Node(keys, keys[kind.key].place), key)
@@ -136,13 +136,13 @@ def seen(
             continue
         if isinstance(item.value, dict) and "mode" in item.value:
             _remark_on_mode(item.value["mode"], f"{path}.{key}.mode", reference.mode, faults)
-        # A task finds it by the name that it has in the file, whatever the stack is called.
+        # The default target is the name in the Compose file, without the stack prefix.
         found.append(msgspec.structs.replace(reference, source=declared[short].name, target=reference.target or short))
     return tuple(found) or None
 
 
 def _reference(node: Node) -> FileReference:
-    """Return what refers to a secret or config, in the short or the long form."""
+    """Parse a secret or config reference in short or long syntax."""
     if not isinstance(node.value, dict):
         return FileReference(source=values.text(node))
     keys = node.mapping
@@ -155,7 +155,7 @@ def _reference(node: Node) -> FileReference:
 
 
 def _mode(node: Node) -> int:
-    """Return a mode: octal if it begins with 0 or is text, as in Docker, and else the last nine bits of a number."""
+    """Parse a file mode. As in Docker, a string or a leading 0 means octal; other numbers are masked to nine bits."""
     text = values.text(node)
     if isinstance(node.value, int) and (text == "0" or not text.startswith("0")):
         return node.value & 0o777
@@ -171,10 +171,10 @@ def _remark_on_mode(node: Node, path: str, mode: int, faults: Faults) -> None:
 
 
 def filled(data: Sequence[StackData]) -> list[StackData]:
-    """Return secrets and configs with what they hold, from their files.
+    """Return the secrets and configs with their data loaded and validated.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, with every fault by file and line.
+        SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
     """
     faults = Faults()
     found = []

@@ -1,7 +1,7 @@
-"""What is wrong with the order of a stack's services: found with file and line, or made good where nobody waits.
+"""Validation of `depends_on`: missing services, cycles and completion conditions.
 
-Docker's `stack deploy` takes `depends_on` for a list and does nothing with it. So a list that makes no sense is no
-fault; a mapping has conditions, which somebody relies on.
+`docker stack deploy` accepts the list form and ignores it, so an invalid list only causes a warning. The mapping form
+has conditions that users rely on, so problems there are errors.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _MAX_CYCLES: Final = 20
 
 
 def with_jobs(services: Mapping[str, Node], faults: Faults) -> dict[str, Node]:
-    """Return services of which those are jobs that others wait for to have completed; Compose has no word for it."""
+    """Turn services that others wait on with `service_completed_successfully` into jobs; Compose has no job mode."""
     found = dict(services)
     for name, service in services.items():
         for before in _to_complete(service):
@@ -39,13 +39,13 @@ def with_jobs(services: Mapping[str, Node], faults: Faults) -> dict[str, Node]:
 
 
 def _to_complete(service: Node) -> list[str]:
-    """Return the services that have to have completed before this one begins."""
+    """Return the names of the services that must complete before this one starts."""
     conditions = {name: (_keys(how) or {}).get("condition") for name, how in _named(service).items()}
     return [name for name, condition in conditions.items() if condition is not None and condition.value == COMPLETED]
 
 
 def _as_job(service: Node) -> Node | None:
-    """Return a service with the mode of a job; None if it says itself which it has, or makes no sense."""
+    """Return the service as a replicated job, or None if it sets its own mode or is malformed."""
     keys = _keys(service)
     if keys is None:
         return None
@@ -53,27 +53,27 @@ def _as_job(service: Node) -> Node | None:
     said = {} if deploy.value is None else _keys(deploy)
     if said is None or "mode" in said:
         return None
-    # A job that is changed runs once more, as a whole.
+    # Jobs have no rolling updates: a changed job is rerun in full.
     kept = {key: node for key, node in said.items() if key not in ("update_config", "rollback_config")}
     mode = Node(word(ModeKind.REPLICATED_JOB), service.place)
     return replace(service, value={**keys, "deploy": replace(deploy, value={**kept, "mode": mode})})
 
 
 def _named(service: Node) -> dict[str, Node]:
-    """Return what `depends_on` says of each service; nothing of a list."""
+    """Return the `depends_on` mapping by service name; empty for the list form."""
     return _keys((_keys(service) or {}).get("depends_on")) or {}
 
 
 def _keys(node: Node | None) -> dict[str, Node] | None:
-    """Return a mapping; None if it is none."""
+    """Return a node's value if it is a mapping, otherwise None."""
     return node.value if node is not None and isinstance(node.value, dict) else None
 
 
 def with_order(converted: Sequence[StackService], services: dict[str, Node], faults: Faults) -> list[StackService]:
-    """Return services that come after others which are there, and not after themselves.
+    """Validate `depends_on`, and return the services without ignorable missing or cyclic dependencies.
 
     Args:
-        services: each as the file has it.
+        services: the services' YAML nodes, for error locations.
     """
     kinds = {service.short: service.spec.mode.kind for service in converted}
     found = [_after_present(service, services, faults) for service in converted]
@@ -92,7 +92,7 @@ def with_order(converted: Sequence[StackService], services: dict[str, Node], fau
             faults.add(node, path, f"these services wait for each other: {', '.join(names)}")
             break
         faults.remark(node, path, f"is left out: these services wait for each other: {', '.join(names)}")
-        # Each search costs a pass over all services: after many, drop the order of every list at once.
+        # Each cycle search scans all services, so after many cycles drop all list-form dependencies at once.
         dropped = {names[0]} if cycles < _MAX_CYCLES else {name for name in services if _is_list(services[name])}
         found = [replace(service, after=()) if service.short in dropped else service for service in found]
     return found

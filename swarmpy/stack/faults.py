@@ -1,4 +1,4 @@
-"""What is wrong with a stack file, and what else a person is to know of it: collected, to be told at once."""
+"""Collection of stack file errors and warnings, so that they can all be reported at once."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _MAX_CANDIDATES: Final = 200
 
 @dataclass(frozen=True)
 class Fault:
-    """One thing that is wrong: where, at which path, and the rest of the sentence that begins with the path.
+    """An error or warning in a stack file: its location, its key path, and the message that follows the path.
 
-    A structural one is a value of the wrong shape: what is below it cannot be read. A remark is no fault: the deploy
-    goes on, unless the user is strict. One on a `variable` that is not set is there for each line that refers to it.
+    A structural error is a value of the wrong type, whose children cannot be read. A remark is a warning, which stops
+    the deploy only with `--strict`. `variable` names an unset variable; each line that refers to it gets a warning.
     """
 
     place: Place
@@ -41,7 +41,7 @@ class Fault:
 
 
 class PartError(SwarmError):
-    """Something is wrong with a part of a value, `node`, which may stand some lines below the value's key."""
+    """An error in one part of a value. It carries that part's `node`, which may be on a later line than the key."""
 
     def __init__(self, node: Node, sentence: str) -> None:
         super().__init__(Code.INVALID_ARGUMENT, sentence)
@@ -50,7 +50,7 @@ class PartError(SwarmError):
 
 @contextmanager
 def reading(node: Node) -> Iterator[None]:
-    """Say of a part of a value what is raised meanwhile.
+    """Attribute errors raised in the block to `node`, so that they report its line.
 
     Raises:
         PartError: INVALID_ARGUMENT.
@@ -64,14 +64,14 @@ def reading(node: Node) -> Iterator[None]:
 
 
 def meant(name: str, known: Iterable[str]) -> str:
-    """Return a question about a name that is not known, if one that is resembles it."""
+    """Return a "did you mean" suffix if `name` resembles a known name, otherwise an empty string."""
     candidates = [one for one in islice(known, _MAX_CANDIDATES) if len(one) <= _LONGEST_NAME]
     close = difflib.get_close_matches(name[:_LONGEST_NAME], candidates, n=1)
     return f"; did you mean {close[0]}?" if close else ""
 
 
 class Faults:
-    """Collects faults and remarks; what a faulty value would have been is None until they are raised."""
+    """Collects stack file errors and warnings. Invalid values read as None until the errors are raised."""
 
     def __init__(self, found: Iterable[Fault] = ()) -> None:
         self._found: list[Fault] = []
@@ -91,7 +91,7 @@ class Faults:
         self._found.append(fault)
 
     def remark(self, node: Node, path: str, sentence: str) -> None:
-        """Note what a person is to know of a value that is no fault; the sentence goes on after the path."""
+        """Record a warning. `sentence` is printed directly after the key path."""
         self._found.append(Fault(node.place, path, sentence, is_remark=True))
 
     @property
@@ -99,9 +99,9 @@ class Faults:
         return tuple(fault for fault in self._found if fault.is_remark)
 
     def add(self, node: Node, path: str, sentence: str) -> None:
-        """Note that the value at `path` is wrong; the sentence stands behind the path and a colon.
+        """Record an error, printed as `path: sentence`.
 
-        What was found there when the file was read, or in the item of a list that stands there, is said already.
+        It is skipped if an error was already found during loading for this path, a parent of it, or this list item.
         """
         for one in self._read:
             is_there = f"{path}.".startswith(f"{one.path}.")
@@ -111,16 +111,16 @@ class Faults:
         self._append(Fault(node.place, path, f": {sentence}"))
 
     def concern(self, path: str) -> bool:
-        """Tell whether a fault was found at `path`, or below it."""
+        """Return whether an error was recorded at or below `path`."""
         return any(f"{f.path}.".replace("[", ".").startswith(f"{path}.") for f in self._errors)
 
     def read(
         self, parent: dict[str, Node], key: str, path: str, parser: Callable[[Node], T | None], *, idle: bool = False
     ) -> T | None:
-        """Return what `parser` makes of `parent[key]`; None where it is absent, empty or faulty.
+        """Parse `parent[key]` with `parser`, recording any error. Return None if it is missing, null or invalid.
 
         Args:
-            idle: whether Docker passes over the key in a stack: a value that makes no sense is left out, and no fault.
+            idle: set for keys that `docker stack deploy` ignores. An invalid value is then only a warning.
         """
         node = parent.get(key)
         if node is None or node.value is None:
@@ -140,7 +140,7 @@ class Faults:
     def read_each(
         self, parent: dict[str, Node], key: str, path: str, parser: Callable[[Node], T | None], *, idle: bool = False
     ) -> list[tuple[str, T]]:
-        """Return what `parser` makes of each item of the list `parent[key]`, with its own key: `ports[2]`."""
+        """Parse each item of the list `parent[key]`. Return (item key, value) pairs, with keys like `ports[2]`."""
         found = []
         for number, item in enumerate(self.read(parent, key, path, lambda node: node.items) or ()):
             own = f"{key}[{number}]"
@@ -150,17 +150,17 @@ class Faults:
         return found
 
     def make_strict(self) -> None:
-        """Take each remark for a fault."""
+        """Treat all recorded warnings as errors."""
         self._found = [replace(fault, is_remark=False) for fault in self._found]
         self._errors = list(self._found)
 
     def raise_if_structural(self) -> None:
-        """Raise what there is, if reading on makes no sense."""
+        """Raise the recorded errors if any is structural, since parsing cannot continue."""
         if any(fault.is_structural for fault in self._found):
             self.raise_if_any()
 
     def _explained(self, fault: Fault) -> Fault:
-        """Return a fault with what may be why: variables of its line that are not set, or a character of its text."""
+        """Add likely causes to an error message: unset variables on its line, or a look-alike Unicode character."""
         why = look_alike(f"{fault.path} {fault.sentence}", "it")
         if why and why not in fault.sentence:
             fault = replace(fault, sentence=f"{fault.sentence} ({why})")
@@ -171,7 +171,7 @@ class Faults:
         return replace(fault, sentence=f"{fault.sentence} ({', '.join(unset)} {verb} not set)")
 
     def raise_if_any(self) -> None:
-        """Raise one error with all faults, in order of place.
+        """Raise one exception that lists all recorded errors, sorted by file and line.
 
         Raises:
             SwarmError: INVALID_ARGUMENT.

@@ -1,7 +1,7 @@
-"""Networks of a Compose file: those that it declares, and those that each of its services joins; pure.
+"""Networks in a Compose file: top-level declarations and per-service attachments. No I/O.
 
-A service of containers that names no network joins `default`, which needs no declaration. Plain processes join
-networks only where they are told to: they run on nodes that have none to offer, too.
+A container service that lists no networks joins `default`, which needs no declaration. Process services join only the
+networks that they list, because they can also run on nodes without network support.
 """
 
 from __future__ import annotations
@@ -37,21 +37,21 @@ _KEYS: Final = {
     "labels": "labels",
     **dict.fromkeys((*_RANGES, "aux_addresses"), "ipam.config"),
 }
-"""Keys of a network by the fields that they end up in; its name is the rest."""
+"""Compose keys by `NetworkSpec` field, for error locations. Other fields map to `name`."""
 _OF_WHOEVER_MADE_IT: Final = {"name", "external", "labels", "driver", "attachable"}
-"""What many files say of an external network, too, and services find as it says, or do not need."""
+"""Keys that are harmless and common on an external network, and so cause no warning."""
 
 
 @dataclass(frozen=True)
 class StackNetwork:
-    """A network that a stack uses: the spec to make it from, or None where it is somebody else's (external)."""
+    """A network used by a stack. `spec` is None if the network is external."""
 
     name: str
     spec: NetworkSpec | None = None
 
 
 def declared(document: Node, stack: str, faults: Faults) -> dict[str, StackNetwork]:
-    """Return the networks of the document by their short names, `default` among them."""
+    """Return the document's networks, including `default`, keyed by their names in the file."""
     networks = {DEFAULT: _own(f"{stack}_{DEFAULT}", stack, NetworkSpec())}
     node = document.mapping.get("networks")
     for short, child in (node.mapping if node is not None else {}).items():
@@ -62,9 +62,9 @@ def declared(document: Node, stack: str, faults: Faults) -> dict[str, StackNetwo
 def joined(
     node: Node, path: str, runtime: Runtime, networks: Mapping[str, StackNetwork], faults: Faults
 ) -> tuple[NetworkAttachment, ...]:
-    """Return what a service joins: by name, with its own short name (the end of `path`) as an alias.
+    """Return a service's network attachments, by network name, with its short name (the end of `path`) as an alias.
 
-    Containers that name no network share the stack's own, however a file says that.
+    A container service without networks joins the stack's default network.
     """
     keys = node.mapping
     mode = faults.read(keys, "network_mode", path, values.text)
@@ -96,7 +96,7 @@ def joined(
 
 
 def _kept(aliases: Iterable[str], keys: Keys, path: str, faults: Faults) -> Iterator[str]:
-    """Give the aliases that can be asked for; Docker takes the others, too, and nobody finds anything by them."""
+    """Yield the aliases that are valid DNS names and warn about the rest, which Docker accepts but cannot resolve."""
     for name in aliases:
         node = node_at(keys["networks"], path.partition(".networks.")[2])
         if "{{" in name:
@@ -109,7 +109,7 @@ def _kept(aliases: Iterable[str], keys: Keys, path: str, faults: Faults) -> Iter
 
 
 def used(networks: Iterable[StackNetwork], services: Iterable[Iterable[NetworkAttachment]]) -> list[StackNetwork]:
-    """Return the networks that any service joins, in order of name; predefined ones need nothing done."""
+    """Return the networks that some service joins, sorted by name, excluding predefined ones."""
     targets = {one.target for attachments in services for one in attachments}
     found = {one.name: one for one in networks if one.name in targets and one.name not in PREDEFINED}
     return [found[name] for name in sorted(found)]
@@ -118,7 +118,7 @@ def used(networks: Iterable[StackNetwork], services: Iterable[Iterable[NetworkAt
 def check_reach(
     document: Node, networks: Mapping[str, StackNetwork], specs: Iterable[ServiceSpec], faults: Faults
 ) -> None:
-    """Say where services may miss each other: files for one machine have bridges, and a swarm has one on each node."""
+    """Warn about bridge networks shared by several services: a bridge only connects tasks on the same node."""
     members: defaultdict[str, list[ServiceSpec]] = defaultdict(list)
     for spec in specs:
         for attachment in spec.task.networks:
@@ -175,7 +175,7 @@ def _network(short: str, node: Node, stack: str, faults: Faults) -> StackNetwork
 
 
 def _options(keys: Keys, path: str, driver: NetworkDriver, faults: Faults) -> dict[str, str]:
-    """Return the options that swarmpy has; say of the others that they are left out."""
+    """Return a network's supported `driver_opts`, and warn about the ignored ones."""
     given = dict(faults.read(keys, "driver_opts", path, values.labels) or {})
     if given.get(ENCRYPTED, "").lower() in NO:
         sentence = "encrypts the network whatever it says, as with Docker: leave it out for one that is not"
@@ -199,7 +199,7 @@ def _own(name: str, stack: str, spec: NetworkSpec) -> StackNetwork:
 
 
 def _named(node: Node) -> dict[str, tuple[str, ...]]:
-    """Return the short names of networks with the aliases there: from a list, or from a mapping."""
+    """Parse a service's `networks` list or mapping into aliases by network name."""
     if isinstance(node.value, list | str):
         return dict.fromkeys(values.strings(node), ())
     found: dict[str, tuple[str, ...]] = {}
@@ -210,7 +210,7 @@ def _named(node: Node) -> dict[str, tuple[str, ...]]:
 
 
 def _driver(keys: Keys, path: str, faults: Faults) -> NetworkDriver:
-    """Return the driver of a network; a plugin spans the nodes, as an overlay does."""
+    """Parse a network's driver. Plugin drivers are replaced by overlay, which also spans nodes."""
     named = faults.read(keys, "driver", path, values.text) or ""
     if {"/", ":"} & set(named):
         faults.remark(keys["driver"], f"{path}.driver", f"is taken as overlay: no node has the network driver {named}")
@@ -219,7 +219,7 @@ def _driver(keys: Keys, path: str, faults: Faults) -> NetworkDriver:
 
 
 def _ranges(keys: Keys, path: str, faults: Faults) -> tuple[dict[str, str], dict[str, str]]:
-    """Return what `ipam` says: one subnet, its gateway and range; and who else has addresses there, by name."""
+    """Parse `ipam`. Return the first IPv4 subnet with its gateway and range, and its auxiliary addresses by name."""
     ipam = keys["ipam"].mapping if "ipam" in keys else {}
     faults.read(ipam, "driver", f"{path}.ipam", _check_ipam)
     given = faults.read_each(ipam, "config", f"{path}.ipam", lambda node: (node, _range(node)))

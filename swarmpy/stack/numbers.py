@@ -1,7 +1,7 @@
-"""Numbers and times where text is wanted: taken as written, which is not what Docker's client makes of each. Pure.
+"""Handling of unquoted numbers and dates in string-valued keys such as `environment`.
 
-Docker reads `0755` as an octal number and gives a container 493, and 1.1 for `1.10`. Whoever moves between the two has
-to know, and quotes help with both.
+swarmpy keeps them as written, but the Docker CLI reformats them: `0755` becomes 493 and `1.10` becomes 1.1. Users who
+switch between the two get a warning. Quoting the value works in both.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _TEXT: Final = {
     "secrets": ("labels",),
     "configs": ("labels",),
 }
-"""Mappings whose values are text, and may be written as numbers."""
+"""Mappings with string values, which users may write as unquoted numbers."""
 
 _TIME: Final = re.compile(r"(\d{4})-(\d\d?)-(\d\d?)(?:[Tt ](\d\d?):(\d\d):(\d\d)Z?)?", re.ASCII)
 _FLOAT: Final = re.compile(r"[-+]?(?:\.\d+|\d+(?:\.\d*)?)(?:[eE][-+]?\d+)?", re.ASCII)
 
 
 def rewritten_numbers(document: Node) -> Iterator[Fault]:
-    """Yield a remark for each number that Docker's client gives as another text than stands in the file."""
+    """Yield a warning for each unquoted number that the Docker CLI would reformat."""
     for path, mapping in _texts(document):
         for name, node in mapping.mapping.items():
             text = as_docker_has_it(node.written)
@@ -39,7 +39,9 @@ def rewritten_numbers(document: Node) -> Iterator[Fault]:
 
 
 def with_text_for_numbers(document: Node) -> Node:
-    """Return a document with text in place of numbers where text is wanted: nobody can take it for something else."""
+    """Return the document with numbers in string-valued mappings turned into strings, so that they
+    are dumped quoted.
+    """
     mappings = {id(mapping) for _, mapping in _texts(document)}
 
     def quoted(node: Node) -> Node:
@@ -54,7 +56,7 @@ def with_text_for_numbers(document: Node) -> Node:
 
 
 def _texts(document: Node) -> Iterator[tuple[str, Node]]:
-    """Yield the mappings whose values are text, each with its path."""
+    """Yield (key path, node) for each string-valued mapping in the document."""
     for kind, keys in _TEXT.items():
         for name, member in _below(document, kind):
             for key in keys:
@@ -66,7 +68,7 @@ def _texts(document: Node) -> Iterator[tuple[str, Node]]:
 
 
 def as_docker_has_it(written: str) -> str:
-    """Return the text that Docker's client makes of a number, a time, true or false."""
+    """Return the string that the Docker CLI would produce for an unquoted YAML scalar."""
     if (time := _TIME.fullmatch(written)) is not None:
         year, month, day, hour, minute, second = (int(part or 0) for part in time.groups())
         return f"{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} +0000 UTC"
@@ -85,7 +87,7 @@ def as_docker_has_it(written: str) -> str:
 
 
 def _shortest(value: float) -> str:
-    """Return a number with as many digits as it needs; Go writes an exponent below 0.0001, and from a million on."""
+    """Format a float as Go does: the fewest digits, with an exponent below 0.0001 and from one million up."""
     number = Decimal(repr(value)).normalize()
     exponent = number.adjusted()
     if not number or -4 <= exponent < 6:

@@ -1,4 +1,4 @@
-"""In which order the services of a stack come up: after those that they depend on. Pure."""
+"""Dependency ordering of a stack's services."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from swarmpy.model.spec import ServiceSpec
 
 @dataclass(frozen=True)
 class StackService:
-    """A service of a stack: its short name and its spec.
+    """A service of a stack: its name in the Compose file, its spec and its dependencies.
 
-    `after` are the short names of services to create before, `after_healthy` those of them that it waits for, and
-    `after_completed` those of these that are to have ended well. `docker_env` has the environment variables that
-    Docker's client reads differently, with its values.
+    `after` lists the short names of services to create first. `after_healthy` is the subset to wait for, and
+    `after_completed` the subset of those that must complete successfully. `docker_env` holds the Docker CLI's values
+    for the environment variables that it parses differently.
     """
 
     short: str
@@ -30,7 +30,7 @@ class StackService:
 
 
 def circle(after: Mapping[str, Iterable[str]]) -> tuple[str, ...]:
-    """Return a chain of names each of which comes after the next, and the last after the first; () if none."""
+    """Return the names in a dependency cycle, each depending on the next, or () if there is no cycle."""
     try:
         TopologicalSorter(after).prepare()
     except CycleError as error:
@@ -42,7 +42,7 @@ def circle(after: Mapping[str, Iterable[str]]) -> tuple[str, ...]:
 
 
 def in_order(services: Sequence[StackService]) -> list[StackService]:
-    """Return services after those that they depend on, otherwise in the order of the file."""
+    """Sort services so that dependencies come first, otherwise keeping the file's order."""
     missing = [set(service.after) for service in services]
     dependents: defaultdict[str, list[int]] = defaultdict(list)
     for number, names in enumerate(missing):

@@ -1,4 +1,4 @@
-"""Which key of a stack file a field of a service's spec comes from: errors name the key. Pure."""
+"""Mapping from service spec fields to Compose keys, so that errors name the key that the user wrote."""
 
 from __future__ import annotations
 
@@ -58,10 +58,10 @@ _KEYS: Final[Mapping[str, str]] = {
     "task.log_driver": "logging",
     "task.log_driver.name": "logging.driver",
 }
-"""Keys of a service by the fields that they end up in. What is below a field is below its key, by the same name."""
+"""Compose keys by spec field path. Nested fields that are not listed keep their names under the parent's key."""
 
 _SEARCHED: Final = 200
-"""Items of a list among which a name is looked for; beyond them a message names the line of the list."""
+"""Maximum list items to search for a name. Beyond that, an error points at the list's own line."""
 
 _AMOUNTS: Final = {"nano_cpus": "cpus", "memory_bytes": "memory", "generic": "generic_resources"}
 _FIELD: Final = re.compile(r"(?:^|(?<=; ))(?:task|endpoint|update|rollback|mode)\b[^\s:]*(?=: )")
@@ -70,13 +70,13 @@ _STEP: Final = re.compile(r"\.?(?:(?P<name>\w+)|\[(?P<number>\d+)\]|\[(?P<quote>
 
 
 def key_of(field: str, spec: ServiceSpec, written: Mapping[str, str]) -> str:
-    """Return the key of a service that a field comes from: `logging.options.tag` of `task.log_driver.options['tag']`.
+    """Return the Compose key for a spec field: `logging.options.tag` for `task.log_driver.options['tag']`.
 
     Args:
-        written: the keys of fields that a file may say in several places, such as `tmpfs[0]` of
+        written: the actual keys of fields that have several possible sources, such as `tmpfs[0]` for
             `task.container.mounts[2]`.
     """
-    field = field[:MAX_KEY_LENGTH]  # it may quote a name of any length
+    field = field[:MAX_KEY_LENGTH]  # it may contain an arbitrarily long name
     steps = list(_STEP.finditer(field))
     for origin in reversed([field[: step.end()] for step in steps]):
         if origin in written and (field == origin or field.startswith(f"{origin}.")):
@@ -99,14 +99,14 @@ def key_of(field: str, spec: ServiceSpec, written: Mapping[str, str]) -> str:
 
 
 def with_keys(message: str, spec: ServiceSpec) -> str:
-    """Return a manager's refusal of a spec with the keys of a stack file: an older one refuses what we do not."""
+    """Replace field paths with Compose keys in a manager's validation error. An older manager may reject more."""
     return _FIELD.sub(lambda match: key_of(match[0], spec, {}), message)
 
 
 def node_at(service: Node, key: str) -> Node:
-    """Return the value at a key of a service, or the last one on the way there.
+    """Return the node at a dotted key path, or its deepest existing ancestor.
 
-    Names in a list, such as `A` of `environment: [A=1]`, are found, too.
+    Names in lists, such as `A` in `environment: [A=1]`, are found too.
     """
     node = service
     rest = key

@@ -1,6 +1,6 @@
-"""What a stack's containers may have of their nodes: what no node allows is left out, as Docker's clients do always.
+"""Removal of privileged container settings that no node allows. `docker stack deploy` always drops them.
 
-A file says `privileged` for `docker compose up`, and its services run in a swarm without. Pure.
+Many files set `privileged` for `docker compose up`, and their services run in a swarm without it.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ _SHARED = ("pid", "ipc", "uts", "cgroup")
 
 
 def with_permitted(spec: ServiceSpec, nodes: Sequence[Collection[str]]) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """Return a spec without what no node allows, and a sentence for each thing that this is.
+    """Return the spec without the privileges that no node allows, and a warning for each one removed.
 
     Args:
-        nodes: the capabilities of each node, whether it is there at the moment or not.
+        nodes: the capabilities of each node, including nodes that are down.
     """
     isolation, sentences = spec.task.container.isolation, []
     while refused := [need for need in needed_permissions(isolation) if not any(provides(n, need) for n in nodes)]:

@@ -1,4 +1,4 @@
-"""What a deploy has to do: pure."""
+"""Computation of the steps of a stack deploy. No I/O."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ class Action(enum.Enum):
 
 @dataclass(frozen=True)
 class Step:
-    """One thing to do; `service` is the present one, `spec` the one to come; `reason` says why a retry is due."""
+    """One deploy step. `service` is the current state, `spec` the desired one, and `reason` explains a retry or
+    release.
+    """
 
     action: Action
     name: str
@@ -47,13 +49,13 @@ class Step:
 def plan(
     desired: Sequence[StackService], present: Sequence[Service], *, prune: bool, tasks: Iterable[Task] = ()
 ) -> list[Step]:
-    """Return the steps from the stack's present services to the desired ones: removals, then in order of dependency.
+    """Return the steps that turn the present services into the desired ones: removals first, then in dependency order.
 
     Args:
-        tasks: those of the present services that run fewer than they should.
+        tasks: the tasks of present services that have fewer running tasks than desired.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, services depend on each other in a circle.
+        SwarmError: INVALID_ARGUMENT if there is a dependency cycle.
     """
     by_name = {service.name: service for service in present}
     wanted = {service.spec.name for service in desired}
@@ -83,7 +85,7 @@ def _step(spec: ServiceSpec, present: Mapping[str, Service], tasks: Mapping[str,
     service = present.get(spec.name)
     if service is None:
         return Step(Action.CREATE, spec.name, spec=spec)
-    # A forced update of before is not undone by a deploy that changes nothing.
+    # Keep the force_update counter, so that an earlier `update --force` does not count as a change.
     task = msgspec.structs.replace(spec.task, force_update=service.spec.task.force_update)
     spec = msgspec.structs.replace(spec, task=task)
     if not ask_the_same(spec, service.spec):
@@ -94,7 +96,7 @@ def _step(spec: ServiceSpec, present: Mapping[str, Service], tasks: Mapping[str,
 
 
 def _unfinished(service: Service, tasks: Sequence[Task]) -> str:
-    """Return why a service will not reach its spec by itself; empty if it will."""
+    """Return why a service will not converge without a retry, or an empty string."""
     if service.spec.mode.kind.is_job:
         failed = has_failed(service.runs) and service.spec.mode.schedule is None
         return f"run {service.iteration} failed" if failed else ""
@@ -107,7 +109,7 @@ def _unfinished(service: Service, tasks: Sequence[Task]) -> str:
 
 
 def _with_releases(steps: Sequence[Step]) -> Iterator[Step]:
-    """Yield the steps; before one that takes over ports from a service that is updated later, a release of them."""
+    """Yield the steps, inserting a RELEASE before any step that takes a port from a service updated later."""
     pending = {step.name: step for step in steps if step.action is Action.UPDATE}
     for step in steps:
         pending.pop(step.name, None)
@@ -122,7 +124,10 @@ def _with_releases(steps: Sequence[Step]) -> Iterator[Step]:
 
 
 def _without_ports(spec: ServiceSpec, wanted: Sequence[PortSpec]) -> ServiceSpec | None:
-    """Return a spec that only exposes the ports that clash with `wanted`, so that its tasks stay; None if none does."""
+    """Return the spec with ports that conflict with `wanted` unpublished, or None if there is no conflict.
+
+    The ports stay exposed, so that the tasks are not replaced.
+    """
     ports = tuple(
         PortSpec(port.target, transport=port.transport, app_protocol=port.app_protocol, publish=False)
         if any(services_clash(port, other) for other in wanted)

@@ -1,4 +1,4 @@
-"""What a person is told of a stack file that is no fault: each thing once, with the lines that it is on. Pure."""
+"""Formatting of stack file warnings. Repeated warnings are merged into one that lists their lines."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Final
 from swarmpy.stack.faults import Fault
 
 MOST_LINES: Final = 5
-"""What is said of more lines than these would only be longer."""
+"""Maximum number of additional lines to list in a merged warning."""
 _MEMBER: Final = re.compile(r"^(services|networks|volumes|secrets|configs)\.[^.]+|\[\d+\]")
 
 
 def told(remarks: Iterable[Fault]) -> tuple[str, ...]:
-    """Return the sentences that remarks make, in order of place: one for all that say the same of a file."""
+    """Format warnings in source order, merging equivalent ones from the same file."""
     found: dict[tuple[str, str, str], list[Fault]] = {}
     for one in sorted(remarks, key=lambda one: (one.place.file, one.place.line, one.path)):
         kind = ("variable", "") if one.variable else (_MEMBER.sub(r"\1", one.place.path or one.path), one.sentence)
@@ -23,7 +23,7 @@ def told(remarks: Iterable[Fault]) -> tuple[str, ...]:
 
 
 def _same(alike: Sequence[Fault]) -> str:
-    """Return the first one's sentence, and on which other lines it holds."""
+    """Format the first of several equivalent warnings, adding the line numbers of the others."""
     first = alike[0]
     lines = [str(line) for line in dict.fromkeys(one.place.line for one in alike) if line != first.place.line]
     if not lines:
@@ -34,7 +34,7 @@ def _same(alike: Sequence[Fault]) -> str:
 
 
 def _unset(alike: Sequence[Fault]) -> str:
-    """Return a sentence on all variables of a file that are not set, each with the first line that refers to it."""
+    """Return one warning for all unset variables of a file, with the first line that uses each."""
     lines = {one.variable: one.place.line for one in reversed(alike)}
     if len(lines) == 1:
         return str(alike[0])
@@ -46,5 +46,5 @@ def _unset(alike: Sequence[Fault]) -> str:
 
 
 def listed(words: Sequence[str]) -> str:
-    """Return words as a sentence has them: `a, b and c`."""
+    """Join words as an English list: `a, b and c`."""
     return " and ".join(filter(None, (", ".join(words[:-1]), words[-1])))

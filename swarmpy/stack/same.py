@@ -1,7 +1,7 @@
-"""Whether two specs ask for the same in other words: a service that is so needs no update, and its tasks stay. Pure.
+"""Semantic comparison of service specs, to avoid updates that would replace tasks for no reason.
 
-Docker's client orders variables and ports, spells names of images and capabilities out, and has labels of its own: a
-service that it has deployed, or that was taken over from Docker, is no other one when our client comes to it.
+The Docker CLI sorts environment variables and ports, normalizes image and capability names, and adds its own labels. A
+service that it deployed, or one adopted from Docker, must not count as changed because of that.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from swarmpy.model.spec import STACK_LABEL, ContainerSpec, FileReference, Networ
 from swarmpy.registry.reference import parse_reference
 
 IMAGE_LABEL: Final = "com.docker.stack.image"
-"""The image as a stack file names it: Docker's client asks no registry again while it is the same."""
+"""Label with the image name from the stack file. The Docker CLI skips digest resolution while it is unchanged."""
 
 
 def ask_the_same(one: ServiceSpec, other: ServiceSpec) -> bool:
-    """Tell whether two specs differ in nothing but how it is written."""
+    """Return whether two specs are equal after normalization."""
     return one == other or plain(one) == plain(other)
 
 
 def plain(spec: ServiceSpec) -> ServiceSpec:
-    """Return a spec in the one way of writing that all those have which ask for the same."""
+    """Return the canonical form of a spec, in which equivalent specs compare equal."""
     task = spec.task
     placement = replace(task.placement, constraints=tuple(map(spelled, task.placement.constraints)))
     networks = tuple(sorted(map(_network, task.networks), key=lambda joined: joined.target))
@@ -77,5 +77,5 @@ def _network(joined: NetworkAttachment) -> NetworkAttachment:
 
 
 def _mode(mode: ServiceMode) -> ServiceMode:
-    """Return a mode; as many at a time as there are is all of them."""
+    """Normalize a job mode: a concurrency limit equal to the total completions means no limit."""
     return replace(mode, max_concurrent=0) if mode.max_concurrent == mode.total_completions else mode

@@ -1,7 +1,7 @@
-"""Which keys a Compose file has, and what becomes of each: honoured, left out with a remark, or refused.
+"""The Compose file schema: which keys are supported, ignored with a warning, or rejected.
 
-Left out is what has no meaning in a swarm, as Docker does; refused is what nobody knows, and what would harm if it
-were left out: the sentence says why. `x-*`, `version` and `name` mean nothing to swarmpy and are let through.
+Keys that have no meaning in a swarm are ignored, as in Docker. Unknown keys, and keys that would be harmful to ignore,
+are rejected with a reason. `x-*` (except `x-swarmpy`), `version` and `name` are accepted and have no effect.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from swarmpy.stack.files.tree import Node, no_mapping
 
 
 class LeftOut(NamedTuple):
-    """A key without meaning in a swarm, and what is said of it behind `is left out: `."""
+    """Marks a key that is ignored with a warning. `why` follows `is left out: ` in the message."""
 
     why: str
 
 
 class Refused(NamedTuple):
-    """A key that cannot be left out, and the rest of the sentence that begins with it."""
+    """Marks a key that is rejected. `why` follows the key path in the error message."""
 
     why: str
 
 
 class Each(NamedTuple):
-    """The keys of each member of a list or mapping. A member of another shape is for who reads it.
+    """The schema of each member of a list or mapping. Members that are not mappings are left to their parser.
 
-    Of what is `named`, a list has the names alone.
+    If `named` is set, the list form may contain only names.
     """
 
     keys: Keys
@@ -182,12 +182,12 @@ _DOCUMENT: Final[Keys] = {
 
 
 def is_bare_service(name: str, node: Node) -> bool:
-    """Tell whether a key at the top of a document is a service that belongs below `services`."""
+    """Return whether a top-level key looks like a service that belongs under `services`."""
     return name not in _DOCUMENT and isinstance(node.value, dict) and bool({"image", "build"} & node.value.keys())
 
 
 def check(document: Node) -> Iterator[Fault]:
-    """Yield a remark for every key that is left out, and a fault for every one that is refused."""
+    """Check a document against the schema, yielding warnings for ignored keys and errors for invalid ones."""
     if isinstance(document.value, dict) and {"apiVersion", "kind"} <= document.value.keys():
         sentence = "this is a manifest of Kubernetes: write a Compose file, which has services"
         yield Fault(document.place, "", sentence, is_structural=True)
@@ -226,7 +226,7 @@ def _check(node: Node, keys: Keys, path: str) -> Iterator[Fault]:
 
 
 def _meant(name: str, value: Node, keys: Keys, path: str) -> str:
-    """Return what an unknown key may be meant for."""
+    """Return a hint about what an unknown key was probably meant to be."""
     if name.isdecimal() and isinstance(value.value, int):
         return f": write {name}:{value.value} without a space"
     if not path and is_bare_service(name, value):
@@ -248,7 +248,7 @@ def _has(keys: Keys, name: str) -> bool:
 
 
 def _places(name: str, keys: Keys) -> Iterator[tuple[str, ...]]:
-    """Yield the keys of a service below which there is one of that name, the nearest ones first."""
+    """Yield the key paths within a service under which `name` is a valid key, shallowest first."""
     if name in keys:
         yield ()
     for key in ("deploy", "placement", "resources"):
@@ -258,7 +258,7 @@ def _places(name: str, keys: Keys) -> Iterator[tuple[str, ...]]:
 
 
 def _fate(node: Node, fate: Keys | Each | LeftOut | Refused | None, path: str) -> Iterator[Fault]:
-    """Yield what is to be said of the value at a known key."""
+    """Yield the errors and warnings for a known key's value, according to its schema entry."""
     match fate:
         case None:
             return

@@ -1,4 +1,4 @@
-"""Values of a Compose file as typed ones: each function takes a node and raises a sentence on what is wrong."""
+"""Parsers for Compose values. Each converts a YAML node to a typed value or raises a user-facing error."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _BRACKETS: Final = re.compile(r"(?<=:)\[([^\[]*)\]$")
 
 
 def text(node: Node) -> str:
-    """Return a scalar as text: a number as it was written."""
+    """Return a scalar as a string. Numbers keep their original spelling."""
     match node.value:
         case dict():
             raise PartError(node, f"must be text, not {kind(node.value)}: {QUOTES}")
@@ -53,7 +53,7 @@ def text(node: Node) -> str:
 
 
 def boolean(node: Node) -> bool:
-    """Return true or false; `yes` and its like, which YAML 1.2 takes for text, mean what they say."""
+    """Parse a boolean, also accepting words such as `yes` and `off` that YAML 1.2 treats as strings."""
     word = text(node).lower()
     if word not in _SWITCHES:
         raise invalid(f'must be true or false, not "{word}"')
@@ -61,22 +61,22 @@ def boolean(node: Node) -> bool:
 
 
 def image(node: Node) -> str:
-    """Return the name of an image with its tag, as Docker's client writes it; an empty text is none."""
+    """Parse an image name and normalize it, with its tag, as the Docker CLI does. An empty string stays empty."""
     return parse_reference(name).familiar() if (name := text(node)) else ""
 
 
 def capabilities(node: Node) -> tuple[str, ...]:
-    """Return capabilities by their full names, and `ALL`, as Docker's client writes them."""
+    """Parse a list of capabilities into their full names or `ALL`, as the Docker CLI does."""
     return tuple("ALL" if (full := capability_name(name)) == ALL else full or name for name in strings(node))
 
 
 def user(node: Node) -> str:
-    """Return a user; what unset variables leave of `${UID}:${GID}` means to Docker's nodes what it does here."""
+    """Parse `user`. Like Docker, accept what remains of `${UID}:${GID}` when the variables are unset."""
     return normalize_user(text(node))
 
 
 def choice(choices: type[E]) -> Callable[[Node], E | None]:
-    """Return a parser of words for `choices`; an empty text, as a variable that is not set leaves it, is none."""
+    """Return a parser for an enum. An empty string, such as from an unset variable, parses as None."""
 
     def parse(node: Node) -> E | None:
         word = text(node)
@@ -89,11 +89,11 @@ def choice(choices: type[E]) -> Callable[[Node], E | None]:
 
 
 def integer(lowest: int = 0, highest: int = 2**31 - 1) -> Callable[[Node], int]:
-    """Return a parser of whole numbers from `lowest` to `highest`."""
+    """Return a parser for integers from `lowest` to `highest`."""
 
     def parse(node: Node) -> int:
         try:
-            is_whole = isinstance(node.value, float) and node.value.is_integer()  # Docker takes 2.0 for 2
+            is_whole = isinstance(node.value, float) and node.value.is_integer()  # Docker accepts 2.0 as 2
             number = int(node.value) if isinstance(node.value, int | float) and is_whole else int(text(node))
         except ValueError:
             raise invalid(f'must be a whole number, not "{text(node)}"') from None
@@ -117,12 +117,12 @@ def ratio(node: Node) -> float:
 
 
 def pids(node: Node) -> int:
-    """Return a limit of processes; -1 is none, as 0 is."""
+    """Parse a PID limit. Both -1 and 0 mean unlimited."""
     return max(integer(lowest=-1)(node), 0)
 
 
 def generic_resources(node: Node) -> dict[str, int]:
-    """Return amounts by kind from a list of `{discrete_resource_spec: {kind: gpu, value: 1}}`."""
+    """Parse a list of `{discrete_resource_spec: {kind: gpu, value: 1}}` into amounts by kind."""
     found = {}
     for item in node.items:
         with reading(item):
@@ -142,27 +142,27 @@ def memory_bytes(node: Node) -> int:
 
 
 def nano_cpus(node: Node) -> int:
-    """Return a number of processors; an empty text, as a variable that is not set leaves it, is no limit."""
+    """Parse a CPU count into nano-CPUs. An empty string, such as from an unset variable, means no limit."""
     return units.parse_nano_cpus(text(node) or "0")
 
 
 def strings(node: Node) -> tuple[str, ...]:
-    """Return a list of scalars."""
+    """Parse a list of scalars as strings."""
     return tuple(text(item) for item in node.items)
 
 
 def command(node: Node) -> tuple[str, ...]:
-    """Return a command line: a list of words, or text that is split into them."""
+    """Parse a command: a list of arguments, or a string that is split with shell-like quoting."""
     return strings(node) if isinstance(node.value, list) else split_words(text(node))
 
 
 def entrypoint(node: Node) -> tuple[str, ...]:
-    """Return a command line; where it is empty, that of no entrypoint."""
+    """Parse `entrypoint`. An empty one becomes `("",)`, which clears the image's entrypoint."""
     return command(node) or ("",)
 
 
 def pairs(node: Node) -> dict[str, str | None]:
-    """Return a mapping, or a list of `key=value`; None where there is no value."""
+    """Parse a mapping or a list of `key=value` strings. A key without a value maps to None."""
     if isinstance(node.value, list) or (isinstance(node.value, str) and "=" in node.value):
         if wrong := next((item for item in node.items if isinstance(item.value, dict)), None):
             raise PartError(wrong, "an item of a list is written NAME=VALUE: write them so, or drop the dashes")
@@ -176,19 +176,19 @@ def labels(node: Node) -> dict[str, str]:
 
 
 def external(node: Node) -> str | None:
-    """Return the name of what is external, empty where it is said elsewhere; None where it is not external."""
+    """Parse `external`: None if false, otherwise `external.name` or an empty string."""
     if isinstance(node.value, dict):
         return text(node.value["name"]) if "name" in node.value else ""
     return "" if boolean(node) else None
 
 
 def from_home(path: str) -> str:
-    """Return a path, or `path:and more`, with the caller's home for a `~` at its beginning."""
+    """Expand a leading `~` in a path or `path:...` spec to the user's home directory."""
     return f"{Path.home()}{path[1:]}" if path.startswith(("~/", "~:")) or path == "~" else path
 
 
 def env_entries(node: Node) -> list[str]:
-    """Return `KEY=value` entries, or `KEY` alone where the value is to come from outside."""
+    """Parse `environment` into `KEY=value` entries, or a bare `KEY` for a value to be inherited."""
     return [key if value is None else f"{key}={value}" for key, value in pairs(node).items()]
 
 
@@ -198,11 +198,11 @@ def env_files(
     read: Callable[[Path, Mapping[str, str]], Mapping[str, str]],
     budget: Budget,
 ) -> Callable[[Node], dict[str, str]]:
-    """Return a parser of `env_file`: a path, or a list of paths or of `{path, required, format}`.
+    """Return a parser for `env_file`: a path, or a list of paths or `{path, required, format}` mappings.
 
     Args:
-        known: what values may refer to, beside the variables of earlier files.
-        read: reads a file that is not raw, given what is known by then.
+        known: variables for interpolation, in addition to those from earlier files.
+        read: parses a file that is not in raw format, given the variables known so far.
     """
 
     def parse(node: Node) -> dict[str, str]:
@@ -231,7 +231,7 @@ def env_files(
 
 
 def ulimits(node: Node) -> tuple[Ulimit, ...]:
-    """Return limits: a number, or a soft and a hard one."""
+    """Parse `ulimits`. Each is a single number or a mapping with `soft` and `hard`."""
     found = []
     for name, child in node.mapping.items():
         with reading(child):
@@ -245,7 +245,7 @@ def ulimits(node: Node) -> tuple[Ulimit, ...]:
 
 
 def depends_on(node: Node) -> dict[str, str]:
-    """Return the services to create before, and the condition of each."""
+    """Parse `depends_on` into a condition for each service name."""
     if isinstance(node.value, list):
         return dict.fromkeys(strings(node), STARTED)
     found = {}
@@ -258,15 +258,15 @@ def depends_on(node: Node) -> dict[str, str]:
 
 
 def one_or_more(node: Node) -> tuple[str, ...]:
-    """Return a list of scalars, or one alone."""
+    """Parse a single scalar or a list of scalars as strings."""
     return strings(node) if isinstance(node.value, list) else (text(node),)
 
 
 def hosts(node: Node) -> tuple[str, ...]:
-    """Return lines of a hosts file, `name:address`, from a list of them or a mapping.
+    """Parse an `extra_hosts` list or mapping into `name:address` entries.
 
-    An IPv6 address may stand in brackets, and spaces around it; an item of a list without a colon is nothing, as with
-    Docker. The address is empty where a mapping, or a variable that is not set, has none.
+    Surrounding spaces and the brackets of IPv6 addresses are removed. As in Docker, list items without a separator are
+    skipped. The address is empty if it is null or came from an unset variable.
     """
     if isinstance(node.value, list):
         pairs = (host_entry(item).partition(":") for item in strings(node))

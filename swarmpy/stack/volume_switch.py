@@ -1,7 +1,7 @@
-"""Guard against a deploy that moves a stack to another volume only because of how its files are merged. Pure.
+"""Guard against a deploy that switches a stack to another volume only because of how its files are merged.
 
 Earlier releases merged a repeated volume declaration by key, as Compose does. Now the later one replaces it, so the
-same files can name another volume than the one that holds the stack's data.
+same files can name a different volume than the one that holds the stack's data.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from swarmpy.stack.service.volumes import StackVolume, StackVolumes, stack_volum
 
 @dataclass(frozen=True)
 class AmbiguousVolume:
-    """A repeated declaration that means one volume if it is `replaced`, and another if it is `merged` by key."""
+    """A redeclared volume that resolves differently depending on whether it is `replaced` or `merged` by key."""
 
     short: str
     place: Place
@@ -29,10 +29,10 @@ class AmbiguousVolume:
 
 
 def ambiguous_volumes(volumes: StackVolumes, compose_volumes: Mapping[str, Node]) -> Iterator[AmbiguousVolume]:
-    """Yield the declarations whose two meanings differ in more than labels."""
+    """Yield the redeclared volumes whose name, driver or options differ between replacing and merging."""
     for short, node in compose_volumes.items():
         document = Node({"volumes": Node({short: node}, node.place)}, node.place)
-        # Errors in the discarded meaning are not the user's concern.
+        # Ignore errors in the merged variant, which is not deployed.
         merged = _identity(stack_volumes(document, volumes.stack, Faults()).declared[short])
         if short in volumes.declared and (replaced := _identity(volumes.declared[short])) != merged:
             yield AmbiguousVolume(short, node.place, replaced, merged)
@@ -45,13 +45,13 @@ def check_no_switch(
     deployed: Sequence[ServiceSpec],
     on_node: Iterable[LocalVolume],
 ) -> None:
-    """Refuse a deploy that would leave the stack's data behind because of an ambiguous declaration.
+    """Reject a deploy that would switch the stack away from its data because of an ambiguous volume declaration.
 
     Args:
-        on_node: the volumes of this node, which outlive `stack rm`.
+        on_node: this node's volumes, which outlive `stack rm`.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, with both ways to resolve it.
+        SwarmError: FAILED_PRECONDITION, explaining how to keep the volume or confirm the switch.
     """
     wanted, present = _mounted(desired), _mounted(deployed)
     left = [
@@ -95,6 +95,6 @@ def _identity(volume: StackVolume) -> StackVolume:
 
 
 def _describe(volume: StackVolume) -> str:
-    """Return a volume's name and location; other options may hold passwords."""
+    """Describe a volume by name, driver and device. Other options are omitted because they may hold passwords."""
     details = [volume.driver, volume.options.get("device", "with driver_opts" if volume.options else "")]
     return f"{volume.name} ({', '.join(filter(None, details))})" if any(details) else volume.name

@@ -1,1 +1,1 @@
-"""From the files that a user names to one document: paths, other files that they include or extend, profiles."""
+"""Loading of Compose files into one document: parsing, interpolation, `include`, `extends`, merging and profiles."""

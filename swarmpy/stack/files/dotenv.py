@@ -1,11 +1,11 @@
-"""Files of variables as Compose reads them: `.env`, and what `env_file` names.
+r"""Parser for `.env` and `env_file` files in Compose's syntax.
 
-    A=b $C # d    text, up to a ` #`, with its variables
-    A="b $C\\n"    the same with escapes, over more than one line if need be
-    A='b $C'      the text itself
-    A             the value that is known already, if there is one
+    A=b $C # d    unquoted: interpolated, ends at ` #`
+    A="b $C\n"    double-quoted: interpolated, with escapes, may span lines
+    A='b $C'      single-quoted: literal
+    A             inherits the existing value, if any
 
-`--env-file` takes lines as they are: see `swarmpy.notation.pairs`. So does Docker's `stack deploy` with an `env_file`.
+`--env-file` reads lines verbatim instead (see `swarmpy.notation.pairs`), as does `docker stack deploy` for `env_file`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _ESCAPED: Final = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\", "$": "
 
 
 def layered(*layers: Mapping[str, str]) -> Mapping[str, str]:
-    """Return a view of several sets of variables, of which the first wins, without copying them."""
+    """Return a combined view of several variable mappings without copying them. Earlier mappings take priority."""
     return ChainMap(*cast("tuple[dict[str, str], ...]", layers))
 
 
@@ -51,7 +51,7 @@ def check_size(path: Path) -> None:
     try:
         status = path.stat()
     except OSError:
-        return  # reading it reports why
+        return  # the subsequent read reports the error
     except ValueError as error:  # a NUL character
         raise invalid(f"cannot read environment file {str(path)!r}: {error}") from error
     if (stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode)) and not path.samefile(os.devnull):
@@ -61,22 +61,22 @@ def check_size(path: Path) -> None:
 
 
 class DotEnv(NamedTuple):
-    """The variables of `.env`; by name, what there is to say of a value: its line, and the sentence."""
+    """A parsed `.env` file. `odd` maps variable names to warnings, as (line number, message)."""
 
     values: dict[str, str]
     odd: dict[str, tuple[int, str]]
 
 
 def read_dot_env(path: Path, known: Mapping[str, str], budget: Budget | None = None) -> DotEnv:
-    """Return the variables of the file `.env` that nobody has named; there are none if it is not there.
+    """Parse the implicit `.env` file. A missing file yields no variables.
 
-    Nothing in it is in the way of a stack: Docker's `stack deploy` does not read it, and it may be for others.
+    Invalid lines are never errors, because `docker stack deploy` ignores this file and it may be meant for other tools.
 
     Args:
-        known: what values may refer to, before the variables of earlier lines; `.env` does not change it.
+        known: variables for interpolation. They take priority over those in the file.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the file cannot be read.
+        SwarmError: INVALID_ARGUMENT if the file cannot be read.
     """
     found: dict[str, str] = {}
     odd: dict[str, tuple[int, str]] = {}
@@ -105,14 +105,14 @@ def read_dot_env(path: Path, known: Mapping[str, str], budget: Budget | None = N
 def read_variables(
     path: Path, known: Mapping[str, str], *, missing: Missing = ignore, budget: Budget | None = None
 ) -> dict[str, str]:
-    """Return the variables of a file that somebody has named.
+    """Parse an explicitly named env file.
 
     Args:
-        known: what values may refer to, before the variables of earlier lines.
-        missing: called with the name of each variable that a value refers to and that is not set.
+        known: variables for interpolation. They take priority over those from earlier lines.
+        missing: called with the name of each unset variable that a value refers to.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the file cannot be read, or a line of it (named by its number).
+        SwarmError: INVALID_ARGUMENT if the file cannot be read or a line is invalid.
     """
     found: dict[str, str] = {}
     variables, budget = layered(known, found), budget or Budget()
@@ -131,7 +131,7 @@ def read_variables(
 
 
 class ServiceVariables(NamedTuple):
-    """The variables of an `env_file`, and the names of those that Docker would give other values: `verbatim`."""
+    """A parsed `env_file`. `others` names the variables that Docker reads differently; `verbatim` has its values."""
 
     values: dict[str, str]
     others: tuple[str, ...] = ()
@@ -139,12 +139,13 @@ class ServiceVariables(NamedTuple):
 
 
 def read_service_variables(path: Path, known: Mapping[str, str], budget: Budget | None = None) -> ServiceVariables:
-    """Return the variables of an `env_file`, which files for Docker's `stack deploy` write without any quoting.
+    """Parse a service's `env_file`, tolerating the unquoted style used with `docker stack deploy`.
 
-    A value that makes no sense to Compose, or refers to what is not set, is taken as it stands: such as a password.
+    A value that Compose cannot parse or that refers to an unset variable, such as a password with `$`, is kept
+    verbatim.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the file cannot be read, or a line of it (named by its number).
+        SwarmError: INVALID_ARGUMENT if the file cannot be read or a line is invalid.
     """
     found: dict[str, str] = {}
     variables, budget = layered(known, found), budget or Budget()
@@ -168,7 +169,7 @@ def read_service_variables(path: Path, known: Mapping[str, str], budget: Budget 
 
 
 def _complete_value(match: re.Match[str], variables: Mapping[str, str], budget: Budget) -> str | None:
-    """Return a value; None if it refers to something that is not set, or to nothing."""
+    """Return an entry's interpolated value, or None if it refers to an unset variable or is malformed."""
     missing: list[str] = []
     try:
         value = _value(match, variables, missing.append, budget)
@@ -180,7 +181,7 @@ def _complete_value(match: re.Match[str], variables: Mapping[str, str], budget: 
 
 
 def _entries(path: Path, budget: Budget) -> Iterator[tuple[int, re.Match[str] | None, str]]:
-    """Yield each entry with the number of its first line, and that line; None for one that is no entry."""
+    """Yield (line number, match, first line) for each entry. The match is None for an invalid line."""
     check_size(path)
     text = read_text(path)
     budget.spend(values=1 + text.count("\n"), characters=len(text), where=path)

@@ -1,4 +1,4 @@
-"""`extends`: a service that begins as another one is, of the same file or of another. Pure but for what reads files."""
+"""Resolution of `extends`, by which a service inherits from another in the same or a different file."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ Open = Callable[[str, Place], Node]
 
 
 class _Step(NamedTuple):
-    """A service that is being looked at: the document that it is in, and its name there."""
+    """A service in an `extends` chain, identified by file and name."""
 
     file: str
     name: str
 
 
 def extended(document: Node, read: Open, budget: Budget | None = None) -> Node:
-    """Return a document whose services have what they extend in them.
+    """Return the document with each service's `extends` resolved.
 
     Args:
-        read: returns the document of another file, by its path and by the place that names it.
+        read: loads another file, given its path and the location that refers to it.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, with file and line: there is no such service, or one extends itself.
+        SwarmError: INVALID_ARGUMENT, with file and line, for a missing base service or a cycle.
     """
     services = document.value.get("services") if isinstance(document.value, dict) else None
     if services is None or not isinstance(services.value, dict):
@@ -42,7 +42,7 @@ def extended(document: Node, read: Open, budget: Budget | None = None) -> Node:
 
 
 class _Resolver:
-    """Resolves each service once, however many others extend it."""
+    """Resolves `extends` chains, caching the result for each service."""
 
     def __init__(self, read: Open, budget: Budget) -> None:
         self._read = read
@@ -50,7 +50,7 @@ class _Resolver:
         self._resolved: dict[_Step, tuple[Node, int]] = {}
 
     def resolve(self, document: Node, name: str, trail: tuple[_Step, ...] = ()) -> tuple[Node, int]:
-        """Return a service with what it extends, and the length of that chain."""
+        """Return a service merged with its base services, and the length of its `extends` chain."""
         step = _Step(document.place.file, name)
         if step not in self._resolved:
             self._resolved[step] = self._merged(document, name, (*trail, step))
@@ -90,7 +90,7 @@ def _check_length(length: int, where: str) -> None:
 
 
 def _target(extends: Node) -> tuple[str, str]:
-    """Return the file, empty for the same one, and the service that is extended."""
+    """Return the base service's file (empty for the same file) and name."""
     if isinstance(extends.value, str):
         return "", extends.value
     keys = extends.mapping

@@ -1,4 +1,4 @@
-"""`include`: other files whose services, networks and volumes a file takes in, each with its own folder. Pure."""
+"""The `include` key, which imports the services and resources of other Compose files. No I/O."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _KINDS: Final = ("services", "networks", "volumes", "configs", "secrets")
 
 @dataclass(frozen=True)
 class Included:
-    """An item of `include`: files that are merged, where their paths begin, and files of variables.
+    """An `include` entry: the files to merge, their base directory and their env files.
 
-    Without these the variables are those of `.env` in the directory.
+    Without env files, variables come from `.env` in that directory.
     """
 
     place: Place
@@ -28,17 +28,17 @@ class Included:
 
 
 def without_include(document: Node) -> Node:
-    """Return a document without the key, which is done with."""
+    """Return the document without its `include` key."""
     if not isinstance(document.value, dict):
         return document
     return replace(document, value={name: node for name, node in document.value.items() if name != "include"})
 
 
 def included(document: Node, directory: Path) -> Iterator[Included]:
-    """Yield what a document includes.
+    """Yield the document's `include` entries.
 
     Args:
-        directory: where its paths begin.
+        directory: the base directory for relative paths.
     """
     node = document.value.get("include") if isinstance(document.value, dict) else None
     if node is None or node.value is None:
@@ -71,10 +71,10 @@ def _paths(node: Node | None, directory: Path) -> tuple[Path, ...]:
 
 
 def with_included(document: Node, other: Node) -> Node:
-    """Return a document with all that another one has.
+    """Return the document with the services and resources of an included document added.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, both have something of one name that is not the same.
+        SwarmError: INVALID_ARGUMENT if both define the same name differently.
     """
     keys = dict(document.mapping)
     for name in _KINDS:

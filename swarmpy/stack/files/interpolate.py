@@ -1,12 +1,12 @@
-"""`$NAME`, `${NAME:-default}` and their kind in a text: pure.
+"""Compose variable interpolation: `$NAME`, `${NAME:-default}` and related forms.
 
-    $N ${N}       the value, empty (with a word of warning) where it is not set
-    ${N:-w} ${N-w}  `w` where N is unset or empty / where it is unset
-    ${N:?w} ${N?w}  an error with the words `w` in the same cases
-    ${N:+w} ${N+w}  `w` where N is set and not empty / where it is set
-    $$            a dollar sign
+    $N ${N}         the value; empty, with a warning, if unset
+    ${N:-w} ${N-w}  `w` if N is unset or empty / if N is unset
+    ${N:?w} ${N?w}  an error with message `w` in the same cases
+    ${N:+w} ${N+w}  `w` if N is set and not empty / if N is set
+    $$              a literal dollar sign
 
-A word `w` may hold variables itself, and pairs of braces.
+`w` may itself contain variables and balanced braces.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _REFERENCE: Final = re.compile(r"(?<!\$)\$\{?([A-Za-z_][A-Za-z0-9_]*)")
 
 
 def referred_to(text: str) -> list[str]:
-    """Return the names of the variables that a text refers to, used or not."""
+    """Return the names of all variables that `text` refers to, including those in unused defaults."""
     return _REFERENCE.findall(text)
 
 
@@ -41,7 +41,7 @@ _STRAY: Final = re.compile(r"\$(?:\$|(?![A-Za-z_{])[^\s$]?)")
 
 
 def without_stray(text: str) -> tuple[str, str]:
-    """Return `text` with `$$` for each dollar sign that begins no variable, and the first of these as it stands."""
+    """Escape each `$` that does not start a variable. Return the new text and the first such occurrence, if any."""
     found: list[str] = []
 
     def kept(match: re.Match[str]) -> str:
@@ -54,21 +54,21 @@ def without_stray(text: str) -> tuple[str, str]:
 
 
 def literal(text: str) -> str:
-    """Return what `interpolate` makes `text` of."""
+    """Escape dollar signs so that `interpolate` returns `text` unchanged."""
     return text.replace("$", "$$")
 
 
 def interpolate(
     text: str, variables: Mapping[str, str], *, missing: Missing = ignore, budget: Budget | None = None
 ) -> str:
-    """Return `text` with its variables replaced.
+    """Return `text` with its variables substituted.
 
     Args:
-        missing: called with the name of each variable that is not set and has no default.
-        budget: charged for the value of each variable that the text refers to.
+        missing: called with the name of each unset variable that has no default.
+        budget: charged for the value of each referenced variable.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a malformed `$`, a variable that `?` asks for, or a limit.
+        SwarmError: INVALID_ARGUMENT for a malformed `$`, a missing required (`?`) variable or an exceeded limit.
     """
     result, end = _Expansion(text, variables, budget or Budget()).text(0, missing, depth=0)
     assert end == len(text), "the outermost text ends at its end"
@@ -76,7 +76,7 @@ def interpolate(
 
 
 class _Expansion:
-    """Recursive descent over one text. Each method returns a value and the position at which it ends."""
+    """Recursive descent parser for interpolating one string. Each method returns a value and its end position."""
 
     def __init__(self, text: str, variables: Mapping[str, str], budget: Budget) -> None:
         self._text = text
@@ -89,7 +89,7 @@ class _Expansion:
             raise LimitError(f"its variables are nested too deep: the limit is {MAX_DEPTH} levels")
         text = self._text
         parts: list[str] = []
-        braces = 0  # that the word has opened itself
+        braces = 0  # depth of literal braces
         while match := _SPECIAL.search(text, position):
             parts.append(text[position : match.start()])
             if match[0] == "$":
@@ -128,7 +128,7 @@ class _Expansion:
             raise invalid(f'"{text}": the name of a variable has no {other}; {fix}')
         if not operator:
             raise invalid(f'"{text}": after "${{{name}" comes one of }} :- - :? ? :+ +')
-        # A word that is not used must not complain about its variables.
+        # Do not warn about unset variables in an unused default.
         used = _uses_word(operator, value)
         word, end = self.text(position + len(operator), missing if used else ignore, depth=depth + 1)
         return _apply(name, operator, word, value, used=used), end + 1

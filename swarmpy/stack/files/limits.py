@@ -10,31 +10,31 @@ MAX_FILE_BYTES: Final = 4 << 20
 MAX_ENV_FILE_BYTES: Final = 1 << 20
 MAX_FILES: Final = 500
 MAX_DEPTH: Final = 64
-"""Of YAML values, of `${...}`, and of chains of `extends` and of `include`."""
+"""Maximum nesting of YAML values, `${...}` expressions, and `extends` and `include` chains."""
 MAX_KEY_LENGTH: Final = 1024
 MAX_NUMBER_LENGTH: Final = 100
-"""Anything longer is text: Python refuses to convert thousands of digits."""
+"""Longer numbers are treated as strings, since Python refuses to convert thousands of digits."""
 MAX_VALUES: Final = 100_000
 MAX_CHARACTERS: Final = 8 << 20
 MAX_ERRORS: Final = 100
 
 
 class LimitError(SwarmError):
-    """A limit is exceeded. Unlike other errors in a file it is not collected: reading stops at once."""
+    """A size or depth limit was exceeded. Unlike other stack file errors, this aborts loading immediately."""
 
     def __init__(self, message: str) -> None:
         super().__init__(Code.INVALID_ARGUMENT, message)
 
 
 class Budget:
-    """Counts values and characters after expansion, since a small file can stand for a huge document."""
+    """Limits the total values and characters after expansion, since a small file can expand to a huge document."""
 
     def __init__(self) -> None:
         self._values = 0
         self._characters = 0
 
     def spend(self, *, values: int = 0, characters: int = 0, where: object = "") -> None:
-        """Raise LimitError, prefixed with `where`, once the total exceeds a limit."""
+        """Add to the totals, and raise `LimitError`, prefixed with `where`, if one exceeds its limit."""
         self._values += values
         self._characters += characters
         if self._values > MAX_VALUES:

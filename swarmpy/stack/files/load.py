@@ -1,4 +1,4 @@
-"""Reading stack files: parse, put variables in, follow what they include and extend, merge, choose by profile."""
+"""The stack file loader: parse, interpolate, resolve `include` and `extends`, merge, and apply profiles."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ _PIPES: Final = ("/dev/fd/", "/dev/stdin", "/proc/self/fd/")
 
 @dataclass(frozen=True)
 class Loaded:
-    """A merged document, the directory that its paths are relative to, and the variables that it may refer to.
+    """A merged Compose document, with its base directory and interpolation variables.
 
-    `found` are faults, and remarks, such as on a variable that has no value. `compose_volumes`: see `Merged`.
+    `found` holds the errors and warnings from loading. For `compose_volumes`, see `Merged`.
     """
 
     document: Node
@@ -47,16 +47,16 @@ def load(
     skip_interpolation: bool = False,
     profiles: Iterable[str] = (),
 ) -> Loaded:
-    """Return the files as one document.
+    """Load Compose files and merge them into one document.
 
     Args:
-        files: paths, `-` for standard input; later ones change earlier ones. That of a pipe, as `<(...)` is one, says
-            nothing of where its paths begin: they do where the user is.
-        environ: variables; those in `.env` beside the first file come after them.
-        profiles: those whose services are wanted, beside those of `COMPOSE_PROFILES`.
+        files: paths, or `-` for stdin. Later files override earlier ones. If the first is stdin or a pipe such as
+            `<(...)`, relative paths start at the working directory.
+        environ: environment variables. They take priority over the `.env` next to the first file.
+        profiles: profiles to enable, in addition to `COMPOSE_PROFILES`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, with file and line where there is one.
+        SwarmError: INVALID_ARGUMENT, with file and line if known.
     """
     here = working_directory(environ)
     directory = here if files[0].startswith(_PIPES) or files[0] == "-" else (here / files[0]).parent
@@ -71,14 +71,14 @@ def load(
 
 
 def working_directory(environ: Mapping[str, str]) -> Path:
-    """Return where the user is, by the links that he came by: `$PWD` says so, if it is right."""
+    """Return the working directory, preferring a valid `$PWD` because it preserves symlinks."""
     here = Path.cwd()
     said = Path(environ.get("PWD", ""))
     return said if said.is_absolute() and said.exists() and said.samefile(here) else here
 
 
 class _File(NamedTuple):
-    """A file: what people call it (`-` is standard input), its path, and where another file names it."""
+    """A stack file: its display name (`-` for stdin), its path, and where another file refers to it."""
 
     name: str
     path: Path
@@ -86,7 +86,7 @@ class _File(NamedTuple):
 
 
 class _Reader:
-    """Reads files with all that they refer to."""
+    """Loads Compose files along with the files that they include or extend."""
 
     def __init__(self, here: Path, missing: _Missing, stdin: Callable[[], TextIO], *, skip_interpolation: bool) -> None:
         self._here = here
@@ -96,13 +96,13 @@ class _Reader:
         self.found: list[Fault] = []
         self._odd: dict[str, Fault] = {}
         self._budget = Budget()
-        self._source = Budget()  # comments and layout take time to read, too
+        self._source = Budget()  # limits raw input, including comments and whitespace
         self._files = 0
 
     def variables(self, directory: Path, environ: Mapping[str, str]) -> dict[str, str]:
-        """Return the variables of `.env` in a directory, if it is there, and before them those of the environment.
+        """Return the variables from a directory's `.env`, if any, overridden by `environ`.
 
-        What is odd there is said where a stack file refers to it.
+        A warning about a `.env` value is reported only if a stack file uses that variable.
         """
         path = directory / ".env"
         name = self._named(path).name
@@ -130,17 +130,17 @@ class _Reader:
     def document(
         self, file: _File, directory: Path, variables: Mapping[str, str], trail: tuple[Path, ...] = ()
     ) -> Node:
-        """Return a file's document, with absolute paths.
+        """Load one file, resolving `extends` and `include` and making its paths absolute.
 
         Args:
-            directory: where its paths begin.
-            trail: the files that include it, the first one first.
+            directory: the base directory for relative paths.
+            trail: the chain of files that include it, outermost first.
         """
         document = with_absolute_paths(self._parsed(file, variables), directory, Path.home())
         bases: dict[str, Node] = {}
 
         def base(path: str, named_at: Place) -> Node:
-            if path not in bases:  # many services may extend those of one file
+            if path not in bases:  # cached: many services may extend the same file
                 bases[path] = self._extended(variables, path, named_at)
             return bases[path]
 
@@ -179,7 +179,7 @@ class _Reader:
             return self._interpolated(text, variables, at)
 
         def kept(text: str, at: Place) -> str:
-            """Fill in what an extension has; it may have dollar signs for somebody else."""
+            """Interpolate an `x-` extension value, keeping it on errors: its `$` may be meant for another tool."""
             try:
                 return self._interpolated(without_stray(text)[0], variables, at)
             except LimitError:
@@ -194,12 +194,12 @@ class _Reader:
         return replace(document, value=keys)
 
     def _extended(self, variables: Mapping[str, str], path: str, named_at: Place) -> Node:
-        """Return the document of a file whose services are extended; its paths begin where it is."""
+        """Load a file named by `extends`. Its relative paths start at its own directory."""
         file = self._named(Path(path), named_at)
         return with_absolute_paths(self._parsed(file, variables), file.path.parent, Path.home())
 
     def _included(self, item: Included, variables: Mapping[str, str], trail: tuple[Path, ...]) -> Node:
-        """Return what an item of `include` stands for: one or more files, with their own variables after ours."""
+        """Load and merge the files of an `include` entry. The parent's variables override the entry's own."""
         files = [self._named(path, item.place) for path in item.files]
         if (again := next((file for file in files if file.path in trail), None)) is not None:
             raise invalid(f"{item.place}: include: {again.name} would include itself")
@@ -207,7 +207,7 @@ class _Reader:
             raise LimitError(f"{item.place}: include: files are included more than {MAX_DEPTH} levels deep")
         own: dict[str, str] = {}
         missing = self._missing.at(item.place)
-        for path in item.env_files:  # a later one wins
+        for path in item.env_files:  # later files win
             own.update(read_variables(path, layered(variables, own), missing=missing, budget=self._budget))
         known = {**own, **variables} if item.env_files else self.variables(item.directory, variables)
         return merge(*(self.document(file, item.directory, known, trail) for file in files))
@@ -218,7 +218,7 @@ class _Reader:
 
 
 class _Missing:
-    """Remarks on variables that are not set, one for each line that refers to one."""
+    """Collects warnings about unset variables, one per variable and referring line."""
 
     def __init__(self) -> None:
         self.found: dict[tuple[str, Place], Fault] = {}
@@ -233,7 +233,7 @@ class _Missing:
 
 
 def _read(file: _File, stdin: Callable[[], TextIO]) -> str:
-    """Return the text of a file; standard input is read as one, where it is bytes that are behind it."""
+    """Read and decode a stack file or stdin, enforcing the size limit."""
     where = f"{file.named_at}: " if file.named_at else ""
     try:
         if file.name != "-":

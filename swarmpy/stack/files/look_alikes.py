@@ -1,4 +1,4 @@
-"""Characters that word processors, chats and web pages put in the place of those that YAML knows. Pure."""
+"""Detection of Unicode look-alikes of YAML syntax, such as smart quotes pasted from a web page or word processor."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ _MARK: Final = re.compile(f"[{_UNSEEN}{''.join(_LOOK_LIKE)}]")
 _TEXT: Final = re.compile(
     rf"""'[^']*'|"(?:[^"\\]|\\.)*"|(?:^|\s)\#.*|(?<=\w)[\u2018\u2019](?=\w)|(?<=\S)\s*[{_KINDS["dash"]}]"""
 )
-"""Where any character is right: between quotes, in comments, and as the apostrophe or the dash of a text."""
+"""Matches text where any character is valid: quoted strings, comments, and apostrophes or dashes in prose."""
 
 
 def look_alike(text: str, name: str) -> str:
-    """Return what is said of the first character of a text that is not what it seems; empty if there is none.
+    """Return a message about the first look-alike or invisible character in `text`, or an empty string.
 
     Args:
-        name: what the text is called.
+        name: how the message refers to the text.
     """
     match = _MARK.search(text)
     if match is None:
@@ -37,5 +37,5 @@ def look_alike(text: str, name: str) -> str:
 
 
 def outside_quotes(line: str) -> str:
-    """Return the part of a line of YAML that has a meaning to it."""
+    """Return a YAML line without its quoted strings, comments and prose punctuation."""
     return _TEXT.sub("", line)

@@ -1,8 +1,8 @@
-"""Several files as one: later ones change what earlier ones say. Pure.
+"""Merging of Compose documents, where later files override earlier ones. No I/O.
 
-Mappings merge key by key, scalars are replaced, lists are appended without repeating an item; a short form is spelled
-out before. The tables name what is merged in another way, by its path, with `*` for a name that people choose.
-`!override` replaces a value as a whole, `!reset` removes it.
+Mappings merge by key, scalars are replaced, and lists are appended without duplicates. Short syntax is expanded first.
+The tables in this module list the exceptions by key path, with `*` for a user-defined name. `!override` replaces a
+whole value and `!reset` removes it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _NAMED: Final = frozenset(
         *("services.*.environment", "services.*.ulimits"),
     }
 )
-"""What holds names that people choose."""
+"""Paths of mappings whose keys are user-defined names."""
 
 _REPLACED: Final = frozenset(
     {
@@ -44,17 +44,17 @@ _PORT_OPTIONS: Final = ("mode", "name", "proxy-protocol")
 
 
 def merge(*documents: Node) -> Node:
-    """Return one document of one or more, the last of which has the last word."""
+    """Merge one or more documents. Later ones take priority."""
     return _without_resets(reduce(lambda base, other: _merge(base, other, "", ""), documents))
 
 
 def merge_below(path: str, base: Node, other: Node) -> Node:
-    """Return what `other` makes of `base`, both from `path`, with `*` for a name. Tags stay, for further files."""
+    """Merge `other` over `base`, both at `path` (`*` for a name). Tags are kept for later merges."""
     return _merge(base, other, path, path)
 
 
 def _merge(base: Node, other: Node, key: str, path: str) -> Node:
-    """Return what `other` makes of `base`, which is at `key`, and at `path` as the tables have it."""
+    """Merge `other` over `base`. `key` names the value in errors, and `path` selects the merge rule."""
     if base.value is None or other.tag or path in _REPLACED:
         return other
     if other.value is None:
@@ -86,7 +86,7 @@ def _mismatch(base: Node, other: Node, key: str) -> SwarmError:
 
 
 def _is_other_driver(base: Mapping[str, Node], other: Mapping[str, Node]) -> bool:
-    """Whether both name a driver and not the same: the options of one mean nothing to another."""
+    """Return whether the two `logging` sections name different drivers, whose options must not be merged."""
     return "driver" in base and "driver" in other and base["driver"].value != other["driver"].value
 
 
@@ -101,7 +101,7 @@ def _without_resets(node: Node) -> Node:
 
 
 def as_pairs(node: Node) -> Node:
-    """Return `[a=1, b]` as `{a: 1, b: }`."""
+    """Convert `[a=1, b]` to `{a: 1, b: null}`."""
     if not isinstance(node.value, list):
         return node
     entries = {}
@@ -114,7 +114,7 @@ def as_pairs(node: Node) -> Node:
 
 
 def _dependencies(node: Node) -> Node:
-    """Return `[a]` as `{a: {condition: service_started}}`."""
+    """Convert `[a]` to `{a: {condition: service_started}}`."""
     if not isinstance(node.value, list):
         return node
     started = {"condition": Node("service_started", node.place)}
@@ -122,7 +122,7 @@ def _dependencies(node: Node) -> Node:
 
 
 def _hosts(node: Node) -> Node:
-    """Return `{a: 10.0.0.5}` as `[a:10.0.0.5]`."""
+    """Convert `{a: 10.0.0.5}` to `[a:10.0.0.5]`."""
     if not isinstance(node.value, dict):
         return node
     lines = [
@@ -134,12 +134,12 @@ def _hosts(node: Node) -> Node:
 
 
 def as_list(node: Node) -> Node:
-    """Return `a` as `[a]`."""
+    """Wrap a node in a list, unless it already is one."""
     return node if isinstance(node.value, list) else Node([node], node.place)
 
 
 def _build(node: Node) -> Node:
-    """Return `a` as `{context: a}`."""
+    """Convert the short `build` syntax `a` to `{context: a}`."""
     return Node({"context": node}, node.place) if isinstance(node.value, str) else node
 
 
@@ -162,7 +162,7 @@ def _append(base: list[Node], other: list[Node], identity: Key) -> list[Node]:
 
 
 def _port(value: Any) -> Any:
-    """Return what a port is published as; the same again replaces it."""
+    """Return the merge key of a port entry. A later entry with the same key replaces it."""
     if isinstance(value, Mapping):
         published = value.get("published")
         where = (str(value.get("host_ip") or ""), str(published or value.get("target")))
@@ -196,7 +196,7 @@ def _without_republished(earlier: list[Node], later: list[Node]) -> list[Node]:
 
 
 def _published(item: Node) -> tuple[PortSpec, ...]:
-    """Return the ports with a fixed number that an item publishes; an invalid item is reported after the merge."""
+    """Return the fixed published ports of a `ports` entry. Invalid entries are reported after the merge."""
     value = item.plain()
     if isinstance(value, Mapping):
         value = "{host_ip}:{published}:{target}/{protocol}".format_map(defaultdict(str, {"protocol": "tcp", **value}))
@@ -217,7 +217,7 @@ def _single_port(item: Node, port: PortSpec) -> Node:
 
 
 def _target(value: Any) -> Any:
-    """Return the path in the container of a volume or a device."""
+    """Return the container path of a volume or device entry."""
     if isinstance(value, Mapping):
         return posixpath.normpath(str(value.get("target") or value.get("source")))
     source, *rest = str(value).split(":")
@@ -229,7 +229,7 @@ def _source(value: Any) -> Any:
 
 
 def _each(value: Any) -> Any:
-    """A file of variables that is named again comes once more: the last one wins."""
+    """Return a unique merge key, so that a repeated `env_file` is kept and its last position wins."""
     return object()
 
 
@@ -243,4 +243,4 @@ _IDENTITY: Final[Mapping[str, Key]] = {
     "services.*.tmpfs": lambda value: str(value).partition(":")[0],
     "services.*.volumes": _target,
 }
-"""What makes an item of a list the same as another, which it replaces."""
+"""Merge key functions for list items, by path. An item replaces an earlier one with the same key."""

@@ -1,8 +1,8 @@
-"""Merging of `-c base.yaml -c override.yaml`, where `docker stack deploy` and Compose disagree. Pure.
+"""Merging of `-c base.yaml -c override.yaml` in the cases where `docker stack deploy` and Compose disagree.
 
-`merge` has Compose's rules. Docker's differ in two ways that decide which data a service sees, and are followed here:
-a volume, network, secret or config that is declared again is replaced as a whole, and an empty value does not replace
-an earlier one. Each case in which the two results differ gets a warning; a tag says explicitly what is meant.
+`merge` implements Compose's rules. This module applies Docker's two differences, which affect the data a service sees:
+a redeclared volume, network, secret or config is replaced as a whole, and an empty value does not replace an earlier
+one. Whenever the results differ there is a warning, which an explicit `!override` or `!reset` tag avoids.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ _KEPT: Final = "is empty, so the earlier file's value is kept, as in `docker sta
 
 @dataclass
 class Merged:
-    """The merged document and the warnings about it.
+    """The merged document and its warnings.
 
-    `compose_volumes` holds each replaced volume declaration as Compose's merge by key would have it.
+    `compose_volumes` holds each replaced volume declaration as Compose would have merged it.
     """
 
     document: Node
@@ -38,8 +38,8 @@ def merge_files(documents: Sequence[Node], variables: Mapping[str, str], shell: 
     """Merge the documents of a deploy, in order.
 
     Args:
-        variables: the values of environment variables that are listed without one.
-        shell: those of them that come from the caller's environment, which also fill an empty value.
+        variables: supplies environment variables that are listed without a value.
+        shell: the subset from the caller's environment, which also fills in empty values.
     """
 
     def is_filled(name: str, node: Node) -> bool:
@@ -63,12 +63,12 @@ def merge_files(documents: Sequence[Node], variables: Mapping[str, str], shell: 
 
 
 def _children(node: Node | None) -> dict[str, Node]:
-    """Return the entries of a mapping that takes part in the merge; a tagged one does not."""
+    """Return a mapping node's entries, or nothing if the node is tagged or not a mapping."""
     return node.value if node is not None and isinstance(node.value, dict) and not node.tag else {}
 
 
 def _replacing(merged: Merged, kind: str, later: Mapping[str, Node]) -> dict[str, Node]:
-    """Tag the declarations that replace an earlier one, and warn of the keys that are dropped."""
+    """Tag redeclared resources with `!override`, and warn about the keys that this drops."""
     earlier = _children(merged.document.mapping.get(kind))
     by_key = merged.compose_volumes if kind == "volumes" else {}
     found = dict(later)
@@ -76,7 +76,7 @@ def _replacing(merged: Merged, kind: str, later: Mapping[str, Node]) -> dict[str
         node = later[name]
         before = by_key.pop(name, earlier[name])
         if _has_tags(node):
-            continue  # written for Compose's merge
+            continue  # tags show that it was written for Compose's rules
         found[name] = replace(node, tag=OVERRIDE)
         if (combined := _combined(kind, before, node)) is None:
             continue
@@ -91,7 +91,7 @@ def _replacing(merged: Merged, kind: str, later: Mapping[str, Node]) -> dict[str
 
 
 def _combined(kind: str, earlier: Node, later: Node) -> Node | None:
-    """Return two declarations merged by key; None if Compose refuses that, which leaves only one meaning."""
+    """Merge two declarations by key. Return None if Compose would reject that, so that there is no ambiguity."""
     try:
         return merge_below(f"{kind}.*", earlier, later)
     except SwarmError:
@@ -113,7 +113,7 @@ def _dropped(combined: Node, later: Node) -> Iterator[str]:
 def _without_empty(
     earlier: Node | None, later: Node, path: str, is_filled: Callable[[str, Node], bool], remarks: list[Fault]
 ) -> Node:
-    """Return a service without the empty values that would replace those of the earlier files."""
+    """Return an override service without the empty values that would replace values from earlier files."""
     before, keys = _children(earlier), dict(_children(later))
     if not before or not keys:
         return later

@@ -1,4 +1,4 @@
-"""Relative paths of a file, made absolute: they mean the same wherever it is read from then on. Pure."""
+"""Conversion of a Compose file's relative paths to absolute ones, so that they stay valid after merging."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ _NO_PROFILES: Final = ("unconfined", "builtin")
 
 
 def with_absolute_paths(document: Node, directory: Path, home: Path) -> Node:
-    """Return a document whose paths begin at the root.
+    """Return the document with its host paths made absolute.
 
     Args:
-        directory: where relative ones begin.
-        home: what `~` stands for.
+        directory: the base directory for relative paths.
+        home: the expansion of `~`.
     """
 
     def absolute(path: str) -> str:
-        if path.startswith("$") or OF_WINDOWS.match(f"{path}:/"):  # a variable that is left as it is, or no path here
+        if path.startswith("$") or OF_WINDOWS.match(f"{path}:/"):  # an uninterpolated variable or a Windows path
             return path
         if path == "~" or path.startswith("~/"):
             return f"{home}{path[1:]}"
@@ -49,7 +49,7 @@ def with_absolute_paths(document: Node, directory: Path, home: Path) -> Node:
 
 
 def _below(node: Node, changes: Mapping[str, Callable[[Node], Node]]) -> Node:
-    """Return a mapping with the values at some keys changed; another value as it is."""
+    """Apply a function to the value of each listed key of a mapping. Other node types are returned unchanged."""
     if not isinstance(node.value, dict):
         return node
     return replace(node, value={k: changes[k](child) if k in changes else child for k, child in node.value.items()})
@@ -62,7 +62,7 @@ def _members(changes: Mapping[str, Callable[[Node], Node]], node: Node) -> Node:
 
 
 def _each(node: Node, change: Callable[[Node], Node]) -> Node:
-    """Return a list with each item changed, or a value that stands for a list of one."""
+    """Apply `change` to each item of a list, or to the node itself if it is not a list."""
     return replace(node, value=[change(item) for item in node.value]) if isinstance(node.value, list) else change(node)
 
 
@@ -82,7 +82,7 @@ def _volume(node: Node, absolute: Change) -> Node:
 
 
 def _source(text: str, absolute: Change) -> str:
-    """Change the source of `./here:/there:ro`, or `.here:/there`; a name, or a path alone, stays."""
+    """Make a relative source absolute in a short volume spec such as `./here:/there:ro`. Other specs are unchanged."""
     source, colon, rest = text.partition(":")
     is_relative = source == "~" or source.startswith((".", "~/"))
     return f"{absolute(source)}:{rest}" if colon and is_relative else text

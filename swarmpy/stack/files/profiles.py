@@ -1,4 +1,4 @@
-"""`profiles`: services that are there only when the user asks for one of their profiles. Pure."""
+"""Compose `profiles`: services that are deployed only when one of their profiles is enabled."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ VARIABLE: Final = "COMPOSE_PROFILES"
 
 
 def active_profiles(given: Iterable[str], variables: Mapping[str, str]) -> frozenset[str]:
-    """Return the profiles that a user asks for, by flags and by `COMPOSE_PROFILES=a,b`."""
+    """Return the profiles enabled by `--profile` flags and `COMPOSE_PROFILES=a,b`."""
     return frozenset((*given, *filter(None, map(str.strip, variables.get(VARIABLE, "").split(",")))))
 
 
 def chosen(document: Node, active: frozenset[str]) -> tuple[Node, list[Fault]]:
-    """Return a document with the services of active profiles and of none, and a fault for each that misses another."""
+    """Remove the services whose profiles are not enabled. Return the document and errors for broken dependencies."""
     services = document.value.get("services") if isinstance(document.value, dict) else None
     if services is None or not isinstance(services.value, dict):
         return document, []
@@ -46,7 +46,7 @@ def _profiles(service: Node) -> tuple[str, ...]:
 
 
 def _missing(name: str, service: Node, absent: Mapping[str, tuple[str, ...]]) -> Iterator[Fault]:
-    """Yield a fault for each service that this one cannot do without, and that is in no active profile."""
+    """Yield an error for each required dependency of a service whose profiles are all disabled."""
     for other, node in _dependencies(service):
         if other in absent and not is_optional(node):
             sentence = f": {other} is left out by its profile: add --profile {absent[other][0]}"
@@ -54,7 +54,7 @@ def _missing(name: str, service: Node, absent: Mapping[str, tuple[str, ...]]) ->
 
 
 def _without_profiles(service: Node, absent: Collection[str]) -> Node:
-    """Return a service without its profiles, and without dependencies on services that are left out."""
+    """Return a service without its `profiles` key and without dependencies on disabled services."""
     if not isinstance(service.value, dict):
         return service
     keys = {key: node for key, node in service.value.items() if key != "profiles"}

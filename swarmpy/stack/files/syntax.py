@@ -1,4 +1,4 @@
-"""Why a text is no YAML, for who wrote it: a library's words name its own tokens. Pure."""
+"""User-friendly messages for YAML syntax errors, replacing PyYAML's token-level ones."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _BRACES: Final = "a text that begins with {{ needs quotes around it"
 _TEMPLATE: Final = "this is a line of a template: deploy what its program, such as Ansible or Helm, makes of the file"
 
 _EXAMINED: Final = 500
-"""Characters of a line that are searched for the cause of an error; some of the patterns are quadratic."""
+"""Maximum characters per line to search for an error's cause, since some patterns take quadratic time."""
 
 _AS_BESIDE: Final = "indent it as the lines that it belongs with"
 QUOTES: Final = 'put quotes around a text that has ": " in it'
@@ -45,14 +45,14 @@ _SENTENCES: Final = (
 
 
 class Misspelt(NamedTuple):
-    """The line that is wrong, counted from 1, and the rest of a sentence that begins with it."""
+    """A YAML syntax error: its 1-based line number and an explanation."""
 
     line: int
     why: str
 
 
 def misspelt(error: yaml.MarkedYAMLError, text: str) -> Misspelt:
-    """Return what is wrong with a text."""
+    """Translate a PyYAML error into the offending line number and a helpful explanation."""
     mark = error.problem_mark or error.context_mark
     line = mark.line if mark else 0
     begins = error.context_mark.line if error.context_mark else line
@@ -61,7 +61,7 @@ def misspelt(error: yaml.MarkedYAMLError, text: str) -> Misspelt:
     for number in (line, line - 1):
         if not 0 <= number < len(lines):
             continue
-        # The line before may be right, and have anything in its text.
+        # The previous line may be valid with any text in its value, so check only its key.
         suspect = lines[number] if number == line else lines[number].partition(": ")[0]
         if why := _what_has_no_place(suspect) or look_alike(outside_quotes(suspect), "this line"):
             return Misspelt(number + 1, why)
@@ -88,19 +88,19 @@ def misspelt(error: yaml.MarkedYAMLError, text: str) -> Misspelt:
 
 
 def odd_key(key: yaml.Node) -> str:
-    """Return what is said of a key that is no text, such as that of `{{.Node.Hostname}}`, a mapping in a mapping."""
+    """Return the error for a non-string key, such as an unquoted `{{.Node.Hostname}}` parsed as nested mappings."""
     if not isinstance(key, yaml.MappingNode):
         return "a key must be text"
     return _braces(" ".join(str(name.value) for name, _ in key.value))
 
 
 def _braces(text: str) -> str:
-    """Return what is said of a text in {{ }} without quotes: nodes fill in what tasks are told of themselves."""
+    """Return the error for an unquoted `{{ }}`: either a Swarm placeholder or another tool's unrendered template."""
     return _BRACES if re.search(r"\.(?:Service|Node|Task)\.", text) else _TEMPLATE
 
 
 def _what_has_no_place(line: str) -> str:
-    """Return what is wrong with a line that came from elsewhere, or was meant for a template; empty if nothing is."""
+    """Return an error if a line is not YAML at all (Markdown fence, merge marker, template), else an empty string."""
     if line.startswith("```"):
         return "this line is a fence of Markdown: leave it out"
     if line.startswith(("<<<<<<<", "=======", ">>>>>>>")):
@@ -115,7 +115,7 @@ def _what_has_no_place(line: str) -> str:
 
 
 def _second_colon(lines: list[str], line: int) -> str:
-    """Return why there is a key where none can be."""
+    """Explain PyYAML's "mapping values are not allowed here" error."""
     here = lines[line] if line < len(lines) else ""
     if re.search(r":\s.*:(\s|$)", here):
         return f"a second colon: {QUOTES}"

@@ -1,4 +1,4 @@
-"""A YAML document in which everything knows its file and line."""
+"""YAML parsing into a tree whose nodes record their file and line."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ RESET: Final = "!reset"
 
 @dataclass(frozen=True)
 class Place:
-    """Where something is written; lines count from 1. `path` is that of its key, where it is read as another one."""
+    """A source location, with a 1-based line. `path` is the original key path if the value was moved to another key."""
 
     file: str
     line: int
@@ -35,10 +35,10 @@ class Place:
 
 @dataclass(frozen=True)
 class Node:
-    """A value and where its key (or list item) is written.
+    """A YAML value with the source location of its key or list item.
 
-    `tag` is `OVERRIDE` or `RESET` if it is to replace or to remove what earlier files say, whatever that is.
-    `written` is how a number, true or false stands in the file: `1.10`, `0755`; and text that others take for one.
+    `tag` is `OVERRIDE` or `RESET` if the value replaces or removes that of earlier files. `written` is the source text
+    of a number or boolean (`1.10`, `0755`), or of a string that other parsers may read as a number.
     """
 
     value: Scalar | list[Node] | dict[str, Node]
@@ -48,10 +48,10 @@ class Node:
 
     @property
     def mapping(self) -> dict[str, Node]:
-        """The value as a mapping; an empty value is an empty one.
+        """The value as a mapping; null counts as empty.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, it is something else.
+            SwarmError: INVALID_ARGUMENT if it is not a mapping.
         """
         if self.value is None:
             return {}
@@ -61,10 +61,10 @@ class Node:
 
     @property
     def items(self) -> list[Node]:
-        """The value as a list; an empty value is an empty one.
+        """The value as a list; null counts as empty.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, it is something else.
+            SwarmError: INVALID_ARGUMENT if it is not a list.
         """
         if self.value is None:
             return []
@@ -76,7 +76,7 @@ class Node:
         return self.value
 
     def plain(self) -> Any:
-        """Return the value without places."""
+        """Return the value as plain Python data, without source locations."""
         match self.value:
             case dict():
                 return {key: node.plain() for key, node in self.value.items()}
@@ -86,7 +86,7 @@ class Node:
 
 
 def kind(value: object) -> str:
-    """Return what a person calls a value's type."""
+    """Describe a value's type for an error message, such as "a list"."""
     match value:
         case dict():
             return "a mapping"
@@ -102,12 +102,12 @@ def kind(value: object) -> str:
 
 
 def no_mapping(value: object) -> str:
-    """Return what is said of a value that has to be a mapping and is none."""
+    """Return the error message for a value that should be a mapping."""
     return f"must be a mapping, not {kind(value)}{_hint(value)}"
 
 
 def _hint(value: object, *, colon: bool = True) -> str:
-    """Return what to do about a text that was meant as keys, or as items, which may have a colon within them."""
+    """Suggest a fix for a string that was probably meant as a mapping or list, such as adding a missing space."""
     if not isinstance(value, str):
         return ""
     if why := look_alike(value, "it"):
@@ -119,7 +119,7 @@ def _hint(value: object, *, colon: bool = True) -> str:
 
 _RANGE: Final = re.compile(r"(\d{1,5})-(\d{1,5})")
 _EMPTY: Final = ("", "---", "...")
-"""Lines that say nothing, but for where a document begins or ends."""
+"""Lines without content: blank lines and YAML document markers."""
 _LINE_ENDS: Final = ("\0", "\r", "\n", "\x85", "\u2028", "\u2029")
 
 
@@ -129,9 +129,9 @@ def _check_depth(depth: int, place: Place) -> None:
 
 
 class _Loader(yaml.SafeLoader):
-    """YAML 1.2's scalars: `yes` is text, and `22:22` is no number in base 60.
+    """A loader with YAML 1.2 scalars: `yes` is a string, and `22:22` is not a base-60 number.
 
-    `0o17` is text, too: what is octal in a stack file is a file's mode, and is read with its digits.
+    `0o17` is a string too: the only octal values in a stack file are file modes, which are parsed from their digits.
     """
 
     yaml_implicit_resolvers: dict[str, list[tuple[str, re.Pattern[str]]]] = {}  # noqa: RUF012  # as in the base class
@@ -143,7 +143,9 @@ class _Loader(yaml.SafeLoader):
         self._budget = Budget()
 
     def compose_node(self, parent: yaml.Node | None, index: Any) -> yaml.Node | None:
-        """Let a later anchor of a name take the place of an earlier one, as YAML does; stop early at a limit."""
+        """Compose a node, enforcing size and depth limits and allowing anchors to be redefined, as
+        the YAML spec does.
+        """
         event = self.peek_event()  # type: ignore[no-untyped-call]  # stubs lack it
         if not self.check_event(yaml.AliasEvent):
             self.anchors.pop(event.anchor, None)
@@ -165,9 +167,9 @@ class _Loader(yaml.SafeLoader):
         return None
 
     def line_of_next(self, text: str) -> int:
-        """Return the line at which another document begins, 0 for none; a file may end with `---`.
+        """Return the line where a further document starts, or 0 if there is none. A trailing `---` does not count.
 
-        It is not parsed: nobody needs it to be YAML.
+        That document is not parsed, so it need not be valid YAML.
         """
         if not self.check_node():
             return 0
@@ -176,7 +178,7 @@ class _Loader(yaml.SafeLoader):
         return 0 if all(line.partition("#")[0].strip() in _EMPTY for line in lines) else start.line + 1
 
     def scan_to_next_token(self) -> None:
-        """Take a tab for a space where it indents nothing, as YAML and Docker's client do."""
+        """Treat tabs as whitespace except in indentation, as the YAML spec and the Docker CLI do."""
         super().scan_to_next_token()
         while self.peek() == "\t" and (self.flow_level or self._separates()):
             while self.peek() in (" ", "\t"):
@@ -184,7 +186,7 @@ class _Loader(yaml.SafeLoader):
             super().scan_to_next_token()
 
     def scan_plain_spaces(self, indent: int, start_mark: Any) -> Any:
-        """Take tabs in a text without quotes as part of it, and those at its end for nothing."""
+        """Keep tabs inside an unquoted scalar, and drop trailing ones."""
         length = 0
         while self.peek(length) in (" ", "\t"):
             length += 1
@@ -196,7 +198,7 @@ class _Loader(yaml.SafeLoader):
         return super().scan_plain_spaces(indent, start_mark)
 
     def _separates(self) -> bool:
-        """Tell whether the tab here is behind something of its line, or its line has nothing else."""
+        """Return whether the current tab is not indentation: it follows other text, or its line has no content."""
         before = self.buffer[self.pointer - self.column : self.pointer]
         length = 1
         while self.peek(length) in (" ", "\t"):
@@ -205,11 +207,11 @@ class _Loader(yaml.SafeLoader):
 
 
 class _Plain(str):
-    """A number, true or false as it was written."""
+    """The source text of a number or boolean, to be dumped without quotes."""
 
 
 class _Dumper(yaml.SafeDumper):
-    """Quotes text that YAML 1.1 takes for something else, and what the loader would."""
+    """A dumper that quotes strings which YAML 1.1 or `_Loader` would read as another type."""
 
 
 for _tag, _pattern, _first in (
@@ -243,22 +245,22 @@ _TAGS: Final[Mapping[type[yaml.Node], tuple[str, ...]]] = {
 
 
 Note = Callable[[Place, str, str], None]
-"""Takes what is to be said of a place: the path of the key there, if that is known, and a sentence."""
+"""Callback for errors and warnings. Takes the location, the key path (empty if unknown) and a message."""
 
 
 def refuse(place: Place, path: str, sentence: str) -> None:
-    """Raise what is wrong, for who does not collect it."""
+    """Raise the error immediately. This is the default `Note` callback, for callers that do not collect errors."""
     raise invalid(f"{place}: {f'{path}: ' if path else ''}{sentence}")
 
 
 def parse(text: str, file: str, note: Note = refuse, remark: Note = refuse, budget: Budget | None = None) -> Node:
-    """Return the first document of a YAML text: Docker passes over others.
+    """Parse the first document of a YAML text. Like Docker, ignore any others.
 
     Args:
-        file: what its places name.
-        note: is told what is wrong and keeps nobody from reading on, such as a key that is there twice.
-        remark: is told where another document begins.
-        budget: shared by the files of one stack.
+        file: the file name for source locations.
+        note: called for recoverable errors, such as a duplicate key.
+        remark: called with a warning if another document follows.
+        budget: the expansion limit shared by all files of a stack.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, with file and line.
@@ -285,10 +287,10 @@ def parse(text: str, file: str, note: Note = refuse, remark: Note = refuse, budg
 
 
 def written(document: Node, encoding: str | None = None) -> str:
-    """Return a document as YAML that `parse` reads as the same values.
+    """Serialize a document as YAML that `parse` reads back as the same values.
 
     Args:
-        encoding: in which it will be; letters that this one may lack are written as escapes.
+        encoding: the output encoding. Unless it is a UTF encoding, non-ASCII characters are escaped.
     """
     has_all = codecs.lookup(encoding or "utf-8").name.startswith("utf")
     return yaml.dump(_as_written(document), Dumper=_Dumper, sort_keys=False, allow_unicode=has_all)
@@ -304,7 +306,7 @@ def _as_written(node: Node) -> Any:
 
 
 def _may_be_a_number(node: yaml.Node) -> bool:
-    """Tell whether text begins as a number and has no quotes: other readers of YAML may take it for one, or a time."""
+    """Return whether a scalar is unquoted and starts with a digit, so other parsers may read it as a number or date."""
     return isinstance(node, yaml.ScalarNode) and node.style is None and node.value[:1].isdecimal()
 
 
@@ -345,7 +347,7 @@ class _Builder:
 
     def _scalar(self, node: yaml.ScalarNode, place: Place) -> Scalar:
         tag: str = node.tag
-        if tag == OVERRIDE:  # it says nothing of the type
+        if tag == OVERRIDE:  # this tag does not specify a type
             is_plain = node.style is None
             tag = self._loader.resolve(yaml.ScalarNode, node.value, (is_plain, False))  # type: ignore[no-untyped-call]  # stubs lack it
         if tag in (f"{_STANDARD}int", f"{_STANDARD}float") and len(node.value) > MAX_NUMBER_LENGTH:
@@ -398,10 +400,10 @@ class _Builder:
 
 
 def map_text(node: Node, change: Callable[[str, Place], Scalar], path: str = "", note: Note = refuse) -> Node:
-    """Return the tree with every text replaced by what `change` makes of it and its place.
+    """Return the tree with every string replaced by `change(text, place)`.
 
     Args:
-        note: is told of a text that `change` refuses, and that stays as it is.
+        note: called with the error if `change` rejects a string, which is then left unchanged.
     """
     match node.value:
         case dict():
@@ -435,7 +437,7 @@ def spend_on_copy(node: Node, budget: Budget, place: Place) -> None:
 
 
 def spend_on_ports(service: Node, budget: Budget) -> None:
-    """Charge the budget for the ports that a service's ranges stand for, before anything expands them."""
+    """Charge the budget for the size of a service's port ranges before they are expanded."""
     keys = service.value if isinstance(service.value, dict) else {}
     for node in (keys[key] for key in ("ports", "expose") if key in keys):
         for item in node.value if isinstance(node.value, list) else ():

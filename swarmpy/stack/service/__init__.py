@@ -1,1 +1,1 @@
-"""A service of a Compose file as a spec has it: its container, mounts, ports, and the words that `deploy` replaces."""
+"""Conversion of the parts of a Compose service: container, mounts, ports, and shorthands for `deploy` keys."""

@@ -1,4 +1,4 @@
-"""What runs in a stack's service: image, command, environment, checks, and what sets it apart from its node."""
+"""Conversion of a Compose service to a `ContainerSpec`: image, command, environment, health checks and isolation."""
 
 from __future__ import annotations
 
@@ -38,10 +38,10 @@ READY_INTERVAL_S: Final = 1.0
 
 @dataclass(frozen=True)
 class Context:
-    """What the services of a stack share.
+    """State shared by all services of a stack during conversion.
 
-    `shell` is the part of `environ` that does not come from `.env`. `docker_env` collects, by the path of a service,
-    the values that Docker's client would give its environment variables where they differ from ours.
+    `shell` is the part of `environ` that does not come from `.env`. `docker_env` collects, by service path, the
+    environment values that the Docker CLI would parse differently.
     """
 
     stack: str
@@ -58,7 +58,7 @@ class Context:
 
 
 def changed(struct: S, **changes: Any) -> S:
-    """Return `struct` with the changes that are not None."""
+    """Return a copy of `struct` with the given fields replaced, ignoring None values."""
     return msgspec.structs.replace(struct, **{k: v for k, v in changes.items() if v is not None})
 
 
@@ -67,7 +67,7 @@ def below(keys: Keys, name: str) -> Keys:
 
 
 def container_spec(keys: Keys, path: str, context: Context, written: dict[str, str], faults: Faults) -> ContainerSpec:
-    """Return what runs; note in `written` at which key each of its mounts stands."""
+    """Build a service's `ContainerSpec`, recording each mount's Compose key in `written`."""
     extension = below(keys, "x-swarmpy")
     if "image" in keys and "entrypoint" in keys and keys["entrypoint"].value in ("", []):
         sentence = "is empty, and takes the image's away; Docker leaves that there"
@@ -109,7 +109,7 @@ def container_spec(keys: Keys, path: str, context: Context, written: dict[str, s
 
 
 def _hostname(keys: Keys, path: str, faults: Faults) -> str | None:
-    """Return a container's name; one that it cannot have is often what a variable has left out."""
+    """Parse `hostname`. An invalid one, often caused by an unset variable, is ignored with a warning."""
     name = faults.read(keys, "hostname", path, values.text)
     if not name or is_hostname(name):
         return name
@@ -118,7 +118,7 @@ def _hostname(keys: Keys, path: str, faults: Faults) -> str | None:
 
 
 def _servers(keys: Keys, path: str, faults: Faults) -> tuple[str, ...] | None:
-    """Return name servers, as many as programs ask."""
+    """Parse `dns`, dropping with a warning any servers beyond the resolver's limit."""
     found = faults.read(keys, "dns", path, values.one_or_more)
     for further in (found or ())[MOST_SERVERS:]:
         faults.remark(keys["dns"], f"{path}.dns", f"is taken without {further}: programs ask {MOST_SERVERS} at most")
@@ -126,7 +126,7 @@ def _servers(keys: Keys, path: str, faults: Faults) -> tuple[str, ...] | None:
 
 
 def _hosts(keys: Keys, path: str, faults: Faults) -> tuple[str, ...] | None:
-    """Return lines of a hosts file; with Docker, too, names without an address are not in it."""
+    """Parse `extra_hosts`. As in Docker, entries without an address are skipped."""
     found = faults.read(keys, "extra_hosts", path, values.hosts)
     if found is None:
         return None
@@ -146,7 +146,7 @@ def _hosts(keys: Keys, path: str, faults: Faults) -> tuple[str, ...] | None:
 
 
 def _labels(keys: Keys, path: str, context: Context, faults: Faults) -> dict[str, str] | None:
-    """Return the labels of a service's containers: its own, and before them those of files."""
+    """Return a service's container labels. `labels` overrides `label_file`."""
     own = faults.read(keys, "labels", path, values.labels)
     read = partial(read_variables, budget=context.budget)
     files = faults.read(keys, "label_file", path, values.env_files(context.directory, {}, read, context.budget))
@@ -154,7 +154,7 @@ def _labels(keys: Keys, path: str, context: Context, faults: Faults) -> dict[str
 
 
 def _environment(keys: Keys, path: str, context: Context, faults: Faults) -> tuple[str, ...]:
-    """Return the variables of a service: its own, and before them those of files, which may refer to its own."""
+    """Return a service's environment. `environment` overrides `env_file`, whose values may refer to it."""
     docker_env = context.docker_env.setdefault(path, {})
 
     def read(file: Path, known: Mapping[str, str]) -> Mapping[str, str]:
@@ -194,7 +194,7 @@ def _environment(keys: Keys, path: str, context: Context, faults: Faults) -> tup
 def _filled(
     entries: Iterable[str], key: str, keys: Keys, path: str, shell: Mapping[str, str], faults: Faults
 ) -> list[str]:
-    """Return entries for the empty variables that the caller has set, whose values Docker's client takes."""
+    """Return entries that fill empty variables from the caller's environment, as the Docker CLI does, and warn."""
     names = [entry[:-1] for entry in entries if entry.endswith("=") and shell.get(entry[:-1])]
     if names:
         sentence = (
@@ -220,7 +220,7 @@ def _probe(parent: Keys, key: str, path: str, default: Healthcheck, faults: Faul
         return Healthcheck(test=("NONE",))
     test = keys.get("test")
     if test is not None and test.value == []:
-        test = None  # the image's own check goes on, as with Docker
+        test = None  # keep the image's check, as in Docker
     if key == "healthcheck" and test is not None and isinstance(test.value, list) and not _is_test(test):
         faults.remark(test, f"{path}.test", f"is left out, and nothing is checked: begin the list with {TESTS[0]}")
         return Healthcheck(test=("NONE",))
@@ -236,9 +236,9 @@ def _test(node: Node) -> tuple[str, ...]:
     if not _is_test(node):
         raise invalid(f"a list must begin with one of {', '.join(TESTS)}")
     words = values.strings(node)
-    return words[:2] if words[0] == "CMD-SHELL" else words  # to a shell the rest are arguments of the line
+    return words[:2] if words[0] == "CMD-SHELL" else words  # a shell would treat the rest as $0, $1, ...
 
 
 def _is_test(node: Node) -> bool:
-    """Tell whether a list begins as a test has to; the rest of it may be wrong."""
+    """Return whether a health check list starts with a valid test type, such as CMD."""
     return bool(node.items) and node.items[0].value in TESTS

@@ -9,7 +9,7 @@ from swarmpy.stack.files.tree import Node
 
 
 def gpus(keys: dict[str, Node], path: str, faults: Faults) -> list[Gpus]:
-    """Return each request for GPUs."""
+    """Parse all of a service's GPU requests."""
     if "gpus" in keys and not isinstance(keys["gpus"].value, list):
         found = faults.read(keys, "gpus", path, _number)
         return [] if found is None else [found]

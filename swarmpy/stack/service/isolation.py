@@ -1,4 +1,4 @@
-"""What sets a stack's containers apart from their node: `devices`, `privileged`, `security_opt`, `shm_size`, `pid`."""
+"""Container isolation keys of a Compose service: `devices`, `privileged`, `security_opt`, `shm_size`, `pid`."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from swarmpy.stack.origins import node_at
 
 
 def isolation(keys: dict[str, Node], path: str, directory: Path, faults: Faults) -> Isolation:
-    """Return what a service says of it.
+    """Parse a service's isolation settings.
 
     Args:
-        directory: where the path of a seccomp profile begins.
+        directory: the base directory for a relative seccomp profile path.
     """
     found: dict[str, Any] = {
         "privileged": faults.read(keys, "privileged", path, values.boolean, idle=True),
@@ -43,13 +43,13 @@ def isolation(keys: dict[str, Node], path: str, directory: Path, faults: Faults)
             found.update(
                 faults.read(option, key, path, lambda node: _security_option(node, directory), idle=True) or {}
             )
-        elif name != "label":  # no container has labels
+        elif name != "label":  # SELinux labels are never applied
             faults.remark(keys["security_opt"], f"{path}.{key}", f"is left out: {name} is nothing that swarmpy has")
     return Isolation(**{name: value for name, value in found.items() if value is not None})
 
 
 def own_init(keys: dict[str, Node], path: str, faults: Faults) -> bool | None:
-    """Return whether a container has an init process: not among the processes of its node, which have one."""
+    """Parse `init`. It is ignored with a warning under `pid: host`, where the host's init is PID 1."""
     wanted = faults.read(keys, "init", path, values.boolean)
     if wanted and "pid" in keys and keys["pid"].value == "host":
         faults.remark(keys["init"], f"{path}.init", "is left out: the containers are among the node's processes")
@@ -58,7 +58,7 @@ def own_init(keys: dict[str, Node], path: str, faults: Faults) -> bool | None:
 
 
 def own_sysctls(keys: dict[str, Node], path: str, faults: Faults) -> dict[str, str] | None:
-    """Return the settings of the kernel that a container can have of its own."""
+    """Return the service's namespaced sysctls. Host-wide ones are ignored with a warning."""
     found = faults.read(keys, "sysctls", path, values.labels)
     for name in [name for name in found or () if not is_namespaced(name)]:
         sentence = "is left out: it is the whole machine's, so set it on the nodes"
@@ -71,7 +71,7 @@ def _security_option(node: Node, directory: Path) -> dict[str, Any]:
 
 
 def _devices(keys: dict[str, Node], path: str, faults: Faults) -> tuple[DeviceMapping, ...]:
-    """Return devices, one at each place."""
+    """Parse `devices`, keeping only the first device for each container path."""
     found: dict[str, DeviceMapping] = {}
     for key, device in faults.read_each(keys, "devices", path, _device, idle=True):
         target = device.target or device.source
@@ -82,14 +82,14 @@ def _devices(keys: dict[str, Node], path: str, faults: Faults) -> tuple[DeviceMa
 
 
 def _device(node: Node) -> DeviceMapping:
-    """Return a device in the short or the long form."""
+    """Parse a device in short or long syntax."""
     if not isinstance(node.value, dict):
         return parse_device(values.text(node))
     keys = {name: values.text(child) for name, child in node.mapping.items()}
     if "source" not in keys:
         raise invalid("a device needs a source")
     if not keys["source"].startswith("/"):
-        return parse_device(keys["source"])  # which says what it is instead
+        return parse_device(keys["source"])  # raises a specific error
     return device_mapping(keys["source"], keys.get("target", ""), keys.get("permissions", "rwm"))
 
 

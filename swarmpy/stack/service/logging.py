@@ -1,4 +1,4 @@
-"""Where a stack's service writes its log: `logging`, with what Docker has there and nodes have not said as remarks."""
+"""The `logging` key of a Compose service. Unsupported Docker drivers and options cause warnings."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarmpy.stack.origins import node_at
 
 
 def log_driver(keys: dict[str, Node], path: str, faults: Faults) -> LogDriver:
-    """Return the log driver of a service; what no node has leaves the log on the nodes, where it can be read back."""
+    """Parse a service's log driver. An unsupported driver falls back to the default, which keeps logs on the node."""
     logging = keys["logging"].mapping if "logging" in keys else {}
     path = f"{path}.logging"
     name = normalize_log_driver(faults.read(logging, "driver", path, values.text) or "")

@@ -1,4 +1,4 @@
-"""How many tasks a service has: `deploy.mode` and what belongs to it."""
+"""The mode of a Compose service: `deploy.mode`, replicas and job settings."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SCHEDULE: Final = ("cron", "timezone", "concurrency", "history_limit")
 
 
 def service_mode(keys: Keys, path: str, faults: Faults) -> ServiceMode:
-    """Return the mode of a service; whether it has a use for all that its keys say is for the check of the spec."""
+    """Parse a service's mode. Spec validation later checks that the settings suit that mode."""
     deploy, extension = below(keys, "deploy"), below(keys, "x-swarmpy")
     kind = faults.read(deploy, "mode", f"{path}.deploy", values.choice(ModeKind))
     replicas = faults.read(deploy, "replicas", f"{path}.deploy", values.integer())
@@ -27,9 +27,9 @@ def service_mode(keys: Keys, path: str, faults: Faults) -> ServiceMode:
 
 
 def with_ports_in_turn(spec: ServiceSpec, deploy: Keys, path: str, faults: Faults) -> ServiceSpec:
-    """Return a spec whose updates can go on: a task that starts first waits for ever for a port of the one before.
+    """Change start-first to stop-first, with a warning, if a new task would need the old task's host port.
 
-    Docker takes such a service, and only its updates hang.
+    Docker accepts such a service, but its updates hang forever.
     """
     fixed = exclusive_port(spec)
     for field in ("update", "rollback") if fixed else ():
@@ -43,7 +43,7 @@ def with_ports_in_turn(spec: ServiceSpec, deploy: Keys, path: str, faults: Fault
 
 
 def _schedule(extension: Keys, path: str, faults: Faults) -> Schedule | None:
-    """Return when the job runs by itself: text in the form of cron, or that and more as a mapping."""
+    """Parse a job's `x-swarmpy.schedule`: a cron expression, or a mapping with `cron` and further options."""
     if "schedule" not in extension:
         return None
     node = extension["schedule"]

@@ -1,4 +1,4 @@
-"""Ports of a stack's service: those that it publishes, and those that it exposes to others by its name. Pure."""
+"""The `ports` and `expose` keys of a Compose service."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from swarmpy.stack.values import text
 _SCTP = "sctp"
 _COMPARED = 16
 _HTTP = "http"
-_ALL = "0.0.0.0"  # what a file says, and nothing is bound to
+_ALL = "0.0.0.0"  # wildcard address in Compose files
 
 
 def published(keys: dict[str, Node], path: str, written: dict[str, str], faults: Faults) -> tuple[PortSpec, ...]:
-    """Return what a service publishes and exposes; note in `written` where each port stands."""
+    """Parse a service's published and exposed ports, recording each port's Compose key in `written`."""
     found = [
         (_on_ipv4(port, keys[kind], f"{path}.{key}", faults), key)
         for kind, parser in (("ports", _port), ("expose", _exposed))
@@ -49,11 +49,11 @@ def published(keys: dict[str, Node], path: str, written: dict[str, str], faults:
 
 
 def check_neighbours(specs: Mapping[str, ServiceSpec], services: Mapping[str, Node], faults: Faults) -> None:
-    """Find ports that two services of a stack want to publish: the second one would be refused, with the first made."""
+    """Report ports that two services of the stack both publish, which would otherwise fail partway through a deploy."""
     taken: dict[int, deque[tuple[str, PortSpec]]] = {}
     for name, spec in specs.items():
         for port in (port for port in spec.endpoint.ports if port.published):
-            # Many services may share a number in mode host; the manager compares them all.
+            # Many services can share a host-mode port, so compare only the last few. The manager checks them all.
             for other, theirs in taken.setdefault(port.published, deque(maxlen=_COMPARED)):
                 if other != name and services_clash(port, theirs):
                     sentence = f"{port.published}/{word(port.transport)} is published by {other}, too: choose another"
@@ -62,7 +62,10 @@ def check_neighbours(specs: Mapping[str, ServiceSpec], services: Mapping[str, No
 
 
 def _on_ipv4(port: PortSpec, node: Node, path: str, faults: Faults) -> PortSpec:
-    """Return a port on an address that nodes publish on: for one of IPv6 that is localhost, or all, as with Docker."""
+    """Map a port's IPv6 host address to IPv4: `::1` becomes 127.0.0.1, and any other means all addresses.
+
+    Also warn about a specific IPv4 address, which Docker would ignore.
+    """
     address = port.address.strip("[]")
     if ":" not in address or not _is_address(address):
         if port.published and address not in ("", _ALL) and _is_address(address):
@@ -89,19 +92,19 @@ def _of_sctp(node: Node) -> Node | None:
 
 
 def _odd_mode(node: Node) -> Node | None:
-    """Return the mode of a port in the long form if there is no such one."""
+    """Return the `mode` node of a long-syntax port if its value is unknown, otherwise None."""
     mode = node.value.get("mode") if isinstance(node.value, dict) else None
     return None if mode is None or mode.value is None or text(mode).lower() in MODES else mode
 
 
 def _other_protocol(node: Node) -> Node | None:
-    """Return the `app_protocol` of a port if it is another one than http."""
+    """Return a port's `app_protocol` node if it is set to anything but http, otherwise None."""
     protocol = node.value.get("app_protocol") if isinstance(node.value, dict) else None
     return None if protocol is None or protocol.value in (None, "", _HTTP) else protocol
 
 
 def _port(node: Node) -> tuple[PortSpec, ...]:
-    """Return what an item of `ports` publishes, in the short or the long form: several for a range."""
+    """Parse a `ports` entry in short or long syntax. A range yields several ports."""
     if _of_sctp(node) is not None:
         return ()
     return _long_port(node.value) if isinstance(node.value, dict) else parse_publish(text(node))
@@ -110,7 +113,7 @@ def _port(node: Node) -> tuple[PortSpec, ...]:
 def _long_port(entry: dict[str, Node]) -> tuple[PortSpec, ...]:
     values = {key: text(node) for key, node in entry.items() if node.value is not None}
     if any(name.isdecimal() for name in entry):
-        return ()  # `80: 8080`, which is said already
+        return ()  # `80: 8080`, already reported
     if "target" not in values:
         raise invalid("a port needs a target")
     protocol = values.get("protocol", "tcp").lower()
@@ -126,10 +129,10 @@ def _long_port(entry: dict[str, Node]) -> tuple[PortSpec, ...]:
 
 
 def _mode(word: str) -> str:
-    """Return a port's mode; what Docker does not know is ingress to it."""
+    """Normalize a port's mode. As in Docker, anything but `host` means `ingress`."""
     return "host" if word.lower() == "host" else "ingress"
 
 
 def _exposed(node: Node) -> tuple[PortSpec, ...]:
-    """Return what an item of `expose` stands for: ports that are reached through the service's name only."""
+    """Parse an `expose` entry: ports reachable only through the service's name."""
     return parse_expose(text(node))

@@ -1,6 +1,6 @@
-"""What `docker compose up` reads of a service and `deploy` says in other words; pure.
+"""Translation of `docker compose up` service keys to their Swarm equivalents.
 
-`restart: always` is a restart policy, `mem_limit` a limit, `container_name` a name on the service's networks.
+`restart: always` becomes a restart policy, `mem_limit` a resource limit, and `container_name` a network alias.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ _SAME: Final = {
     "pids_limit": ("resources", "limits", "pids"),
     "mem_reservation": ("resources", "reservations", "memory"),
 }
-"""Keys of a service, and where `deploy` has the same."""
+"""Service-level keys and their equivalent paths under `deploy`."""
 
 RESTARTS: Final = {"no": "none", "false": "none", "always": "any", "unless-stopped": "any"}
-"""Words of `restart` as a restart policy has them."""
+"""Maps `restart` values to restart policy conditions."""
 
 _RESTART: Final = re.compile(r"no|false|always|unless-stopped|on-failure(?::(\d+))?")
 
 
 def spelled_out(service: Node, path: str, faults: Faults) -> Node:
-    """Return a service with its shorthands as `deploy` says them."""
+    """Return the service with shorthand keys such as `mem_limit` and `restart` rewritten as `deploy` keys."""
     keys = dict(service.mapping)
     for key, place in _SAME.items():
         if (node := keys.pop(key, None)) is not None and node.value is not None:
@@ -55,7 +55,7 @@ def spelled_out(service: Node, path: str, faults: Faults) -> Node:
 
 
 def further_name(keys: Keys, path: str, faults: Faults) -> tuple[str, ...]:
-    """Return `container_name`, by which other services may know this one."""
+    """Return `container_name` as an additional network alias, if it is set and valid."""
     name = faults.read(keys, "container_name", path, values.text)
     if name is None:
         return ()
@@ -73,12 +73,12 @@ def _mapping(node: Node | None) -> Keys:
 
 
 def _known_as(node: Node, path: str) -> Node:
-    """Return a value that is found at another key than the one at `path`, by which the user knows it."""
+    """Record a moved node's original key path, so that errors name the key that the user wrote."""
     return replace(node, place=replace(node.place, path=path))
 
 
 def _put(keys: Keys, place: tuple[str, ...], value: Node, faults: Faults) -> None:
-    """Set a value below `deploy`; one that is there already has to be the same."""
+    """Set a value under `deploy`, recording an error if a different value is already there."""
     at = keys
     for name in ("deploy", *place[:-1]):
         at[name] = Node(dict(_mapping(at.get(name))), at[name].place if name in at else value.place)

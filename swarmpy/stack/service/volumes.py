@@ -1,4 +1,4 @@
-"""What a stack's services mount: `volumes` of the stack by the names that nodes know them by, and of each service."""
+"""Volumes in a Compose file: top-level declarations and per-service mounts."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ _BELOW: Final = {
     "volume": {"nocopy": "volume-nocopy", "subpath": "volume-subpath"},
     "tmpfs": {"size": "tmpfs-size", "mode": "tmpfs-mode"},
 }
-"""Keys of the long form as `--mount` has them; the others change nothing."""
+"""Maps long-syntax volume keys to `--mount` options. Other keys have no effect."""
 _KINDS: Final = {name: kind for kind, keys in _BELOW.items() for name in keys}
 
 
 _PATHS: Final = ("/", ".", "~")
-"""What the source of a short form begins with if it is a directory, and no volume."""
+"""Prefixes that mark a short-syntax source as a host path rather than a volume name."""
 
 
 class StackVolume(NamedTuple):
-    """A volume as the nodes know it; `driver` (empty is `local`), options and labels serve one that has it not yet."""
+    """A volume's name on the nodes, plus the driver (empty for `local`), options and labels to create it with."""
 
     name: str
     driver: str = ""
@@ -47,20 +47,20 @@ class StackVolume(NamedTuple):
 
 
 class StackVolumes(NamedTuple):
-    """The volumes that a stack declares, by their short names."""
+    """A stack's declared volumes, keyed by their names in the Compose file."""
 
     stack: str
     declared: Mapping[str, StackVolume]
 
     def named(self, short: str) -> StackVolume | None:
-        """Return a volume; one whose name has a placeholder needs no declaration, as there is one for each value."""
+        """Look up a volume. A name with a `{{...}}` placeholder needs no declaration, as it expands to many volumes."""
         if short not in self.declared and "{{" in short:
             return StackVolume(f"{self.stack}_{short}", labels={STACK_LABEL: self.stack})
         return self.declared.get(short)
 
 
 def stack_volumes(document: Node, stack: str, faults: Faults) -> StackVolumes:
-    """Return the volumes of a stack: a name is `<stack>_<name>` unless the file says another one."""
+    """Parse the top-level volumes. Each is named `<stack>_<name>` unless it is external or sets `name`."""
     node = document.mapping.get("volumes")
     found = {}
     for name, child in (node.mapping if node is not None else {}).items():
@@ -84,7 +84,7 @@ def stack_volumes(document: Node, stack: str, faults: Faults) -> StackVolumes:
 
 
 def _local_options(options: dict[str, str], keys: Keys, path: str, faults: Faults) -> dict[str, str]:
-    """Return the options of the driver `local`, which knows no quota."""
+    """Normalize and validate the options of the `local` driver. `size` is ignored because there are no quotas."""
     if "size" in options:
         node = node_at(keys["driver_opts"], "size")
         faults.remark(node, f"{path}.driver_opts.size", "is left out: nothing keeps a volume from growing")
@@ -102,12 +102,12 @@ def mounts(
     written: dict[str, str],
     faults: Faults,
 ) -> tuple[Mount, ...] | None:
-    """Return what a service mounts; None if it says nothing of it.
+    """Parse a service's `volumes` and `tmpfs` keys. Return None if there are no mounts.
 
     Args:
-        volumes: as `stack_volumes` returns them.
-        directory: where relative paths begin.
-        written: where to note at which key each mount stands.
+        volumes: the result of `stack_volumes`.
+        directory: the base directory for relative paths.
+        written: receives each mount's Compose key.
     """
     found: list[tuple[str, Mount]] = []
     for key, (node, words) in faults.read_each(keys, "volumes", path, _idle_words):
@@ -149,7 +149,7 @@ def _of_volume(mount: Mount, volume: StackVolume) -> Mount:
 
 
 def _idle_words(node: Node) -> tuple[Node, tuple[str, ...]] | None:
-    """Return the options of a short form that nobody knows, or that are for directories and stand at a volume."""
+    """Return the node and its ignored short-syntax options: unknown ones, and bind options on a named volume."""
     if not isinstance(node.value, str) or len(parts := node.value.split(":")) != 3:
         return None
     known = (*VOLUME_WORDS, *(PROPAGATIONS if parts[0].startswith(_PATHS) else ()))
@@ -158,7 +158,7 @@ def _idle_words(node: Node) -> tuple[Node, tuple[str, ...]] | None:
 
 
 def _short(node: Node) -> str:
-    """Return a short form without its idle words."""
+    """Return a short-syntax volume spec with `~` expanded and ignored options removed."""
     text = values.from_home(values.text(node))
     idle = _idle_words(node)
     if idle is None:
@@ -168,7 +168,7 @@ def _short(node: Node) -> str:
 
 
 def _mount(node: Node, directory: Path, declared: Collection[str]) -> Mount:
-    """Return a mount in the short or the long form."""
+    """Parse a `volumes` entry in short or long syntax."""
     if not isinstance(node.value, dict):
         if (name := values.text(node)) in declared:
             raise invalid(f"say where the containers are to see it, as in {name}:/data")
