@@ -1,6 +1,5 @@
-"""The text forms in which people write parts of a spec: ports, `KEY=value` pairs, limits, probes.
+"""Parsers for the text syntax of spec values: ports, mounts, `KEY=value` pairs, limits and probes.
 
-Shared by the command line and by stack files, so that both read the same text alike. Pure functions from text to
-structs of `swarmpy.model`; every error is an INVALID_ARGUMENT sentence without the flag or the file's line, which
-the caller adds.
+The CLI and stack files share them, so that both read the same text the same way. They turn text into `swarmpy.model`
+structs. Invalid input raises INVALID_ARGUMENT without a flag name or file location, which the caller adds.
 """

@@ -1,4 +1,4 @@
-"""Ports of this machine that lead to a container, as people write them: `[ADDRESS:][PORT:]TARGET[/PROTOCOL]`."""
+"""Parsers for a container's port bindings (`[ADDRESS:][PORT:]TARGET[/PROTOCOL]`) and restart policy."""
 
 from __future__ import annotations
 
@@ -22,8 +22,9 @@ RESTARTS: Final = {
 
 
 def parse_binding(text: str) -> tuple[PortBinding, ...]:
-    """Return the bindings that `text` stands for: several for a range. Without a port, or with 0, a free one is picked;
-    of a range that leads to one target, the first that is free.
+    """Parse a `-p` value into port bindings, several for a range.
+
+    A missing or zero host port means any free port. A host range with a single target means the first free port in it.
 
     Raises:
         SwarmError: INVALID_ARGUMENT; NOT_SUPPORTED for an IPv6 address.
@@ -44,7 +45,7 @@ def parse_binding(text: str) -> tuple[PortBinding, ...]:
         numbers, last = numbers[:1], numbers[-1]
     if len(numbers) != len(targets):
         raise invalid(f'the ranges "{published}" and "{target}" differ in length')
-    at = _address(address[0]) if address and address[0] else ""  # a variable may leave it empty
+    at = _address(address[0]) if address and address[0] else ""  # empty if a variable was unset
     return tuple(
         PortBinding(target=to, port=number, transport=_TRANSPORTS[protocol or "tcp"], address=at, last=last)
         for number, to in zip(numbers, targets, strict=True)
@@ -52,7 +53,7 @@ def parse_binding(text: str) -> tuple[PortBinding, ...]:
 
 
 def parse_restart(text: str) -> RestartRule:
-    """Return the rule `no`, `always`, `unless-stopped` or `on-failure[:NUMBER]`."""
+    """Parse a restart policy: `no`, `always`, `unless-stopped` or `on-failure[:NUMBER]`."""
     name, colon, number = text.partition(":")
     if name not in RESTARTS or (colon and name != "on-failure"):
         raise invalid("use one of no, on-failure[:NUMBER], always, unless-stopped")

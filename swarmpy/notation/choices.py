@@ -1,4 +1,4 @@
-"""Words for what can be chosen: the members of enumerations (`start-first`, `on-failure`), true and false."""
+"""Parsers for enum values (`start-first`, `on-failure`) and booleans."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ _SWITCH: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "f
 
 
 def parse_choice(text: str, choices: type[E]) -> E:
-    """Return the member that `text` names.
+    """Return the enum member that `text` names.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, with the words that are known.
+        SwarmError: INVALID_ARGUMENT, listing the valid values.
     """
     for member in choices:
         if word(member) == text:
@@ -26,7 +26,7 @@ def parse_choice(text: str, choices: type[E]) -> E:
 
 
 def parse_switch(text: str) -> bool:
-    """Return what `true`, `F` or `0` says: the words that Docker knows, in capital letters or not.
+    """Parse a Docker-style boolean such as `true`, `F` or `0`, case-insensitively.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.

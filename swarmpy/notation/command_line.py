@@ -1,4 +1,4 @@
-"""A command line in one text, split into words by the rules of Docker's client. Pure."""
+"""Splitting of a command string into arguments, following the Docker CLI's rules."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ _SPACES = " \t\r\n"
 
 
 def split_words(text: str) -> tuple[str, ...]:
-    r"""Return the words of a command line.
+    r"""Split a command string into arguments.
 
-    Quotes hold words together; in double ones, and outside of quotes, a backslash takes the next character as it is:
-    `"\$HOME"` is `$HOME`. A word that begins with `#` begins a comment, which ends with its line.
+    Quotes group words. Except in single quotes, a backslash escapes the next character: `"\$HOME"` is `$HOME`. A word
+    that starts with `#` starts a comment, which runs to the end of the line.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it ends within quotes or after a backslash.
+        SwarmError: INVALID_ARGUMENT for an unclosed quote or a trailing backslash.
     """
     words: list[str] = []
     word: list[str] | None = None

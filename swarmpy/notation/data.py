@@ -1,4 +1,4 @@
-"""What configs and secrets are made of: the bytes of a file or of a pipe, and no more of them than may be kept."""
+"""Size-limited reading of secret and config data from a file or pipe."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ _PIECE_BYTES: Final = 1 << 20
 
 
 def read_data(source: BinaryIO, what: str, most_bytes: int) -> bytes:
-    """Return all that `source` holds.
+    """Read all of `source`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is more than `most_bytes`; the sentence says how much there is.
+        SwarmError: INVALID_ARGUMENT, with the actual size, if it exceeds `most_bytes`.
     """
     data = source.read(most_bytes + 1)
     if len(data) <= most_bytes:
@@ -29,7 +29,7 @@ def read_data(source: BinaryIO, what: str, most_bytes: int) -> bytes:
 
 
 def read_data_file(path: Path, most_bytes: int) -> bytes:
-    """Return what a file holds. INVALID_ARGUMENT: it is too large, or cannot be read."""
+    """Read a file. Raise INVALID_ARGUMENT if it is too large or unreadable."""
     try:
         with path.open("rb") as source:
             return read_data(source, str(path), most_bytes)
@@ -38,8 +38,8 @@ def read_data_file(path: Path, most_bytes: int) -> bytes:
 
 
 def _size(source: BinaryIO, seen_bytes: int) -> int:
-    """Return how much `source` holds: a file says it, a pipe is read on, but not for ever."""
-    with contextlib.suppress(OSError):  # what has no descriptor is no file
+    """Return the total size of `source`, using fstat for a file and reading up to 1 GiB of a pipe."""
+    with contextlib.suppress(OSError):  # in-memory streams have no file descriptor
         status = os.fstat(source.fileno())
         if stat.S_ISREG(status.st_mode):
             return status.st_size

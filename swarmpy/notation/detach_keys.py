@@ -1,4 +1,4 @@
-"""The keys that leave a session while what runs goes on: `ctrl-p,ctrl-q`. Pure."""
+"""Detach key sequences such as `ctrl-p,ctrl-q`, which end a session and leave the container running."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _CONTROL: Final = {"@": 0, "[": 27, "\\": 28, "]": 29, "^": 30, "_": 31}
 
 
 def parse_keys(text: str) -> bytes:
-    """Return the bytes of a sequence such as `ctrl-p,ctrl-q` or `a,b`; empty for none.
+    """Parse a key sequence such as `ctrl-p,ctrl-q` or `a,b` into bytes. An empty string yields no keys.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -32,14 +32,16 @@ def _code(word: str) -> int:
 
 
 class DetachKeys:
-    """Finds the keys in what is typed; what may be their beginning is held back until it is known."""
+    """Detects the detach sequence in terminal input, holding back a partial match until it completes or fails."""
 
     def __init__(self, keys: bytes) -> None:
         self._keys = keys
         self._matched = 0
 
     def feed(self, data: bytes) -> tuple[bytes, bool]:
-        """Return what is to be passed on, and whether the keys were typed; what follows them is dropped."""
+        """Return the bytes to forward and whether the detach sequence was typed. Input after the
+        sequence is dropped.
+        """
         if not self._keys:
             return data, False
         out = bytearray()

@@ -1,4 +1,4 @@
-"""Where containers look for the engine that runs them: its socket and its directory, as Docker has them."""
+"""Mapping of Docker's socket and data directory, as bind mount sources, to paths in the node's state directory."""
 
 from __future__ import annotations
 
@@ -7,13 +7,15 @@ from typing import Final
 
 SOCKET: Final = "/var/run/docker.sock"
 OWN_SOCKET: Final = "run/docker.sock"
-"""Below the state directory, as all that `engine_part` returns."""
+"""Path of the node's Docker API socket, relative to the state directory."""
 
 _DIRECTORY: Final = "/var/lib/docker"
 
 
 def engine_part(source: str) -> str | None:
-    """Return which part of its engine's state the source of a bind mount is; None of anything else."""
+    """Map `/var/run/docker.sock` or a path in `/var/lib/docker` to a path relative to the state
+    directory, else None.
+    """
     path = posixpath.normpath(source)
     path = path.removeprefix("/") if path.startswith("//") else path  # normpath keeps exactly two leading slashes
     if path == SOCKET:

@@ -1,4 +1,4 @@
-"""Secrets and configs of services as people write them: `NAME`, or `source=NAME,target=PATH,uid=0,gid=0,mode=0440`."""
+"""Syntax of `--secret` and `--config`: `NAME`, or `source=NAME,target=PATH,uid=0,gid=0,mode=0440`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _OCTAL: Final = re.compile(r"0o?[0-7]{1,4}", re.ASCII)
 
 
 def parse_file(text: str) -> FileReference:
-    """Return what refers to a secret or config.
+    """Parse a secret or config reference.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -35,10 +35,7 @@ def parse_file(text: str) -> FileReference:
 
 
 def parse_mode(text: str) -> int:
-    """Return a mode from its octal digits.
-
-    Without the zero at its beginning Docker takes it for a decimal number, so that is refused.
-    """
+    """Parse an octal file mode. The leading zero is required, because Docker reads the mode as decimal without it."""
     if _OCTAL.fullmatch(text) is None:
         raise invalid(f'the mode "{text}" is not octal: begin it with a 0, as in 0440')
     if (mode := int(text, 8)) > 0o777:
@@ -49,10 +46,10 @@ def parse_mode(text: str) -> int:
 def merge_files(
     present: Iterable[FileReference], added: Sequence[FileReference], removed: Iterable[str], directory: str
 ) -> tuple[FileReference, ...]:
-    """Return `present` without the names in `removed`; an added one takes the place of what is at its path.
+    """Return `present` without the `removed` names and with `added`, which replace references at the same path.
 
     Args:
-        directory: where relative targets begin.
+        directory: the base directory for relative targets.
     """
     gone = {name.casefold() for name in removed}
     taken = {path_of(one, directory) for one in added}

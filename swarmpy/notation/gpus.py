@@ -1,6 +1,6 @@
-"""GPUs that a container is to have, as `--gpus`, Compose files and Docker's clients ask for them. Pure.
+"""GPU requests from `--gpus`, Compose files and Docker API clients.
 
-NVIDIA's runtime gives them to it, and is told by variables which ones, as Docker's engine tells it.
+As in Docker, NVIDIA's container runtime provides the GPUs, and environment variables select them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _DRIVER_CAPABILITIES: Final = ("compat32", "compute", "display", "graphics", "ut
 
 
 class Gpus(NamedTuple):
-    """The first `number` of them, `ALL` for every one that the node has, or those with `ids`, numbers or UUIDs."""
+    """A GPU request: the first `number` GPUs (`ALL` for all), or those in `ids` (indexes or UUIDs)."""
 
     number: int = ALL
     ids: Sequence[str] = ()
@@ -30,10 +30,10 @@ class Gpus(NamedTuple):
 
 
 def asked_gpus(driver: str, number: int, ids: Sequence[str], capabilities: Sequence[str]) -> Gpus:
-    """Return what a request for devices of a driver asks for.
+    """Validate a device request and return it as `Gpus`.
 
     Raises:
-        SwarmError: NOT_SUPPORTED, the driver is none for GPUs of NVIDIA; INVALID_ARGUMENT, no node has that many.
+        SwarmError: NOT_SUPPORTED for a driver other than NVIDIA's; INVALID_ARGUMENT if `number` is too large.
     """
     if driver not in ("", NVIDIA):
         raise not_supported(f"the device driver {driver} (name the files of its devices as devices instead)")
@@ -43,7 +43,7 @@ def asked_gpus(driver: str, number: int, ids: Sequence[str], capabilities: Seque
 
 
 def with_gpus(container: ContainerSpec, gpus: Gpus) -> ContainerSpec:
-    """Return a container that is given GPUs."""
+    """Return the container spec with the NVIDIA runtime and the environment variables that select the GPUs."""
     chosen = gpus.ids or (["all"] if gpus.number < 0 else [str(number) for number in range(gpus.number)])
     used = [one for one in gpus.capabilities if one in _DRIVER_CAPABILITIES]
     told = {"NVIDIA_VISIBLE_DEVICES": chosen, "NVIDIA_DRIVER_CAPABILITIES": used}
@@ -53,10 +53,10 @@ def with_gpus(container: ContainerSpec, gpus: Gpus) -> ContainerSpec:
 
 
 def parse_gpus(text: str) -> Gpus:
-    """Return what `all`, `2`, `"device=0,1"` or `capabilities=utility,count=1` asks for.
+    """Parse a `--gpus` value such as `all`, `2`, `"device=0,1"` or `capabilities=utility,count=1`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is none of these; NOT_SUPPORTED, as for `asked_gpus`.
+        SwarmError: INVALID_ARGUMENT for invalid syntax; NOT_SUPPORTED, as for `asked_gpus`.
     """
     found: dict[str, str] = {}
     for field in csv_fields(text):
@@ -69,10 +69,10 @@ def parse_gpus(text: str) -> Gpus:
 
 
 def parse_number(text: str) -> int:
-    """Return how many `all` or a whole number is; -1 is what Docker's clients write for all.
+    """Parse a GPU count: an integer, `all`, or -1, which Docker clients send for all.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is neither.
+        SwarmError: INVALID_ARGUMENT for anything else.
     """
     if text in ("all", str(ALL)):
         return ALL

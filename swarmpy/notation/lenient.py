@@ -1,4 +1,4 @@
-"""Rules that stack files and the Engine API share for input that Docker accepts and our validation would not. Pure."""
+"""Normalization of input that Docker accepts but our validation would reject, for stack files and the Engine API."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ _GROUP_ONLY: Final = re.compile(r":[\w.-]+")
 
 
 def normalize_user(text: str) -> str:
-    """Return a user as Docker reads what unset variables leave of `${UID}:${GID}`."""
+    """Normalize a partly empty `${UID}:${GID}` as Docker does: `:1000` becomes `0:1000`, and `1000:` becomes `1000`."""
     return f"0{text}" if _GROUP_ONLY.fullmatch(text) else text.removesuffix(":")
 
 
 def normalize_volume_options(options: Mapping[str, str]) -> dict[str, str]:
-    """Return options of the `local` driver without empty ones and `size`, and with the type that `o=bind` implies."""
+    """Normalize `local` volume options: drop empty ones and `size`, and default `type` to `none` for `o=bind`."""
     found = {name: value for name, value in options.items() if value and name != "size"}
     if {"bind", "rbind"} & set(found.get("o", "").split(",")):
         found.setdefault("type", "none")
@@ -32,6 +32,6 @@ def normalize_log_driver(name: str) -> str:
 
 
 def exclusive_port(spec: ServiceSpec) -> int:
-    """Return a host port that keeps a global service from starting a task beside the old one; 0 if it has none."""
+    """Return a global service's fixed host-mode port, which rules out start-first updates, or 0 if it has none."""
     ports = spec.endpoint.ports if spec.mode.kind is ModeKind.GLOBAL else ()
     return next((port.published for port in ports if port.mode is PublishMode.HOST and port.published), 0)

@@ -1,4 +1,4 @@
-"""Resource limits of processes: `nofile=1024:2048`."""
+"""Syntax of ulimits: `nofile=1024:2048`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ NAMES: Final = ULIMITS
 
 
 def parse_ulimit(text: str) -> Ulimit:
-    """Return the limit of `name=soft[:hard]`; -1 is unlimited, and a missing hard limit equals the soft one."""
+    """Parse `name=soft[:hard]`. -1 means unlimited, and the hard limit defaults to the soft one."""
     name, equals, amounts = text.partition("=")
     soft, colon, hard = amounts.partition(":")
     if not equals:
@@ -22,10 +22,10 @@ def parse_ulimit(text: str) -> Ulimit:
 
 
 def ulimit(name: str, soft: str, hard: str) -> Ulimit:
-    """Return a limit from words.
+    """Build a validated `Ulimit` from strings.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, an unknown name, not a number, or a soft limit above the hard one.
+        SwarmError: INVALID_ARGUMENT for an unknown name, an invalid number, or a soft limit above the hard one.
     """
     name = name.lower()
     if name not in NAMES:
@@ -39,7 +39,7 @@ def ulimit(name: str, soft: str, hard: str) -> Ulimit:
 def merge_ulimits(
     present: Iterable[Ulimit], added: Iterable[Ulimit], removed: Iterable[str] = ()
 ) -> tuple[Ulimit, ...]:
-    """Return `present` without the names in `removed` and with `added` in the place of their name."""
+    """Return `present` without the `removed` names and with `added`, which replace limits of the same name."""
     gone = {name.lower() for name in removed}
     limits = {limit.name: limit for limit in present if limit.name not in gone}
     limits.update({limit.name: limit for limit in added})

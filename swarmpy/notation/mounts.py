@@ -1,4 +1,4 @@
-"""Mounts as people write them: `-v SOURCE:TARGET[:ro]`, `--mount type=...,source=...,target=...`, `--tmpfs TARGET`."""
+"""Mount syntax: `-v SOURCE:TARGET[:ro]`, `--mount type=...,source=...,target=...` and `--tmpfs TARGET`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _SOURCE: Final = ("source", "src")
 _TARGET: Final = ("target", "destination", "dst")
 _READ_ONLY: Final = ("readonly", "ro")
 _SWITCHES: Final = (*_READ_ONLY, "volume-nocopy", "bind-nonrecursive")
-"""On where they have no value."""
+"""Boolean `--mount` options, which are true if given without a value."""
 
 _OPTIONS: Final[Mapping[str, tuple[MountType, str, Callable[[str], str]]]] = {
     "bind-propagation": (MountType.BIND, "propagation", str),
@@ -35,26 +35,26 @@ _OPTIONS: Final[Mapping[str, tuple[MountType, str, Callable[[str], str]]]] = {
     "tmpfs-mode": (MountType.TMPFS, "mode", lambda text: text.removeprefix("0o")),
 }
 PROPAGATIONS: Final = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
-"""Options of the short form that only a directory of the node has."""
+"""Short-syntax propagation options, valid only for bind mounts."""
 VOLUME_WORDS: Final = ("ro", "nocopy", "rw", "z", "Z", "cached", "consistent", "delegated")
-"""The other options of the short form; from `rw` on they change nothing."""
+"""The other short-syntax options. All but `ro` and `nocopy` have no effect."""
 
 OF_WINDOWS: Final = re.compile(r"[A-Za-z]:(?:\\[^:]*|/[^:]*(?=:/))")
-"""`C:\\data`, or `c:/data` before a target; a volume may be called `c`."""
+r"""Matches a Windows path: `C:\data`, or `c:/data` if a target follows, since `c` alone may be a volume name."""
 
 _CONSISTENCIES: Final = ("default", "consistent", "cached", "delegated")
 
 _TMPFS: Final = ("size", "mode", *TMPFS_NUMBERS)
 _WITHOUT: Final = {f"no{switch}": switch for switch in TMPFS_SWITCHES}
 _ABOUT_TIMES: Final = ("defaults", "async", "atime", "noatime", "nodiratime", "relatime", "strictatime", "sync")
-"""Words that change nothing of a file system in memory that a program would see."""
+"""tmpfs options that are accepted and ignored, because they have no visible effect."""
 
 
 def parse_volume(text: str, here: Path) -> Mount:
-    """Return the mount of `[SOURCE:]TARGET[:OPTION,...]`; a source with a slash is a path, another a volume's name.
+    """Parse `[SOURCE:]TARGET[:OPTION,...]`. A source with a slash is a host path; any other is a volume name.
 
     Args:
-        here: the directory that `./` and `../` begin at.
+        here: the base directory for `./` and `../`.
     """
     if match := OF_WINDOWS.match(text):
         raise invalid(
@@ -91,21 +91,21 @@ def with_driver(mount: Mount, driver: str) -> Mount:
 
 
 def parse_mount(text: str, here: Path) -> Mount:
-    """Return the mount of `type=bind|volume|tmpfs,source=...,target=...[,readonly]`; a volume by default.
+    """Parse `type=bind|volume|tmpfs,source=...,target=...[,readonly]`. The default type is volume.
 
-    It is a line of CSV: an item that holds a comma is quoted, as in `type=volume,"volume-opt=o=addr=10.0.0.9,rw"`.
+    The text is CSV, so an item that contains a comma is quoted: `type=volume,"volume-opt=o=addr=10.0.0.9,rw"`.
 
     Args:
-        here: the directory that `./` and `../` begin at.
+        here: the base directory for `./` and `../`.
     """
     return mount_of(_items(text), text, here)
 
 
 def mount_of(items: Iterable[str], text: str, here: Path) -> Mount:
-    """Return the mount of the items that `parse_mount` takes, for who has them one by one.
+    """Build a mount from already split `--mount` items; see `parse_mount`.
 
     Args:
-        text: what errors call it.
+        text: how error messages refer to the mount.
     """
     kind, source, target, driver, read_only = MountType.VOLUME, "", "", "", False
     options: dict[str, str] = {}
@@ -127,7 +127,7 @@ def mount_of(items: Iterable[str], text: str, here: Path) -> Mount:
         elif key in _READ_ONLY:
             read_only = parse_switch(value)
         elif key == "consistency" and value in _CONSISTENCIES:
-            continue  # of file systems that are shared with a Mac
+            continue  # only relevant to macOS file sharing
         elif key in many:
             needs.append((key, MountType.VOLUME))
             many[key].append(value)
@@ -170,10 +170,10 @@ def _items(text: str) -> list[str]:
 
 
 def parse_driver_options(items: Iterable[str], driver: str = "") -> dict[str, str]:
-    """Return a volume's options from `type=nfs`, `device=:/export` and `o=addr=10.0.0.9,rw`.
+    """Parse volume driver options such as `type=nfs`, `device=:/export` and `o=addr=10.0.0.9,rw`.
 
     Args:
-        driver: whose options they are; those of `local`, which is the empty one, are checked.
+        driver: the volume driver. Empty means `local`, whose options are validated.
     """
     options = {name: value for name, _, value in (item.partition("=") for item in items)}
     if not driver and (fault := option_fault(options)):
@@ -182,7 +182,7 @@ def parse_driver_options(items: Iterable[str], driver: str = "") -> dict[str, st
 
 
 def parse_tmpfs(text: str) -> Mount:
-    """Return the mount of `TARGET[:size=64m,mode=1777,uid=1000,exec,ro]`."""
+    """Parse a `--tmpfs` value: `TARGET[:size=64m,mode=1777,uid=1000,exec,ro]`."""
     target, _, words = text.partition(":")
     _absolute(target, text)
     options: dict[str, str] = {}
@@ -204,9 +204,9 @@ def parse_tmpfs(text: str) -> Mount:
 
 
 def _from(here: Path, source: str) -> str:
-    """Return a source with `./` and `../` at its beginning made absolute; another one as it is.
+    """Make a source that starts with `./` or `../` absolute, and return any other unchanged.
 
-    Symbolic links stay: what they lead to when the task starts is what counts.
+    Symlinks are not resolved, because their target at task start is what counts.
     """
     is_relative = source.startswith(("./", "../")) or source in (".", "..")
     return posixpath.normpath(here / source) if is_relative else source

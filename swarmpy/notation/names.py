@@ -1,4 +1,4 @@
-"""Names that are given where a person gives none."""
+"""Generation of default service names."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import PurePath
 
 
 def service_name(argument: str, suffix: str) -> str:
-    """Return a service's name by its image or program, and what makes it unique: `team/web:1.2` is web-SUFFIX."""
+    """Derive a service name from an image or program and a unique suffix: `team/web:1.2` becomes `web-SUFFIX`."""
     base = PurePath(argument).name.split("@")[0].split(":")[0]
     kept = "".join(c if c.isascii() and c.isalnum() else "-" for c in base).strip("-")
     return f"{kept[:40] or 'service'}-{suffix}"

@@ -1,4 +1,4 @@
-"""How a service or a container joins a network: `NAME`, or `name=NAME,alias=ALIAS,...`."""
+"""Syntax of network attachments for services and containers: `NAME`, or `name=NAME,alias=ALIAS,...`."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ _NOT_YET: Final = ("driver-opt", "ip6", "link-local-ip", "gw-priority")
 
 
 def parse_network(text: str) -> NetworkAttachment:
-    """Return what a flag says.
+    """Parse a `--network` value.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, or NOT_SUPPORTED for a key that is known and has no effect.
+        SwarmError: INVALID_ARGUMENT, or NOT_SUPPORTED for a Docker option that is not implemented.
     """
     if "=" not in text:
         if not text or "," in text:
@@ -51,18 +51,18 @@ def parse_network(text: str) -> NetworkAttachment:
 
 
 def parse_links(links: Iterable[str]) -> tuple[str, ...]:
-    """Return `CONTAINER:NAME` for each link; without a name it is the container's own."""
+    """Normalize `--link` values to `CONTAINER:NAME`. The name defaults to the container's."""
     pairs = (link.partition(":") for link in links)
     return tuple(f"{container}:{name or container}" for container, _, name in pairs)
 
 
 def named(networks: Iterable[NetworkAttachment], names: Mapping[str, str]) -> tuple[NetworkAttachment, ...]:
-    """Return `networks` with names in place of ids, where `names` has them."""
+    """Return the attachments with network IDs replaced by names, where known."""
     return tuple(msgspec.structs.replace(one, target=names.get(one.target, one.target)) for one in networks)
 
 
 def name_of(ref: str, names: Mapping[str, str]) -> str:
-    """Return the name of the network that `ref` names: a name, an id, or the beginning of an id as lists show it.
+    """Resolve a network name, ID or short ID to the network's name.
 
     Raises:
         SwarmError: NOT_FOUND.
@@ -78,7 +78,7 @@ def name_of(ref: str, names: Mapping[str, str]) -> str:
 def merge_networks(
     present: Iterable[NetworkAttachment], added: Iterable[NetworkAttachment], removed: Iterable[str]
 ) -> tuple[NetworkAttachment, ...]:
-    """Return `present` without the targets in `removed`, and with `added` in the place of those of the same target."""
+    """Return `present` without the `removed` networks and with `added`, which replace attachments to the same one."""
     gone = set(removed)
     joined = {one.target: one for one in present if one.target not in gone}
     joined.update((one.target, one) for one in added)

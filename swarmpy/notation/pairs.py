@@ -1,4 +1,4 @@
-"""`KEY=value` pairs: labels, environments, and files of them."""
+"""Parsers for `KEY=value` pairs: labels, environment variables and env files."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def csv_fields(text: str) -> list[str]:
 
 
 def parse_labels(items: Iterable[str]) -> dict[str, str]:
-    """Return labels from `key=value` items; `key` alone has an empty value."""
+    """Parse `key=value` items into labels. A bare `key` has an empty value."""
     labels = {}
     for item in items:
         key, _, value = item.partition("=")
@@ -39,12 +39,12 @@ def parse_labels(items: Iterable[str]) -> dict[str, str]:
 
 
 def parse_env(items: Iterable[str], environ: Mapping[str, str], *, keep_unset: bool = False) -> tuple[str, ...]:
-    """Return `KEY=value` entries; `KEY` alone takes its value from `environ`, and is left out where it is not set.
+    """Parse environment variables into `KEY=value` entries. A bare `KEY` takes its value from `environ`, if set.
 
-    A later entry of the same key wins, in the place of the first.
+    For a repeated key, the last value wins and keeps the first one's position.
 
     Args:
-        keep_unset: return `KEY` where it is not set, which takes an image's variable away.
+        keep_unset: keep an unset `KEY` as a bare entry, which unsets the image's variable, instead of dropping it.
     """
     values: dict[str, str | None] = {}
     for item in items:
@@ -59,21 +59,20 @@ def parse_env(items: Iterable[str], environ: Mapping[str, str], *, keep_unset: b
 
 
 def host_entry(text: str) -> str:
-    """Return `NAME:ADDRESS`, which may be written `NAME=ADDRESS`, too, and an IPv6 address in brackets.
+    """Normalize a hosts entry to `NAME:ADDRESS`, accepting `NAME=ADDRESS` and a bracketed IPv6 address.
 
-    Whether it is one shows with the whole spec.
+    The entry is validated later, with the spec.
     """
     return _BRACKETS.sub(r"\1", text.replace("=", ":", 1))
 
 
 def read_env_file(path: Path) -> list[str]:
-    """Return the entries of a file: one `KEY=value` or `KEY` a line, between empty lines and `#` comments.
+    """Read an `--env-file`: one `KEY=value` or `KEY` per line, skipping blank lines and `#` comments.
 
-    A value is all that is behind the `=`, quotes and spaces included. Compose reads such files in another way: see
-    `swarmpy.stack.files.dotenv`.
+    Values are verbatim, including quotes and spaces. For Compose's syntax, see `swarmpy.stack.files.dotenv`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the file cannot be read or a line is not an entry (named by file and line).
+        SwarmError: INVALID_ARGUMENT if the file cannot be read or a line is invalid.
     """
     entries = []
     for number, raw in enumerate(read_text(path).split("\n"), 1):
@@ -88,10 +87,10 @@ def read_env_file(path: Path) -> list[str]:
 
 
 def read_text(path: Path) -> str:
-    """Return the text of a file of variables.
+    """Read and decode an env file.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it cannot be read.
+        SwarmError: INVALID_ARGUMENT if it cannot be read.
     """
     try:
         return decoded(path.read_bytes())
@@ -101,7 +100,7 @@ def read_text(path: Path) -> str:
 
 
 def merge_env(present: Iterable[str], added: Iterable[str], removed: Iterable[str] = ()) -> tuple[str, ...]:
-    """Return `present` without the keys in `removed`, and with the entries of `added` in the place of theirs."""
+    """Return `present` without the `removed` keys and with `added`, which replace entries with the same key."""
     gone = set(removed)
     entries = {key: entry for entry in present if (key := entry.partition("=")[0]) not in gone}
     entries.update({entry.partition("=")[0]: entry for entry in added})

@@ -1,4 +1,4 @@
-"""Numbers of ports, alone and as ranges."""
+"""Parsers for port numbers and port ranges."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _HIGHEST: Final = 65535
 
 
 def parse_port_range(text: str) -> range:
-    """Return the ports of `8000` or `8000-8010`."""
+    """Parse `8000` or `8000-8010` into a range of ports."""
     first, dash, last = text.partition("-")
     low = parse_port_number(first)
     high = parse_port_number(last) if dash else low

@@ -23,11 +23,11 @@ _OPTIONS: Final = ("target", "published", "protocol", "mode", "address", "name",
 
 
 def parse_publish(text: str) -> tuple[PortSpec, ...]:
-    """Return the ports that `text` publishes: several for a range.
+    """Parse a service's `--publish` value into ports, several for a range.
 
-    The short form is `[[address:]published:]target[/protocol]`; options may follow it (`8080:8000,protocol=http`).
-    The long form is options only. Ports are numbers, or ranges of the same length; several may be published for one
-    target. A target alone is published on a free port of the cluster's choice.
+    The short form is `[[address:]published:]target[/protocol]`, and options may follow it (`8080:8000,protocol=http`).
+    The long form has only options. Ranges must have equal lengths, unless there is a single target. Without a published
+    port, the cluster assigns a free one.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -59,7 +59,7 @@ def port_specs(
     address: str = "",
     proxy_protocol: str = "off",
 ) -> tuple[PortSpec, ...]:
-    """Return the ports that these words stand for; `target` and `published` may be ranges."""
+    """Build port specs from option strings. `target` and `published` may be ranges."""
     protocol = protocol.lower()
     if protocol not in PROTOCOLS:
         raise invalid(f'invalid protocol "{protocol}": use one of {", ".join(PROTOCOLS)}')
@@ -91,7 +91,7 @@ def port_specs(
 
 
 def parse_expose(text: str) -> tuple[PortSpec, ...]:
-    """Return ports that are reached through the service's name only: `8000`, `8000/udp`, `8000-8002/http`."""
+    """Parse exposed ports, reachable only through the service's name: `8000`, `8000/udp`, `8000-8002/http`."""
     target, _, protocol = text.partition("/")
     ports = port_specs(target=target, published="", protocol=protocol or "tcp", mode="ingress")
     return tuple(
@@ -100,10 +100,10 @@ def parse_expose(text: str) -> tuple[PortSpec, ...]:
 
 
 def without_doubles(ports: Iterable[PortSpec]) -> tuple[PortSpec, ...]:
-    """Return the ports without those that say nothing more.
+    """Remove redundant ports.
 
-    These are exposed ones that are published, too, as a published one has the service's name anyway, and a second one
-    that any port is to be picked for.
+    These are exposed ports that are also published (and so already reachable by service name), and duplicate entries
+    without a fixed published port.
     """
     ports = tuple(ports)
     published = {(port.target, port.transport) for port in ports if port.publish}
@@ -117,7 +117,7 @@ def without_doubles(ports: Iterable[PortSpec]) -> tuple[PortSpec, ...]:
 
 
 def parse_target(text: str) -> tuple[int, Transport]:
-    """Return `(target, transport)` of `8000` (which is tcp) or `8000/udp`: what `--expose-rm` names."""
+    """Parse an `--expose-rm` value, `8000` (TCP) or `8000/udp`, into `(target, transport)`."""
     number, slash, protocol = text.partition("/")
     protocol = protocol if slash else "tcp"
     if protocol not in PROTOCOLS:
@@ -126,7 +126,7 @@ def parse_target(text: str) -> tuple[int, Transport]:
 
 
 def protocol_word(port: ServicePort) -> str:
-    """Return the protocol as it is written: tcp, udp or http."""
+    """Return a port's protocol name: tcp, udp or http."""
     return "http" if port.app_protocol is AppProtocol.HTTP else word(port.transport)
 
 
@@ -141,7 +141,7 @@ def _options(items: list[str], text: str) -> dict[str, str]:
 
 
 def shown(port: ServicePort) -> str:
-    """Return a published port as tables show it: `*:8080->80/tcp`."""
+    """Format a published port for tables: `*:8080->80/tcp`."""
     return f"{port.address or '*'}:{port.published}->{port.target}/{protocol_word(port)}"
 
 
@@ -152,7 +152,7 @@ def _short(head: str, text: str) -> dict[str, str]:
     if len(parts) > 1:
         options["published"] = parts[-2]
     if len(parts) > 2:
-        options["address"] = parts[0]  # empty, as a variable may leave it, is every one
+        options["address"] = parts[0]  # empty (from an unset variable) means all addresses
     if slash:
         options["protocol"] = protocol
     return options

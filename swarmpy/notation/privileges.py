@@ -1,4 +1,4 @@
-"""What a container is given of its node, and how it is confined: `/dev/fuse:/dev/fuse:rw`, `seccomp=profile.json`."""
+"""Syntax of device mappings (`/dev/fuse:/dev/fuse:rw`) and security options (`seccomp=profile.json`)."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ _KNOWN_ELSEWHERE: Final = ("label", "systempaths", "writable-cgroups")
 
 
 def parse_device(text: str) -> DeviceMapping:
-    """Return the device of `SOURCE[:TARGET][:ACCESS]`.
+    """Parse a device mapping: `SOURCE[:TARGET][:ACCESS]`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is not of that form; NOT_SUPPORTED, it is the name of a CDI device.
+        SwarmError: INVALID_ARGUMENT for invalid syntax; NOT_SUPPORTED for a CDI device name.
     """
     source, *rest = text.split(":")
     if not source.startswith("/"):
@@ -43,24 +43,25 @@ def parse_device(text: str) -> DeviceMapping:
 
 
 def device_mapping(source: str, target: str, access: str) -> DeviceMapping:
-    """Return a device by plain paths; a target of its own only where it is another one."""
+    """Build a `DeviceMapping` with normalized paths. The target is left empty if it equals the source."""
     source, target = posixpath.normpath(source), posixpath.normpath(target) if target else ""
     return DeviceMapping(source=source, target="" if target == source else target, access=access)
 
 
 def parse_security_option(text: str, directory: Path) -> dict[str, Any]:
-    """Return the fields of `Isolation` that an option such as `no-new-privileges` or `seccomp=profile.json` sets.
+    """Parse a security option such as `no-new-privileges` or `seccomp=profile.json` into `Isolation` fields.
 
     Args:
-        directory: where the path of a profile begins.
+        directory: the base directory for a relative profile path.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is none, or the profile cannot be read; NOT_SUPPORTED.
+        SwarmError: INVALID_ARGUMENT for an invalid option or unreadable profile; NOT_SUPPORTED for an unimplemented
+            one.
     """
     match = _OPTION.fullmatch(text)
     name, value = match.groups() if match is not None else ("", None)
     if text in ("label=disable", "label:disable"):
-        return {}  # there are no labels in any container
+        return {}  # SELinux labels are never applied anyway
     if name in _KNOWN_ELSEWHERE:
         raise not_supported(f"the security option {name}")
     if name not in SECURITY_FIELDS or (not value and name != "no-new-privileges"):
@@ -75,7 +76,7 @@ def parse_security_option(text: str, directory: Path) -> dict[str, Any]:
 
 
 def _read_profile(path: Path) -> str:
-    """Return a profile's JSON without its spaces; what it says is judged with the whole spec."""
+    """Read a seccomp profile as compact JSON. Its content is validated later, with the spec."""
     try:
         return json.dumps(foreign_json.parse(path.read_text(encoding="utf-8")), separators=(",", ":"))
     except (OSError, ValueError) as error:

@@ -1,4 +1,4 @@
-"""What a probe asks: an HTTP path, a TCP port, or a command."""
+"""Syntax of HTTP and TCP probes for health and readiness checks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarmpy.units import is_whole_number
 
 
 def http_test(text: str, ports: Sequence[PortSpec]) -> tuple[str, ...]:
-    """Return the test for `/path` (of the service's first port) or `:8000/path`."""
+    """Parse an HTTP probe: `:8000/path`, or `/path` for the service's first port."""
     if text.startswith("/"):
         return ("HTTP", f":{_first(ports, text)}{text}")
     port, slash, path = text.removeprefix(":").partition("/")
@@ -20,7 +20,7 @@ def http_test(text: str, ports: Sequence[PortSpec]) -> tuple[str, ...]:
 
 
 def tcp_test(text: str, ports: Sequence[PortSpec]) -> tuple[str, ...]:
-    """Return the test for a target port, `8000` or `:8000`; empty is the service's first port."""
+    """Parse a TCP probe's target port, `8000` or `:8000`. Empty means the service's first port."""
     port = text.removeprefix(":") or str(_first(ports, text))
     if not is_whole_number(port):
         raise invalid(f'invalid TCP probe "{text}": use a target port')
