@@ -1,8 +1,8 @@
-r"""Go's templates, for `--format` and for what tasks are told: as much of the language as people write. Pure.
+r"""The commonly used subset of Go templates, for `--format` and for placeholders in task specs.
 
     {{.Name}}: {{json .Labels}}\t{{range .Mounts}}{{.Source}} {{end}}{{if eq .State "running"}}up{{end}}
 
-An unknown field is an error that names the known ones, where Go would print `<no value>`.
+An unknown field is an error that lists the valid fields, whereas Go would print `<no value>`.
 """
 
 from swarmpy.template.render import Steps, Template, TooManyStepsError, parse

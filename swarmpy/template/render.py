@@ -1,4 +1,4 @@
-"""A template with data put in."""
+"""Template evaluation."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from swarmpy.template.syntax import (
 from swarmpy.template.values import FUNCTIONS, Absent, Blank, Function, Value, is_true, text_of
 
 _A_STEP: Final = 100
-"""So many characters of a function's arguments, or of what is printed, count as one more step."""
+"""Number of characters of function arguments or output that count as one evaluation step."""
 _ENTRIES_PER_STEP: Final = 4
 
 
@@ -41,7 +41,7 @@ class TooManyStepsError(SwarmError):
 
 
 class Steps:
-    """How many more steps a template may take: one that is another's could go on for ever."""
+    """A budget of evaluation steps, which keeps an untrusted template from running indefinitely."""
 
     def __init__(self, most: float) -> None:
         self._most = self._left = most
@@ -52,7 +52,7 @@ class Steps:
             raise TooManyStepsError(self._most)
 
     def spend_on(self, text: str) -> str:
-        """Return a text, whose length counts, too."""
+        """Charge the budget for the length of `text`, and return it."""
         self.spend(len(text) // _A_STEP)
         return text
 
@@ -70,7 +70,7 @@ class Steps:
 
 
 class Variables(dict[str, Value]):
-    """What a template has set so far."""
+    """The template variables in scope, along with the step budget."""
 
     def __init__(self, found: Mapping[str, Value], steps: Steps) -> None:
         super().__init__(found)
@@ -85,14 +85,13 @@ class Template:
     parts: tuple[Part, ...]
 
     def render(self, data: Mapping[str, Value], *, steps: Steps | None = None) -> str:
-        """Return the text for `data`.
+        """Render the template with `data`.
 
         Args:
-            steps: the budget to charge; None sets no limit.
+            steps: the budget to charge; None means unlimited.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, `data` has no such field, a function cannot take its arguments, or there are
-                too many steps.
+            SwarmError: INVALID_ARGUMENT for an unknown field, invalid function arguments or an exhausted budget.
         """
         steps = steps or Steps(math.inf)
         try:
@@ -101,23 +100,23 @@ class Template:
             raise invalid("the template is nested too deeply") from error
 
     def heading(self, name: Callable[[str], str]) -> str:
-        """Return the text with what `name` makes of each field in the field's place: the head of a table.
+        """Render a table header by replacing each field reference with `name(field)`.
 
         Args:
-            name: is given `Status`, or `Label.tier` for `{{.Label "tier"}}`.
+            name: receives a field name such as `Status`, or `Label.tier` for `{{.Label "tier"}}`.
         """
         return "".join(_heading(self.parts, name))
 
 
 def parse(source: str, functions: Mapping[str, Function] = FUNCTIONS, *, with_escapes: bool = True) -> Template:
-    """Return the template that `source` stands for.
+    r"""Parse a template.
 
     Args:
-        functions: those that it may call, by name.
-        with_escapes: whether `\\t` and `\\n` in its text are tab and newline.
+        functions: the functions that it may call, by name.
+        with_escapes: whether `\t` and `\n` in literal text mean tab and newline.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, with what is not understood.
+        SwarmError: INVALID_ARGUMENT for a syntax error.
     """
     try:
         return Template(parts_of(source, functions, with_escapes=with_escapes))
@@ -178,7 +177,7 @@ def _block(block: Block, dot: Value, variables: Variables) -> Iterator[str]:
 
 
 def _pairs(value: Value) -> Iterable[tuple[Any, Any]]:
-    """Return what a range goes through, with its keys: those of a mapping in order."""
+    """Return the (key, item) pairs that `range` iterates over. Mappings are sorted by key."""
     if isinstance(value, Mapping):
         return sorted(value.items())
     if isinstance(value, list | tuple):
@@ -217,7 +216,7 @@ def _called(head: Operand, values: tuple[Value, ...], dot: Value, variables: Var
 
 
 def _label(row: Value, name: str) -> str:
-    """Return one label of a row: `{{.Label "name"}}`, empty where there is none."""
+    """Evaluate `{{.Label "name"}}` for a row. A missing label is an empty string."""
     if not isinstance(row, Mapping):
         raise _unknown(".Label", row, "")
     labels = row.get("Labels") or {}
@@ -262,7 +261,7 @@ def _field(value: Value, names: tuple[str, ...]) -> Value:
 
 
 def _spelled(name: str, value: Mapping[str, Value]) -> str | None:
-    """Return a field's name as a document has it; Go's own differ from those of JSON in capital letters: `.ID`."""
+    """Find a field's key, falling back to a case-insensitive match because Go and JSON names differ (`.ID`, `Id`)."""
     fields = {**value, **value.empty} if isinstance(value, Sparse) else value
     return name if name in fields else next((one for one in fields if one.lower() == name.lower()), None)
 

@@ -1,4 +1,4 @@
-"""From the text of a template to its parts."""
+"""The template parser and its syntax tree."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Literal:
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """Fields of `base`, one below the other; without a base, of what the dot stands for."""
+    """A chain of field accesses such as `.A.B`, on `base` or, without one, on the current value (dot)."""
 
     names: tuple[str, ...]
     base: Operand | None = None
@@ -48,7 +48,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Pipeline:
-    """Commands, each a function or a field with its arguments; what one gives is the last argument of the next."""
+    """A pipeline of commands. Each command's result is passed as the last argument of the next."""
 
     commands: tuple[tuple[Operand, ...], ...]
 
@@ -69,7 +69,7 @@ class Assign:
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """`if`, `with` or `range`: `names` are the variables that a range sets, `otherwise` is what follows `else`."""
+    """An `if`, `with` or `range` block. `names` are the variables it declares, and `otherwise` is the `else` branch."""
 
     kind: str
     names: tuple[str, ...]
@@ -82,13 +82,13 @@ Part: TypeAlias = str | Output | Assign | Block
 
 
 def parts_of(source: str, functions: Mapping[str, Function], *, with_escapes: bool) -> tuple[Part, ...]:
-    """Return the parts of a template.
+    """Parse a template into syntax tree nodes.
 
     Args:
-        functions, with_escapes: as `parse` has them.
+        functions, with_escapes: see `parse`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, with what is not understood.
+        SwarmError: INVALID_ARGUMENT for a syntax error.
     """
     pieces: list[str | _Action] = []
     escapes = _ESCAPES if with_escapes else {}
@@ -117,7 +117,7 @@ def _literal(text: str, source: str, escapes: Mapping[str, str], *, left: bool, 
 
 
 class _Action:
-    """The tokens of `{{...}}`, taken one by one."""
+    """Tokenizer and parser for a single `{{...}}` action."""
 
     def __init__(self, text: str, source: str, functions: Mapping[str, Function]) -> None:
         self._text, self._source, self._functions = text, source, functions
@@ -138,12 +138,12 @@ class _Action:
         )
 
     def skip(self) -> None:
-        """Leave the first word out: it was a keyword."""
+        """Consume the leading keyword."""
         del self._tokens[0]
         self.word = self._tokens[0][1] if self._tokens and self._tokens[0][0] == "word" else ""
 
     def names(self) -> tuple[str, ...]:
-        """Take `$a, $b :=`, if the action begins so."""
+        """Consume a leading `$a, $b :=` declaration, if any, and return the variable names."""
         signs = [value for kind, value, _ in self._tokens if kind == "sign"]
         if ":=" not in signs:
             return ()
@@ -152,7 +152,7 @@ class _Action:
         return tuple(value for kind, value, _ in taken if kind == "variable")
 
     def pipeline(self) -> Pipeline:
-        """Take all that is left."""
+        """Parse all remaining tokens as a pipeline."""
         found = self._pipeline()
         if self._tokens:
             raise self.fault("is not understood")
@@ -195,7 +195,7 @@ class _Action:
         raise self.fault("is not supported")
 
     def _unquoted(self, text: str) -> str:
-        """Return what stands between quotes, with Go's escapes, such as `\\033` before a colour, as what they mean."""
+        r"""Decode Go escape sequences, such as `\033`, in the body of a quoted string."""
 
         def one(match: re.Match[str]) -> str:
             if match[1] is not None and match[1] not in 'abfnrtv\\"':
@@ -215,13 +215,15 @@ def _names(chain: str) -> tuple[str, ...]:
 
 
 class _Blocks:
-    """Puts what is between `range`, `else` and `end` below its block."""
+    """Parser that nests a flat sequence of text and actions into `if`, `with` and `range` blocks."""
 
     def __init__(self, pieces: Sequence[str | _Action]) -> None:
         self._rest = deque(pieces)
 
     def until(self) -> tuple[tuple[Part, ...], _Action | None]:
-        """Return the parts up to the next `else` or `end` of this level, and that; None at the template's end."""
+        """Parse up to this level's next `else` or `end`. Return the parts and that action, or None
+        at the end of input.
+        """
         parts: list[Part] = []
         while self._rest:
             piece = self._rest.popleft()
@@ -245,7 +247,7 @@ class _Blocks:
         otherwise: tuple[Part, ...] = ()
         if end is not None and end.word == "else":
             end.skip()
-            if end.word in ("if", "with"):  # `else if` is a block of its own, with the same end
+            if end.word in ("if", "with"):  # `else if` is a nested block that shares the `end`
                 return Block(kind, names, pipeline, body, (self._block(end),))
             otherwise, end = self.until()
         if end is None:

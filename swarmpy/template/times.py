@@ -1,4 +1,4 @@
-"""What Go's times can do: documents have them as text, and Docker's templates ask `{{.StartedAt.Unix}}`. Pure."""
+"""Go `time.Time` methods on timestamp strings, for Docker templates such as `{{.StartedAt.Unix}}`."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ _LAYOUT: Final = {
     "15": "%H",
     "PM": "%p",
 }
-"""How Go writes the parts of a moment in a layout, by that of an example: the second of January 2006."""
+"""Maps the elements of Go's reference time layout (January 2, 2006) to strftime codes."""
 _PART: Final = re.compile("|".join(map(re.escape, _LAYOUT)))
 
 
 def number_of(text: str, method: str) -> int | None:
-    """Return what Go's `method` gives of a time; None if it is none, or the text is no time."""
+    """Evaluate `Unix` or `UnixMilli` on a timestamp. Return None for another method or an invalid timestamp."""
     moment = _moment(text)
     return None if moment is None or method not in _PARTS else (moment - _EPOCH) // _PARTS[method]
 
 
 def formatted(text: str, layout: str) -> str | None:
-    """Return a time as Go's `Format` writes it; None if the text is no time."""
+    """Format a timestamp with a Go time layout. Return None if `text` is not a timestamp."""
     moment = _moment(text)
     if moment is None:
         return None

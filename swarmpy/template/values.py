@@ -1,4 +1,4 @@
-"""What templates print, and the functions that they know."""
+"""Go-style value formatting and the built-in template functions."""
 
 from __future__ import annotations
 
@@ -17,32 +17,32 @@ _VERB: Final = re.compile(r"%(%|[-+ 0#]*+\d*(?:\.\d+)?)([a-zA-Z])?")
 _NUMBER: Final = re.compile(r"\d+")
 
 _WIDEST: Final = 10_000
-"""How many characters `printf` fills up to: a manager that makes host names has others to serve."""
+"""Maximum padding width for `printf` and `pad`, so that a template cannot tie up the manager that renders it."""
 
 MAX_RESULT_CHARACTERS: Final = 16 * 1024 * 1024
 """The limit for functions whose result can be much longer than their arguments."""
 
 
 class Blank(dict[str, Any]):
-    """What an index finds in null, such as the addresses of a port that is not published: all its fields are empty."""
+    """The result of indexing null, such as an unpublished port's bindings. All of its fields are empty."""
 
 
 class Absent(Blank):
-    """What labels and their like have at a name that they lack."""
+    """The result of looking up a missing key in a map such as labels. It prints as `<no value>`."""
 
 
 class Octets(str):
-    """Bytes in a document: JSON has them in base64, and `printf "%s"` as they are."""
+    """Base64-encoded bytes in a document. JSON output keeps the encoding; `printf "%s"` decodes it."""
 
     __slots__ = ()
 
 
 class Pairs(dict[str, Any]):
-    """Labels in a row of a list, which Docker prints as `a=b,c=d`."""
+    """Labels in a list row, which Docker prints as `a=b,c=d`."""
 
 
 def text_of(value: Value) -> str:
-    """Return `value` as Go prints it: `[a b]`, `map[tier:front]`; but an object with fields as JSON."""
+    """Format `value` as Go does: `[a b]`, `map[tier:front]`. Struct-like objects are printed as JSON instead."""
     match value:
         case Absent():
             return "<no value>"
@@ -68,17 +68,17 @@ def text_of(value: Value) -> str:
 
 
 def is_true(value: Value) -> bool:
-    """Tell whether a condition takes a value for true."""
+    """Return whether a value counts as true in a template condition."""
     return bool(value) or isinstance(value, Present)
 
 
 def as_json(value: Value) -> str:
-    """Return `value` as JSON without spaces: scripts search for `"State":"running"`, as Docker writes it."""
+    """Return `value` as compact JSON, like Docker, because scripts search for text such as `"State":"running"`."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 
 def _printf(pattern: str, *values: Value) -> str:
-    """Format as Go does: `%v` is anything, `%q` a quoted text."""
+    """Implement Go's `printf`, including `%v` for any value and `%q` for a quoted string."""
     if sum(int(number) for verb in _VERB.finditer(pattern) for number in _NUMBER.findall(verb[1])) > _WIDEST:
         raise ValueError(f"its widths add up to more than {_WIDEST}")
     rest = list(reversed(values))
@@ -108,7 +108,7 @@ def _is_character(number: int) -> bool:
 
 
 def _index(value: Value, *keys: Value) -> Value:
-    """Return what is at the keys, one after the other; a mapping without the key has nothing there, as in Go."""
+    """Implement Go's `index`: look up each key in turn. A missing map key yields an empty string."""
     for key in keys:
         if value is None:
             return Blank()
