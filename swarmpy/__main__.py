@@ -1,4 +1,4 @@
-"""`python -m swarmpy`: the command line, for an interpreter whose `swarmpy` is on no PATH."""
+"""`python -m swarmpy`: runs the CLI when the `swarmpy` script is not on PATH."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Addresses as users write them, and the ports that a node uses."""
+"""Parsing of `HOST:PORT` addresses, and the default ports of a node."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ class Address:
 
 
 def is_data_path_port(port: int) -> bool:
-    """Whether nodes can have it for their tunnels, with another one beside it for encrypted networks; 0: the usual one.
+    """Return whether `port` is valid for overlay network tunnels; 0 selects the default.
 
-    Those of connections are above.
+    Encrypted networks use a second port next to it. The range stays below the ephemeral ports.
     """
     return not port or 1024 <= port < 20000
 
 
 def parse_address(text: str, what: str, default_port: int = CONTROL_PORT) -> Address:
-    """Return the address that `text` stands for: `10.0.0.1`, `10.0.0.1:2377`, `[::1]:2377`.
+    """Parse an address such as `10.0.0.1`, `10.0.0.1:2377` or `[::1]:2377`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT; the sentence calls it `what`.
+        SwarmError: INVALID_ARGUMENT; the message refers to the address as `what`.
     """
     host, colon, port = text.rpartition(":")
     if not colon or port.endswith("]") or (":" in host and not host.startswith("[")):
@@ -49,10 +49,10 @@ def parse_address(text: str, what: str, default_port: int = CONTROL_PORT) -> Add
 
 
 def bootstrap_address(manager: Address) -> Address:
-    """Return where a manager admits nodes unless it was told otherwise: its next port.
+    """Return the default address at which a manager accepts join requests: its control port plus one.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, there is no next port.
+        SwarmError: INVALID_ARGUMENT, that port would be above 65535.
     """
     if manager.port + BOOTSTRAP_OFFSET > 65535:
         raise invalid(f"{manager} leaves no port for joining nodes: use a port below {manager.port}")
@@ -60,5 +60,8 @@ def bootstrap_address(manager: Address) -> Address:
 
 
 def metrics_host(addr: str) -> str:
-    """Return the loopback address for /metrics: the node's own if that is one, so that nodes can share a machine."""
+    """Return the loopback address to serve /metrics on.
+
+    A node whose own address is a loopback address uses that one, so that several nodes can share a machine.
+    """
     return addr if ipaddress.ip_address(addr).is_loopback else "127.0.0.1"

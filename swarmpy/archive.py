@@ -1,8 +1,8 @@
-"""Trees of files as tar archives, both ways, with what a hostile archive may try in mind.
+"""Packing and unpacking of tar archives, hardened against malicious input.
 
-Unpacking reaches nothing through a link, whether the archive brought it or an earlier one did, and refuses names that
-lead out of the target. Accounts go by number alone: nothing here looks names up, so it may run where the accounts (and
-the modules to look them up) are somebody else's.
+Unpacking does not follow symlinks, whether they come from this archive or an earlier one, and rejects paths that escape
+the target. Owners are numeric only. User and group names are never looked up, so this code can run where the account
+database (and the modules that read it) is untrusted.
 """
 
 from __future__ import annotations
@@ -27,22 +27,21 @@ _CREATE: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLO
 
 
 def means_contents(path: str) -> bool:
-    """Return whether a source of `cp` stands for a directory's contents, as `.`, `dir/.` and `dir/./` do."""
+    """Return whether a `cp` source means the contents of a directory, as `.`, `dir/.` and `dir/./` do."""
     return path.rstrip("/").rpartition("/")[2] == "."
 
 
 def pack(path: Path, name: str, out: IO[bytes]) -> None:
-    """Write `path`, a file or a directory with all in it, as an archive whose top entry is `name`.
+    """Write a file or directory tree to `out` as a tar archive whose top entry is `name`.
 
-    An empty `name` leaves the directory itself out, and names what is in it from there.
-
-    Sockets are left out: they mean nothing elsewhere. So is what goes while the directory is packed.
+    An empty `name` omits the directory itself and makes entry names relative to it. Sockets are skipped, and so are
+    files that disappear during packing.
 
     Raises:
-        OSError: it is not there, or something cannot be read.
+        OSError: `path` does not exist, or a file cannot be read.
     """
     seen: dict[tuple[int, int], str] = {}
-    waiting = [(path, name, [""])]  # directories, with the names that are left of each: no object for every file
+    waiting = [(path, name, [""])]  # each directory with its remaining names, to avoid one object per file
     with tarfile.open(fileobj=out, mode="w|", format=tarfile.PAX_FORMAT) as archive:
         while waiting:
             directory, above, names = waiting[-1]
@@ -51,7 +50,7 @@ def pack(path: Path, name: str, out: IO[bytes]) -> None:
                 continue
             own = names.pop()
             entry, inner = directory / own, posixpath.join(above, own) if own else above
-            try:  # only until the entry is begun: what cannot be read after that would spoil the archive
+            try:  # errors can be skipped only before the entry is written; later ones would corrupt the archive
                 status = entry.lstat()
                 if stat.S_ISSOCK(status.st_mode):
                     continue
@@ -71,19 +70,19 @@ def pack(path: Path, name: str, out: IO[bytes]) -> None:
 
 
 def _forget_entries(archive: tarfile.TarFile) -> None:
-    """Have tarfile not keep every entry that has passed: there may be millions."""
+    """Clear tarfile's cache of processed entries, which could grow to millions."""
     archive.members.clear()  # type: ignore[attr-defined]  # it has them, whatever its type says
 
 
 def _as_it_is(path: str, _flags: int) -> int:
-    """Open a file to be read, without following a link or waiting at a pipe that has come into its place."""
+    """Open a file for reading without following a symlink or blocking on a FIFO that has replaced it."""
     return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
 
 
 def _add(
     archive: tarfile.TarFile, info: tarfile.TarInfo, data: IO[bytes] | None, seen: dict[tuple[int, int], str]
 ) -> None:
-    """Write an entry. `seen` tells by which name a file that has several is in the archive."""
+    """Write one entry. `seen` maps each hard-linked inode to its first name in the archive."""
     if data is None:
         archive.addfile(info)
         return
@@ -98,7 +97,7 @@ def _add(
 
 
 def describe(path: Path, name: str, status: os.stat_result) -> tarfile.TarInfo:
-    """Return a file as an entry called `name`; of a regular one the size is still to be set."""
+    """Return the tar header for a file, named `name`. The caller must set the size of a regular file."""
     info = tarfile.TarInfo(name)
     mode = status.st_mode
     info.mode, info.mtime = stat.S_IMODE(mode), int(status.st_mtime)
@@ -116,7 +115,7 @@ def describe(path: Path, name: str, status: os.stat_result) -> tarfile.TarInfo:
 
 
 class _Exactly:
-    """A file of the size that was announced: one that grows is cut, one that shrinks is filled up."""
+    """A reader that yields exactly the declared size: it truncates a file that grows and zero-pads one that shrinks."""
 
     def __init__(self, file: IO[bytes], size: int) -> None:
         self._file = file
@@ -131,10 +130,10 @@ class _Exactly:
 
 
 class ForeignTar(tarfile.TarFile):
-    """An archive that somebody else made: tarfile itself reads into memory whatever a header says that it takes.
+    """A tar reader for untrusted archives that limits header size; plain tarfile loads headers of any size.
 
-    `header_bytes` is what the headers have taken so far. Reading on raises SwarmError, INVALID_ARGUMENT, where those of
-    one entry take more than MAX_HEADER_BYTES.
+    `header_bytes` counts the header bytes read so far. Reading raises SwarmError (INVALID_ARGUMENT) if the headers of
+    one entry exceed MAX_HEADER_BYTES.
     """
 
     header_bytes = 0
@@ -145,7 +144,7 @@ class ForeignTar(tarfile.TarFile):
         self.fileobj = headers
         try:
             return super().next()
-        except (ValueError, RecursionError) as error:  # numbers that are none, headers of headers
+        except (ValueError, RecursionError) as error:  # malformed numbers, or endlessly chained headers
             raise tarfile.ReadError(str(error)) from error
         finally:
             self.fileobj = whole
@@ -153,7 +152,7 @@ class ForeignTar(tarfile.TarFile):
 
 
 class _Headers(io.RawIOBase):
-    """What describes one entry: a part of an archive's file, of limited length."""
+    """A file wrapper that limits how many bytes can be read for the headers of one entry."""
 
     def __init__(self, whole: IO[bytes]) -> None:
         self._whole = whole
@@ -183,19 +182,20 @@ def unpack(
     replace: bool = False,
     owner: tuple[int, int] | None = None,
 ) -> None:
-    """Put the entries of an archive into the directory `target`, in the place of files that are there.
+    """Extract an archive into the directory `target`, overwriting existing files.
 
     Args:
-        rename: what the entries' first component is called instead; empty leaves it.
-        owners: whether owners and set-id bits are as in the archive; without, files are whose process this is.
-        links: whether links above an entry are followed: safe where this process sees only files of the target's owner.
-        replace: whether a file may take the place of a directory with all in it, and a directory that of a file.
-        owner: with `owners`, the uid and gid that all entries get instead of their own.
+        rename: replaces the first path component of every entry; empty keeps it.
+        owners: whether to preserve owners and set-id bits; otherwise files belong to the current user.
+        links: whether to follow symlinks in parent directories; safe only if this process sees nothing but files of the
+            target's owner.
+        replace: whether a file may replace a directory tree, and a directory may replace a file.
+        owner: with `owners`, a uid and gid that override those of all entries.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is no archive, a name leads out of the target, or a directory would take the
-            place of a file or link; NOT_SUPPORTED, a device.
-        OSError: it cannot be written.
+        SwarmError: INVALID_ARGUMENT, the input is not an archive, a path escapes the target, or a directory would
+            replace a file or symlink; NOT_SUPPORTED, an entry is a device.
+        OSError: a file cannot be written.
     """
     unpacking = _Unpacking(target, rename, owners=owners, links=links, replace=replace)
     try:
@@ -210,7 +210,7 @@ def unpack(
 
 
 class _Unpacking:
-    """Entries on their way into a directory."""
+    """The state of one extraction into a directory."""
 
     def __init__(self, target: Path, rename: str, *, owners: bool, links: bool, replace: bool) -> None:
         self._target = target
@@ -249,12 +249,12 @@ class _Unpacking:
             self._mark(place, info)
 
     def finish(self) -> None:
-        """Give directories their modes and times, which change while they are filled."""
+        """Set the modes and times of directories. This comes last because extracting into them changes them."""
         for place, info in reversed(self._directories):
             self._mark(place, info)
 
     def _place(self, name: str) -> Path | None:
-        """Return where an entry goes; None for the target itself."""
+        """Return the destination path of an entry, or None for the target directory itself."""
         parts = [part for part in PurePosixPath(name).parts if part not in ("/", ".")]
         if ".." in parts:
             raise invalid(f"the archive's entry {name!r} leads out of the directory that it is unpacked into")
@@ -263,9 +263,9 @@ class _Unpacking:
         return self._target.joinpath(*parts) if parts else None
 
     def _enter(self, directory: Path) -> None:
-        """Make a directory and those above it, unless they are there.
+        """Create a directory and its parents if they are missing.
 
-        Once entered it stays one, unless `_clear` forgets it.
+        Checked directories are cached until `_clear` removes them.
         """
         if directory in self._entered:
             return
@@ -280,7 +280,7 @@ class _Unpacking:
             self._entered.add(place)
 
     def _clear(self, place: Path) -> None:
-        """Remove what is in the way of a file. A directory that stays is said by whoever makes the file."""
+        """Remove whatever exists at `place`. If a directory must stay, creating the file reports the error."""
         try:
             place.unlink()
         except IsADirectoryError:

@@ -1,4 +1,4 @@
-"""Requests to end that come at a bad moment: with a failure, or in the middle of what must not stay half done."""
+"""Helpers for asyncio cancellation that coincides with a failure or with work that must not be interrupted."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ T = TypeVar("T")
 
 
 def times_asked_to_end() -> int:
-    """Return how often the running task was cancelled."""
+    """Return the number of pending cancellation requests of the current task."""
     task = asyncio.current_task()
     return 0 if task is None else task.cancelling()
 
 
 def end_if_cancelled() -> None:
-    """Raise CancelledError if the running task was asked to end; for loops that try again after a failure.
+    """Raise CancelledError if the current task has been cancelled. Call this in retry loops.
 
-    A TaskGroup that is cancelled while one of its tasks fails raises the failure only, so that a loop which takes that
-    for one more reason to try again would never end.
+    A TaskGroup that is cancelled while one of its tasks fails raises only the failure. A retry loop would miss the
+    cancellation and run forever.
     """
     if times_asked_to_end():
         raise asyncio.CancelledError
 
 
 async def finish(work: Coroutine[Any, Any, T]) -> T:
-    """Return what `work` returns. If the running task is asked to end meanwhile, it ends when that is done."""
+    """Run `work` to completion and return its result, deferring any cancellation until it is done."""
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)

@@ -1,6 +1,6 @@
-"""The command lines of a node's processes, which swarmpyd writes: pairs of an option and its value.
+"""Parsing of the `--option value` pairs that swarmpyd passes to its child processes.
 
-Nobody reads their help, so they do without `argparse`, which would stay in memory with what it loads: 0.7 MB each.
+These processes need no `--help`, so they avoid `argparse`, which costs 0.7 MB of memory in each.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ OF_ALL: Final = (*REQUIRED, "--data-addr")
 
 
 def read_options(argv: Sequence[str] | None = None, *, more: Collection[str] = ()) -> dict[str, str]:
-    """Return the values by option, with the data address where it is given or not.
+    """Return the values by option name. `--data-addr` defaults to `--addr`.
 
     Args:
-        argv: None is this process's own.
-        more: options that this process takes beside those of all.
+        argv: the arguments; None uses `sys.argv`.
+        more: options that this process accepts in addition to the common ones.
     """
     argv = sys.argv[1:] if argv is None else argv
     given = dict(zip(argv[::2], argv[1::2], strict=False))
@@ -30,6 +30,6 @@ def read_options(argv: Sequence[str] | None = None, *, more: Collection[str] = (
 
 
 def refuse_options(reason: str) -> NoReturn:
-    """End the process, as its command line makes no sense."""
+    """Print a usage error and exit."""
     sys.stderr.write(f"error: {reason}\n")
     sys.exit(EX_USAGE)

@@ -1,4 +1,4 @@
-"""Time as an argument: what decides or waits is given a Clock, never the time module."""
+"""An injectable clock. Code that decides or waits takes a `Clock` instead of using the time module."""
 
 from __future__ import annotations
 
@@ -9,24 +9,24 @@ from typing import Any, Final, Protocol
 
 SET_BY_S: Final = 1.0
 WALL_LOOK_S: Final = 10.0
-"""Who waits for a wall time looks at the wall clock this often: it may have been set."""
+"""Poll interval when waiting for a wall-clock time, because the clock may be changed meanwhile."""
 
 
 class Clock(Protocol):
-    """Wall time for stamps, monotonic time for decisions, and a sleep that a test can drive."""
+    """Wall time for timestamps, monotonic time for decisions, and a sleep that tests can control."""
 
     def now(self) -> float:
-        """Return wall-clock seconds since the epoch; for people to read, never to decide with."""
+        """Return wall-clock seconds since the epoch. Use it for display, not for decisions."""
 
     def monotonic(self) -> float:
-        """Return seconds of a clock that never goes back."""
+        """Return monotonic time in seconds."""
 
     async def sleep(self, delay_s: float) -> None:
         """Wait `delay_s` seconds (>= 0) of monotonic time."""
 
 
 class SystemClock:
-    """The machine's own clocks."""
+    """The real system clock."""
 
     def now(self) -> float:
         return time.time()
@@ -39,14 +39,14 @@ class SystemClock:
 
 
 class WallWatcher:
-    """Notices that the wall clock was set, or that the machine slept: nobody else tells those who go by its times."""
+    """Detects jumps of the wall clock, which happen when it is set or the machine is suspended."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._ahead_s = self._ahead()
 
     def was_set(self) -> bool:
-        """Tell whether it was set by more than `SET_BY_S` since this was last asked."""
+        """Return whether the wall clock has jumped by more than `SET_BY_S` since the last call."""
         before_s, self._ahead_s = self._ahead_s, self._ahead()
         return abs(self._ahead_s - before_s) > SET_BY_S
 
@@ -55,12 +55,12 @@ class WallWatcher:
 
 
 def look_by_s(clock: Clock, at_s: float) -> float:
-    """Return the monotonic time by which to look whether a wall time has come."""
+    """Return the monotonic time at which to check again whether the wall-clock time `at_s` has been reached."""
     return clock.monotonic() + min(max(0.0, at_s - clock.now()), WALL_LOOK_S)
 
 
 async def wait_at_most(clock: Clock, delay_s: float, happening: Coroutine[Any, Any, object]) -> None:
-    """Wait until `happening` is done, but cancel it after `delay_s` seconds (>= 0), which is no error."""
+    """Wait for `happening`, but cancel it after `delay_s` seconds (>= 0). A timeout is not an error."""
     async with asyncio.TaskGroup() as group:
         waits = (group.create_task(happening), group.create_task(clock.sleep(delay_s)))
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)

@@ -1,4 +1,4 @@
-"""Archives as people send them: plain, or packed by gzip, bzip2 or xz. The first bytes tell, not the names. Pure."""
+"""Streaming decompression of gzip, bzip2 and xz archives. The format is detected from the magic bytes."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from typing import Final, Protocol
 from swarmpy.errors import invalid
 
 PIECE_BYTES: Final = 1 << 20
-"""What is unpacked at a time at most: a file of zeros takes next to nothing when it is packed."""
+"""Maximum output per decompression call, so that highly compressed input cannot exhaust memory."""
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _LONGEST_MARK: Final = 6
 _ZSTANDARD: Final = b"\x28\xb5\x2f\xfd"
 
 
 class _Unpacker(Protocol):
-    """One member; `unused_data` is what follows it."""
+    """A decompressor for one member of a compressed file; `unused_data` holds the bytes after that member."""
 
     @property
     def eof(self) -> bool: ...
@@ -28,7 +28,7 @@ class _Unpacker(Protocol):
 
 
 class _Gzip:
-    """zlib's, which has its caller keep what it has not looked at yet, in the manner of the other two."""
+    """Adapts zlib to the interface of the bz2 and lzma decompressors, which buffer unconsumed input themselves."""
 
     def __init__(self) -> None:
         self._inner = zlib.decompressobj(_GZIP)
@@ -53,13 +53,13 @@ _PACKERS: Final[tuple[tuple[bytes, Callable[[], _Unpacker]], ...]] = (
 
 
 async def unpacked(pieces: AsyncIterator[bytes], called: str = "the archive") -> AsyncGenerator[bytes, None]:
-    """Yield what was packed.
+    """Yield the decompressed data. Uncompressed input passes through unchanged.
 
     Args:
-        called: what to call it in sentences.
+        called: the name of the input in error messages.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is damaged or cut off, or packed in a way that is not known here.
+        SwarmError: INVALID_ARGUMENT, the input is corrupt, truncated, or in an unsupported format.
     """
     head = b""
     async for piece in pieces:
@@ -89,7 +89,7 @@ async def unpacked(pieces: AsyncIterator[bytes], called: str = "the archive") ->
 
 
 class _Members:
-    """A packed file: members one behind the other, as programs make them that pack on all cores."""
+    """Decompresses a file of concatenated members, as parallel compressors produce them."""
 
     def __init__(self, mark: bytes, make: Callable[[], _Unpacker]) -> None:
         self._mark = mark
@@ -102,7 +102,7 @@ class _Members:
         return self._member.eof
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """Yield what `data` holds, with what came before it."""
+        """Feed in the next chunk and yield the output that becomes available."""
         while True:
             if self._member.eof:
                 data, self._behind = self._behind + data, b""
@@ -110,7 +110,7 @@ class _Members:
                     self._behind = data
                     return
                 if not data.startswith(self._mark):
-                    return  # what fills up a tape or a block; gzip passes over it, too
+                    return  # trailing padding, which gzip ignores too
                 self._member = self._make()
             while not self._member.eof and (part := self._member.decompress(data, PIECE_BYTES)):
                 yield part

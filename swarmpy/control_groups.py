@@ -1,6 +1,6 @@
-"""Which limits the machine's control groups can put on a container, beside memory, processor time and processes.
+"""Detection of the optional cgroup limits that this machine supports, beyond memory, CPU time and PIDs.
 
-Each is named by the field of `Fitting` that asks for it; `reservation` is that of memory.
+Each limit is named after the `Fitting` field that requests it; `reservation` is the memory reservation.
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ _VERSION_2: Final[Mapping[str, tuple[str, ...]]] = {
     "no_oom_kill": (),
     "blkio_weight": ("*/io.weight", "*/io.bfq.weight"),
 }
-"""The root group itself has none of these files."""
+"""The patterns match child cgroups because the root cgroup has none of these files."""
 
 
 def is_unified(root: Path = ROOT) -> bool:
-    """Tell whether there is version 2 alone."""
+    """Return whether the machine uses only cgroup v2."""
     return (root / "cgroup.controllers").exists()
 
 
 def lacking(root: Path = ROOT) -> frozenset[str]:
-    """Return the limits that this machine does not have."""
+    """Return the names of the limits that this machine does not support."""
     files = _VERSION_2 if is_unified(root) else _VERSION_1
     return frozenset(name for name, paths in files.items() if not any(any(root.glob(path)) for path in paths))

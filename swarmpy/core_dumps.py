@@ -1,4 +1,4 @@
-"""Keeps what a process knows out of the core dumps that the machine may write of it."""
+"""Keeps process memory, and so secrets, out of core dumps."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from pathlib import Path
 
 
 def leave_memory_out() -> None:
-    """Have a core dump of this process, and of those that it starts, have no memory in it.
+    """Exclude all memory from core dumps of this process and its children.
 
-    It works whoever takes the dump, a file or a program; a limit of the dump's size is passed over by programs.
+    Unlike RLIMIT_CORE, this also works when dumps are piped to a program.
     """
     with contextlib.suppress(OSError):  # a kernel that writes no core dumps has no such file
         Path("/proc/self/coredump_filter").write_text("0")

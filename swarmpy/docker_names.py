@@ -1,6 +1,6 @@
-"""By what Docker's tools find a container on its node: an id of 64 hexadecimal digits, and the file of its layer. Pure.
+"""Docker-compatible container IDs (64 hex digits) and layer file paths, by which Docker tools find a container.
 
-Control groups bear that id, and cAdvisor takes none for a container whose layer is not named where Docker has it.
+cgroups are named after that ID, and cAdvisor ignores a container whose layer is not recorded where Docker records it.
 """
 
 from __future__ import annotations
@@ -20,21 +20,22 @@ _DIGITS: Final = re.compile(r"[0-9a-f]+")
 
 @lru_cache(10_000)
 def to_docker(own_id: str) -> str:
-    """Return the id's 128 bits in hexadecimal digits, and as many of their digest."""
+    """Convert a swarmpy ID to Docker's form: its 128 bits in hex, followed by 32 hex digits of their digest."""
     first = f"{int(own_id, 36):032x}"
     return first + hex_digest(first)[:HALF]
 
 
 def task_host(task_id: str) -> str:
-    """Return what a container is called inside, and on its networks beside other names, if nobody says.
+    """Return the default hostname of a task's container, which is also one of its network aliases.
 
-    Programs find themselves by it in Docker's API, where the beginning of a task's own id means the task.
+    It is the short Docker ID, so a program can look up its own container in the Docker API. There, a prefix of the
+    swarmpy ID would refer to the task instead.
     """
     return to_docker(task_id)[:_SHORT]
 
 
 def to_own(docker_id: str) -> str | None:
-    """Return our id for a whole one of Docker's form; None if it is none that `to_docker` made."""
+    """Convert a full Docker-style ID back to a swarmpy ID; return None if `to_docker` did not produce it."""
     if len(docker_id) != 2 * HALF or not _DIGITS.fullmatch(docker_id):
         return None
     own_id = base36(int(docker_id[:HALF], 16), ID_LENGTH)
@@ -42,10 +43,13 @@ def to_own(docker_id: str) -> str | None:
 
 
 def storage_driver(snapshotter: str) -> str:
-    """Return what a node calls its storage driver. Tools read files by the names of Docker's own: this is none."""
+    """Return the storage driver name that a node reports.
+
+    It differs from Docker's driver names, because tools that recognize those read the driver's files directly.
+    """
     return f"swarmpy-{snapshotter or 'none'}"
 
 
 def layer_file(state_dir: Path, snapshotter: str, own_id: str) -> Path:
-    """Return which file has the name of a container's layer."""
+    """Return the path of the file that holds the name of a container's layer."""
     return state_dir / "image" / storage_driver(snapshotter) / "layerdb" / "mounts" / to_docker(own_id) / "mount-id"

@@ -1,7 +1,7 @@
-"""The one error type: a stable code, a sentence for a person, and whether a retry can help.
+"""`SwarmError`, the single error type: a stable code, a human-readable message, and whether a retry can help.
 
-Every error of a library is translated into a `SwarmError` at the edge where it is caught, with the cause
-kept by `raise ... from`. The codes cross the wire (see `swarmpy.rpc.status`), so they are never renamed.
+Library errors are translated into a `SwarmError` where they are caught, with the cause kept by `raise ... from`. The
+codes are sent over the network (see `swarmpy.rpc.status`), so they must never be renamed.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 
 
 class Code(enum.StrEnum):
-    """What kind of failure it was. The value is what crosses the wire."""
+    """The kind of failure. The value is sent over the network."""
 
     INVALID_ARGUMENT = "invalid_argument"
     NOT_FOUND = "not_found"
@@ -36,13 +36,13 @@ RETRYABLE: Final = frozenset({Code.UNAVAILABLE, Code.NOT_LEADER, Code.DEADLINE_E
 
 
 class SwarmError(Exception):
-    """A failure that a person can read and a program can act on.
+    """An error with a message for people and a code for programs.
 
     Args:
         code: the kind of failure.
         message: one sentence that says what is wrong, where, and what to do.
-        retryable: whether the same call may succeed later; None takes the code's usual answer.
-        about: the kind of thing that it is about, such as `image`, where programs have to know; else empty.
+        retryable: whether the same call may succeed later; None uses the default for the code.
+        about: the kind of object concerned, such as `image`, if callers need to know; otherwise empty.
     """
 
     def __init__(self, code: Code, message: str, *, retryable: bool | None = None, about: str = "") -> None:
@@ -60,9 +60,10 @@ class SwarmError(Exception):
 
 
 class NotLeaderError(SwarmError):
-    """The manager that was asked does not lead; `leader` is `host:port` of the one that does, empty if unknown.
+    """The manager that was called is not the leader.
 
-    `managers` are the places of all that it knows of, for who has not heard that some have moved.
+    `leader` is the leader's `host:port`, or empty if unknown. `managers` lists the addresses of all known managers, so
+    that callers can update stale ones.
     """
 
     def __init__(self, message: str, leader: str = "", managers: Sequence[str] = ()) -> None:
@@ -72,7 +73,7 @@ class NotLeaderError(SwarmError):
 
 
 class Problem(tuple[str, str]):
-    """One fault of an input: `(field path, sentence)`, such as `("task.resources.limits", "...")`."""
+    """One validation error: `(field path, message)`, such as `("task.resources.limits", "...")`."""
 
     __slots__ = ()
 
@@ -92,7 +93,7 @@ class Problem(tuple[str, str]):
 
 
 class InvalidSpecError(SwarmError):
-    """An input with one or more faults, all reported at once."""
+    """A spec failed validation; all its problems are reported at once."""
 
     def __init__(self, problems: Iterable[Problem]) -> None:
         self.problems = tuple(problems)
@@ -109,19 +110,19 @@ def not_found(message: str) -> SwarmError:
 
 
 def node_removed() -> SwarmError:
-    """Return what a node is told that the cluster knows no more."""
+    """Return the error for a node that has been removed from the cluster."""
     return SwarmError(
         Code.NODE_REMOVED, "this node was removed from the cluster: run `swarmpy swarm leave --force`, and join again"
     )
 
 
 def precondition(message: str) -> SwarmError:
-    """Return a FAILED_PRECONDITION error: right in form, impossible in the present state."""
+    """Return a FAILED_PRECONDITION error: the request is valid but impossible in the current state."""
     return SwarmError(Code.FAILED_PRECONDITION, message)
 
 
 def locked() -> SwarmError:
-    """Return what is said while this node's manager waits for the unlock key."""
+    """Return the error for requests made while this node's manager waits for the unlock key."""
     return precondition(
         "Swarm is encrypted and needs to be unlocked before it can be used. "
         'Please use "swarmpy swarm unlock" to unlock it.'
@@ -129,7 +130,7 @@ def locked() -> SwarmError:
 
 
 def unreached(address: str) -> SwarmError:
-    """Return what is said while a manager has joined at `address`, and no other one has connected to it."""
+    """Return the error for a manager that has joined at `address` but that no other manager has connected to."""
     return SwarmError(
         Code.UNAVAILABLE,
         f"no other manager reaches this one at {address}: let them connect there, or run `swarmpy swarm leave --force` "
@@ -139,5 +140,5 @@ def unreached(address: str) -> SwarmError:
 
 
 def not_supported(what: str, instead: str = "") -> SwarmError:
-    """Return the error for something that swarmpy knows of but does not do yet; or never, and what there is instead."""
+    """Return a NOT_SUPPORTED error. `instead` names an alternative; without it the message says "yet"."""
     return SwarmError(Code.NOT_SUPPORTED, f"{what} is not supported{f': {instead}' if instead else ' yet'}")

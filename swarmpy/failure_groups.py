@@ -1,6 +1,7 @@
-"""Of the failures of a TaskGroup, the one that is told.
+"""Helpers that pick one exception to raise from an ExceptionGroup.
 
-Not by `except*`: Python before 3.11.4, as in Debian 12, puts what such a clause raises into a group again.
+They avoid `except*`: before Python 3.11.4 (Debian 12 has 3.11.2), an exception raised in such a clause is wrapped in a
+group again.
 """
 
 from __future__ import annotations
@@ -12,25 +13,25 @@ from swarmpy.errors import SwarmError
 
 
 def failures(error: BaseException) -> list[BaseException]:
-    """Return what failed, in that order, however deep it is in groups."""
+    """Return the leaf exceptions of a possibly nested group, in order."""
     if isinstance(error, BaseExceptionGroup):
         return [failure for part in error.exceptions for failure in failures(part)]
     return [error]
 
 
 def first(error: BaseException) -> BaseException:
-    """Return the failure that the others followed from."""
+    """Return the first exception of a group, which normally caused the others."""
     return failures(error)[0]
 
 
 def final_first(error: BaseException) -> BaseException:
-    """Return a fault of ours, else the first failure that another try would not get over, else the first."""
+    """Return an unexpected exception if there is one, else the first non-retryable error, else the first error."""
     return min(failures(error), key=lambda failure: failure.retryable if isinstance(failure, SwarmError) else -1)
 
 
 @contextmanager
 def ungrouped(choose: Callable[[BaseException], BaseException] = first) -> Iterator[None]:
-    """Raise one failure in place of a group."""
+    """Replace an ExceptionGroup raised in the block with the one exception that `choose` picks."""
     try:
         yield
     except ExceptionGroup as group:

@@ -1,4 +1,4 @@
-"""Files that are whole or not there: written beside their place, synced, and renamed into it."""
+"""Atomic and durable file operations."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from swarmpy.errors import Code, SwarmError
 
 
 def write_atomic(path: Path, data: bytes, *, mode: int = 0o600, durable: bool = True) -> None:
-    """Put `data` in `path` so that a crash leaves the old content or the new, never a part.
+    """Write `data` to `path` atomically: a crash leaves either the old content or the new.
 
     Args:
-        durable: whether it is to outlive a crash of the machine, too, which takes some milliseconds.
+        durable: whether to fsync so that the write survives a machine crash; this takes a few milliseconds.
 
     Raises:
-        SwarmError: RESOURCE_EXHAUSTED or FAILED_PRECONDITION, the disk is full or refuses; nothing is changed.
+        SwarmError: RESOURCE_EXHAUSTED or FAILED_PRECONDITION, the disk is full or not writable; nothing is changed.
     """
     scratch = path.with_name(path.name + ".new")
     try:
@@ -29,16 +29,16 @@ def write_atomic(path: Path, data: bytes, *, mode: int = 0o600, durable: bool = 
         if durable:
             sync_directory(path.parent)
     except OSError as error:
-        with contextlib.suppress(OSError):  # a read-only disk refuses that, too, whether or not there is anything
+        with contextlib.suppress(OSError):  # on a read-only disk, unlink fails even if the file is missing
             scratch.unlink(missing_ok=True)
         raise _refused("write", path, error) from error
 
 
 def make_directory(path: Path, *, mode: int = 0o777) -> None:
-    """Make a directory, with those that it is in; one that is there stays as it is.
+    """Create a directory and its parents. An existing directory is left unchanged.
 
     Raises:
-        SwarmError: RESOURCE_EXHAUSTED or FAILED_PRECONDITION, the disk is full or refuses.
+        SwarmError: RESOURCE_EXHAUSTED or FAILED_PRECONDITION, the disk is full or not writable.
     """
     try:
         path.mkdir(parents=True, exist_ok=True, mode=mode)
@@ -53,7 +53,7 @@ def _refused(doing: str, path: Path, error: OSError) -> SwarmError:
 
 
 def is_missing(path: Path) -> bool:
-    """Tell whether nothing is there, as far as this user may know: what he cannot look at may be there."""
+    """Return whether `path` definitely does not exist. A path that cannot be accessed does not count as missing."""
     try:
         path.stat()
     except (FileNotFoundError, NotADirectoryError):
@@ -73,12 +73,12 @@ def sync_directory(directory: Path) -> None:
 
 
 def sync_file_system(directory: Path) -> None:
-    """Make all that was written on the file system of `directory` durable: less work than file by file for many.
+    """Flush the whole file system that contains `directory`, which is cheaper than syncing many files one by one.
 
     Raises:
-        OSError: the disk is full, or broken.
+        OSError: the disk is full or failing.
     """
-    import ctypes  # few need it
+    import ctypes  # imported lazily: rarely needed
 
     libc = ctypes.CDLL(None, use_errno=True)
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -1,4 +1,4 @@
-"""JSON that others write, read as Go's programs do: null is nothing, and what is no UTF-8 is replaced. Pure."""
+"""Lenient parsing of third-party JSON, as Go does it: null means unset, and invalid UTF-8 is replaced."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def parse(raw: bytes | str) -> Any:
     """
     too_deep = ValueError(f"it is nested more than {MAX_DEPTH} levels deep")
     commas = raw.count(b",") if isinstance(raw, bytes) else raw.count(",")
-    if commas > 2 * MAX_VALUES:  # strings hold commas too, so this only keeps the parser from millions of values
+    if commas > 2 * MAX_VALUES:  # a loose pre-check, since strings contain commas too
         raise ValueError(f"it has more than {MAX_VALUES} values")
     try:
         document = json.loads(raw, parse_int=_integer)
@@ -46,10 +46,10 @@ def _integer(digits: str) -> int:
 
 
 def decode(raw: bytes, kind: type[Wanted]) -> Wanted:
-    """Return what a document says, in the shape of `kind`; a field that is null has its default.
+    """Decode a JSON document as `kind`. Null fields get their defaults.
 
     Raises:
-        msgspec.MsgspecError: it is no JSON, or has another shape.
+        msgspec.MsgspecError: the input is not JSON or does not match `kind`.
     """
     try:
         try:

@@ -1,4 +1,4 @@
-"""Identifiers: 25 characters of base 36, as Docker's, from an injected random source."""
+"""Object IDs: 25 base-36 characters as in Docker Swarm, generated from an injected random source."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 ALPHABET: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
 ID_LENGTH: Final = 25
 SHORT_ID_LENGTH: Final = 12
-"""As Docker shows ids, and names containers by them."""
+"""The length to which Docker abbreviates IDs, in output and in container hostnames."""
 
 RandomBytes = Callable[[int], bytes]
 
@@ -29,7 +29,7 @@ def _pairs() -> tuple[str, ...]:
 
 
 def short_id(full: str, *, no_trunc: bool = False) -> str:
-    """Return the beginning of an id or digest, by which people know it; with `no_trunc` all of it."""
+    """Return the abbreviated form of an ID or digest, or the full value with `no_trunc`."""
     return full if no_trunc else full.removeprefix("sha256:")[:SHORT_ID_LENGTH]
 
 

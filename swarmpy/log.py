@@ -1,6 +1,6 @@
-"""Structured logs of every process but the standard-library ones: one line an event, to standard error.
+"""Structured logging to stderr, one line per event, for all processes that may import third-party libraries.
 
-JSON where standard error is not a terminal, so that a journal can be searched; readable where it is one.
+The output is human-readable on a terminal and JSON otherwise, so that a journal can be searched.
 """
 
 from __future__ import annotations

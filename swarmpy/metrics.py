@@ -1,6 +1,6 @@
-"""The /metrics page over a registry, for a loopback address: one small asyncio listener a process.
+"""A minimal asyncio HTTP server for each process's Prometheus /metrics endpoint, meant for a loopback address.
 
-The library behind it is loaded for the first who asks: most nodes are never asked, and it takes 3 MB.
+prometheus_client is imported on the first request, because it takes 3 MB and most nodes are never scraped.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ REQUEST_DEADLINE_S: Final = 5.0
 MAX_CONNECTIONS: Final = 64
 LAG_INTERVAL_S: Final = 1.0
 ACCEPTED_AT_ONCE: Final = 8
-"""asyncio accepts as many connections in a turn as the backlog holds, turns before they can be counted here."""
+"""The listen backlog. asyncio accepts this many connections per loop iteration, before we can count them."""
 
 
 @asynccontextmanager
@@ -33,11 +33,11 @@ async def serve_metrics(
     address: Address,
     refresh: Callable[[], Awaitable[None]] | None = None,
 ) -> AsyncIterator[None]:
-    """Serve `GET /metrics` while the block runs. A port that cannot be had is logged; nothing else depends on it.
+    """Serve `GET /metrics` while the block runs. Failure to bind the port is only logged.
 
     Args:
-        make_registry: called in a thread, once, before the first answer.
-        refresh: brings in what the collectors cannot ask for themselves, before each answer.
+        make_registry: called once, in a thread, before the first response.
+        refresh: called before each response to fetch data that the collectors cannot fetch themselves.
     """
 
     open_now = 0
@@ -46,7 +46,7 @@ async def serve_metrics(
     async def connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal open_now
         if open_now >= MAX_CONNECTIONS:
-            # Pages are for a collector or two; the process needs its descriptors for other things.
+            # Only a few scrapers are expected; keep file descriptors free for real work.
             writer.transport.abort()
             return
         open_now += 1
@@ -85,13 +85,13 @@ def _answer(registry: CollectorRegistry, request: bytes) -> bytes:
 
 
 class LoopLag:
-    """How late an event loop's timers are, seconds: as of the last second."""
+    """Measures event loop lag once a second; `latest_s` is the latest sample."""
 
     def __init__(self) -> None:
         self.latest_s = 0.0
 
     async def measure(self) -> None:
-        """Keep `latest_s` up to date; until cancelled."""
+        """Update `latest_s` until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             due_s = loop.time() + LAG_INTERVAL_S

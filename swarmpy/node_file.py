@@ -1,11 +1,11 @@
-"""`node.toml` in the state directory: what the machine's administrator says of this node.
+"""Parsing of `node.toml`, the node's configuration file in the state directory.
 
     [containerd]
     socket = "/run/containerd/containerd.sock"   # or "off"
 
     [storage]
     driver = "overlayfs"                         # or btrfs, zfs, native, devmapper
-    [storage.options]                            # the driver's own, as in containerd's documentation
+    [storage.options]                            # driver options, as in containerd's documentation
     pool_name = "containers"
 
     [images]
@@ -15,20 +15,20 @@
 
     [network]
     publish-driver = "nftables"                  # or balancer
-    publish-addresses = ["10.0.0.5"]             # where ports are published that name no address; else everywhere
-    balancer-processes = 4                       # how many carry connections; else half the cores, once one is busy
-    address-pools = ["10.99.0.0/16"]             # where the node takes its containers' own addresses from
-    data-path-port = 7789                        # of overlay networks, the same on all nodes; else 4789
+    publish-addresses = ["10.0.0.5"]             # for ports published without an address; default: all
+    balancer-processes = 4                       # default: up to half the cores, added when one is busy
+    address-pools = ["10.99.0.0/16"]             # ranges for node-local container addresses
+    data-path-port = 7789                        # overlay network port, the same on all nodes; default: 4789
 
     [access]
-    group = "swarmpy"                            # whose members may use the command line
+    group = "swarmpy"                            # its members may use the CLI
 
     [containers]
-    allow-privileged = true                      # containers that are not kept from the node
+    allow-privileged = true                      # allow containers that are not isolated from the host
     allow-devices = ["/dev/fuse", "/dev/dri"]    # devices, and directories of them, that containers may be given
-    volume-plugins = ["/run/docker/plugins"]     # where volume drivers are looked for; else where Docker does it
-    runtime = "nvidia"                           # what runs containers that choose nothing else; else runc
-    [containers.runtimes]                        # what they may choose: a program that is called as runc is, or a shim
+    volume-plugins = ["/run/docker/plugins"]     # plugin search path; default: the same as Docker's
+    runtime = "nvidia"                           # the default OCI runtime; runc if unset
+    [containers.runtimes]                        # available runtimes: a runc-compatible program or a shim
     nvidia = "/usr/bin/nvidia-container-runtime"
     kata = "io.containerd.kata.v2"
 
@@ -36,17 +36,17 @@
     gpu = 2                                      # or by name: ["GPU-1a", "GPU-2b"]
 
     [docker]
-    cluster-reads = true                         # workers may look at the cluster: see docs/docker-api.md
+    cluster-reads = true                         # workers may read cluster state: see docs/docker-api.md
 
     [[docker.sockets]]                           # Docker's Engine API, for the tools that speak it
     path = "/run/swarmpy/docker.sock"
     mode = "0660"
     group = "docker"
     profile = "full"                             # or read, services, project
-    label = "project=ci"                         # what the objects of a project have
-    folder = "/srv/ci"                           # whose directories its containers may mount
+    label = "project=ci"                         # the label on the project's objects
+    folder = "/srv/ci"                           # the project's containers may mount paths below this
 
-Options on the command line win. `[registry]` is read by who needs it.
+Command-line options take precedence. `[registry]` is parsed by the code that uses it.
 """
 
 from __future__ import annotations
@@ -71,12 +71,12 @@ _LONG_DOTTED_KEY: Final = re.compile(rf"""(?:\.[ \t]*(?:[\w-]+|"(?:[^"\\\n]|\\.)
 
 NAME: Final = "node.toml"
 DOCKER: Final = Path("/etc/docker")
-"""What Docker's daemon on this machine was told: some of it counts where the node's own file says nothing."""
+"""The configuration directory of the local Docker daemon. Some of its settings are fallbacks for `node.toml`."""
 PROJECT: Final = "project"
 PROFILES: Final = ("full", "read", "services", PROJECT)
-"""What a socket of Docker's Engine API allows."""
+"""The access profiles of a Docker Engine API socket."""
 VOLUME_PLUGINS: Final = ("/run/docker/plugins", "/etc/docker/plugins", "/usr/lib/docker/plugins")
-"""Where programs put the sockets of volume drivers, and files that say where these are."""
+"""The default directories searched for volume plugin sockets and spec files."""
 
 _SECTIONS: Final = (
     "containerd",
@@ -95,9 +95,9 @@ _MOST_BALANCERS: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class DockerSocket:
-    """A socket of Docker's Engine API: who may use it, and for what. Without a group it is for that of `[access]`.
+    """The settings of one Docker Engine API socket. Without `group`, the group from `[access]` is used.
 
-    The profile `project` has a `label`, and maybe a `folder`: see `swarmpy.engine_api.projects`.
+    The `project` profile requires a `label` and may have a `folder`; see `swarmpy.engine_api.projects`.
     """
 
     path: str
@@ -119,7 +119,7 @@ class ImageGc:
 
 @dataclass(frozen=True, slots=True)
 class NodeFile:
-    """What the file says; empty where it says nothing. `docker_sockets` None leaves it to swarmpyd."""
+    """The parsed `node.toml`. Unset values are empty; `docker_sockets` None means swarmpyd's default."""
 
     containerd_socket: str = ""
     storage_driver: str = ""
@@ -143,10 +143,10 @@ class NodeFile:
 
 
 def read_node_file(state_dir: Path) -> NodeFile:
-    """Return what `node.toml` of a state directory says; a missing file says nothing.
+    """Read `node.toml` from a state directory. A missing file gives the defaults.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it cannot be read or says what makes no sense.
+        SwarmError: INVALID_ARGUMENT, the file is unreadable or invalid.
     """
     path = state_dir / NAME
     try:
@@ -203,10 +203,10 @@ def _look_alike(text: str, message: str) -> str:
 
 
 def parse_node_file(text: str) -> NodeFile:
-    """Return what the text of a `node.toml` says.
+    """Parse the text of a `node.toml`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, with the section and key.
+        SwarmError: INVALID_ARGUMENT; the message names the section and key.
     """
     found = _parse_toml(text)
     for section, content in found.items():
@@ -276,7 +276,7 @@ def _addresses(found: object) -> tuple[str, ...]:
         if isinstance(found, list) and all(isinstance(address, str) for address in found):
             return tuple(dict.fromkeys(str(ip_address(address)) for address in found))
     except ValueError:
-        """Said below."""
+        """Reported below."""
     raise invalid('[network] publish-addresses has to be a list of IP addresses, such as ["10.0.0.5", "127.0.0.1"]')
 
 
@@ -291,7 +291,7 @@ def _pools(found: object) -> tuple[IPv4Network, ...]:
         if isinstance(found, list) and all(isinstance(pool, str) for pool in found):
             return tuple(map(IPv4Network, found))
     except ValueError:
-        """Said below."""
+        """Reported below."""
     raise invalid('[network] address-pools has to be a list of IPv4 networks, such as ["10.99.0.0/16"]')
 
 
@@ -302,11 +302,13 @@ def _data_path_port(found: object) -> int:
 
 
 _NAME: Final = re.compile(r"[^,\s]+")
-"""Of a resource: a task finds those that it has in one variable, with commas between."""
+"""A valid resource name. It has no commas, because a task gets its names comma-separated in one
+environment variable.
+"""
 
 
 def read_resources(amounts: Mapping[str, object]) -> Mapping[str, int | tuple[str, ...]]:
-    """Return how many there are of each kind, or their names."""
+    """Parse `[resources]`: each kind of generic resource maps to a count or to a tuple of names."""
     found: dict[str, int | tuple[str, ...]] = {}
     for kind, amount in amounts.items():
         if (
@@ -354,7 +356,7 @@ def _docker_socket(row: Mapping[str, object]) -> DockerSocket:
 
 
 def _allowed(containers: Mapping[str, object]) -> tuple[bool, tuple[str, ...]]:
-    """Return whether containers may be privileged, and which devices they may have."""
+    """Return the `allow-privileged` and `allow-devices` settings."""
     known = ("allow-privileged", "allow-devices", "volume-plugins", "runtime", "runtimes")
     _refuse_unknown("containers", containers, known)
     privileged, devices = _flag("containers", containers, "allow-privileged"), containers.get("allow-devices", [])
@@ -376,10 +378,10 @@ def _runtimes(found: object) -> Mapping[str, str]:
 
 
 def device_path(text: str) -> str:
-    """Return the path of a device, or of a directory of them, in the form in which containers ask for it.
+    """Normalize the path of a device or device directory, so that it can be compared with what containers request.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is not absolute.
+        SwarmError: INVALID_ARGUMENT, the path is not absolute.
     """
     if not text.startswith("/"):
         raise invalid(f"a device that containers may have is an absolute path such as /dev/fuse, not {text!r}")

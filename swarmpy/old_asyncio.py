@@ -1,4 +1,4 @@
-"""Ways around the faults of asyncio in Python 3.11.2, which Debian 12 has."""
+"""Workarounds for asyncio bugs in Python 3.11.2, which Debian 12 ships."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from swarmpy.cancelling import times_asked_to_end
 
 
 def abort(transport: asyncio.WriteTransport) -> None:
-    """End a connection at once, also one by TLS that both sides have closed, of which that asyncio keeps too little."""
+    """Abort a connection, ignoring the AttributeError that old asyncio raises for a closed TLS transport."""
     with contextlib.suppress(AttributeError):
         transport.abort()
 
 
 def mend_timeouts() -> None:
-    """Have `asyncio.timeout` raise TimeoutError also in a task that was asked to end before, as it does from 3.11.3 on.
+    """Backport a Python 3.11.3 fix: `asyncio.timeout` raises TimeoutError even in a task cancelled earlier.
 
-    Before, such a task, as it cleans up, or after a TaskGroup has failed, would be cancelled by its own time limit:
-    it ends without a word, and leaves out what it does when time is up.
+    Without it, a timeout during cleanup or after a TaskGroup failure surfaces as CancelledError. The task then exits
+    silently and skips its timeout handling.
     """
     if sys.hexversion < 0x030B0300:
         vars(asyncio.timeouts)["Timeout"] = _Timeout

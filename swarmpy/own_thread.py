@@ -1,4 +1,4 @@
-"""Work that may wait for as long as others like: for a file server that is away, for a user who reads slowly."""
+"""A dedicated thread for calls that can block indefinitely, such as on a dead file server or a slow reader."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ _T = TypeVar("_T")
 
 
 async def in_thread_of_its_own(work: Callable[[], _T], deadline_s: float | None = None) -> _T:
-    """Return what `work` returns; raise TimeoutError after the deadline, while it goes on.
+    """Run `work` in a new thread and return its result. On TimeoutError the thread keeps running.
 
-    The event loop's threads are few: such work would hold one after the other, until the node does nothing more.
+    The event loop's thread pool is small: such calls could use it up and stall the node.
     """
     done: Future[_T] = Future()
     done.set_running_or_notify_cancel()

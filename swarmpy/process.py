@@ -1,4 +1,4 @@
-"""What the asyncio processes of a node have in common: arguments, signals, one last sentence when they fail."""
+"""Shared start-up code for a node's asyncio processes: options, locking, signals and fatal error reporting."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ FINAL_CODES: Final = frozenset({Code.CORRUPT, Code.NOT_SUPPORTED, Code.FAILED_PR
 
 
 class Options(NamedTuple):
-    """What swarmpyd tells every child."""
+    """The options that swarmpyd passes to every child process."""
 
     state_dir: Path
     addr: str
@@ -39,20 +39,19 @@ class Options(NamedTuple):
 
 
 def options() -> Options:
-    """Return what this process was told; a wrong command line ends it."""
+    """Parse this process's command line; exit if it is invalid."""
     given = read_options()
     return Options(Path(given["--state-dir"]), given["--addr"], given["--data-addr"])
 
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Hold a folder of the state directory for this process alone.
+    """Hold an exclusive lock on a subdirectory of the state directory.
 
-    What a former one was just starting when it was killed has the lock until it has become another program: that is
-    waited for.
+    Waits briefly for the lock, because a child forked by a killed predecessor holds it until that child calls exec.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, another process holds it or the folder cannot be written.
+        SwarmError: FAILED_PRECONDITION, another process holds the lock or the directory is not writable.
     """
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -71,7 +70,7 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def _is_ours(descriptor: int) -> bool:
-    """Lock a file, unless another process has it; return whether we have."""
+    """Try to lock a file without blocking; return whether that succeeded."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -82,8 +81,8 @@ def _is_ours(descriptor: int) -> bool:
 def run(process: str, state_dir: Path, serve: Callable[[], Awaitable[None]]) -> int:
     """Run `serve` until SIGTERM or SIGINT, or until it fails; return the exit status.
 
-    A failure that a restart cannot mend exits with 78, and its sentence is left in `run/<process>.error`, where
-    swarmpyd finds it.
+    An error that a restart cannot fix exits with 78, and its message is written to `run/<process>.error` for swarmpyd
+    to read.
     """
     note = refusal.note(state_dir / "run", process)
     note.unlink(missing_ok=True)
@@ -98,7 +97,7 @@ def run(process: str, state_dir: Path, serve: Callable[[], Awaitable[None]]) -> 
 
 
 def raise_open_files_limit() -> int:
-    """Raise this process's limit of open files to the hard one and return it."""
+    """Raise the soft limit on open files to the hard limit and return it."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return hard if hard != resource.RLIM_INFINITY else UNLIMITED_FILES

@@ -1,4 +1,4 @@
-"""What runs in a container, in the columns of `ps -ef`."""
+"""Formatting of a container's processes in the columns of `ps -ef`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ TITLES: Final = ("UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD")
 
 
 def process_row(one: ContainerProcess) -> list[str]:
-    """Return a process as the columns of `TITLES` have it."""
+    """Return the table row for a process, in the order of `TITLES`."""
     started = time.strftime("%H:%M", time.localtime(one.started_at))
     minutes, seconds = divmod(int(one.cpu_s), 60)
     used = f"{minutes // 60:02d}:{minutes % 60:02d}:{seconds:02d}"

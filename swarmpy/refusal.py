@@ -1,4 +1,4 @@
-"""The sentence with which a process of a node refused to run, kept where the others find it."""
+"""The file in which a node process records why it could not start, for other processes to read."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def note(run: Path, process: str) -> Path:
-    """Return where `process` leaves it; there is no such file while it runs.
+    """Return the path of the error file of `process`. The file does not exist while the process runs.
 
     Args:
         run: the directory of the node's sockets.
@@ -15,7 +15,7 @@ def note(run: Path, process: str) -> Path:
 
 
 def reason(run: Path, process: str) -> str:
-    """Return the sentence; empty if `process` has not refused, or if this user may not know."""
+    """Return the start-up error of `process`; empty if there is none or this user cannot read it."""
     try:
         return note(run, process).read_text(errors="replace").strip().removeprefix(f"{process}: ")
     except OSError:

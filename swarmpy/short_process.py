@@ -1,4 +1,4 @@
-"""`python -m swarmpy.short_process MODULE ARGUMENTS`: runs a module's `main`, which is done within moments.
+"""`python -m swarmpy.short_process MODULE ARGUMENTS`: runs the `main` of a short-lived module.
 
 Such a process spends most of its time on imports, so it runs without garbage collection.
 """

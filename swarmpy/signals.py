@@ -1,4 +1,4 @@
-"""Signals by name and number, real-time ones among them. Pure."""
+"""Conversion between signal names and numbers, including real-time signals."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import signal
 from types import MappingProxyType
 from typing import Final
 
-# Python names the first and the last real-time signal alone; images whose first process is systemd stop by the others.
+# Python names only the first and last real-time signal, but images that run systemd use others as their stop signal.
 _HALF: Final = 15
 NUMBERS: Final = MappingProxyType(
     {

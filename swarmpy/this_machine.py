@@ -1,4 +1,4 @@
-"""What the machine that a process runs on says of itself."""
+"""Information about the local machine: kernel, architecture, cgroup support and distribution."""
 
 from __future__ import annotations
 
@@ -16,6 +16,6 @@ def this_machine() -> Machine:
     )
     try:
         system = platform.freedesktop_os_release()
-    except OSError:  # a distribution that does not say what it is
+    except OSError:  # no os-release file
         return machine
     return machine._replace(system=system["PRETTY_NAME"], system_version=system.get("VERSION_ID", ""))

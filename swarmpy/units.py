@@ -1,4 +1,4 @@
-"""Amounts as people write them: memory, CPUs and durations, to numbers and back. Pure."""
+"""Parsing and formatting of memory sizes, CPU counts and durations."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _SECONDS: Final = {
 _LARGEST: Final = 2**63 - 1
 _NANO: Final = 10**9
 _MAX_CHARACTERS: Final = 100
-"""The longest text that is taken for an amount."""
+"""The maximum length of a text to parse."""
 _MAX_DIGITS: Final = 20
 
 
@@ -33,7 +33,7 @@ def is_whole_number(text: str) -> bool:
 
 
 def parse_memory_bytes(text: str) -> int:
-    """Return the bytes that `text` stands for: `512m`, `1.5g`, `64MiB`, `1048576`. A kilobyte has 1,024 bytes.
+    """Parse a memory size such as `512m`, `1.5g`, `64MiB` or `1048576` into bytes. A kilobyte is 1,024 bytes.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -48,7 +48,7 @@ def parse_memory_bytes(text: str) -> int:
 
 
 def parse_nano_cpus(text: str) -> int:
-    """Return the nano-CPUs that `text` stands for: `0.5` is half a core, 500,000,000.
+    """Parse a number of CPUs into nano-CPUs: `0.5` is half a core, 500,000,000.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -66,10 +66,10 @@ def parse_nano_cpus(text: str) -> int:
 
 
 def parse_duration_s(text: str) -> float:
-    """Return the seconds that `text` stands for: `10s`, `1h30m`, `500ms`, `0`.
+    """Parse a duration such as `10s`, `1h30m`, `500ms` or `0` into seconds.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT; a bare number is one, since it does not say its unit.
+        SwarmError: INVALID_ARGUMENT, also for a nonzero number without a unit.
     """
     stripped = text.strip()
     if stripped == "0":
@@ -107,7 +107,7 @@ def _decimal(number: int, unit: int) -> str:
 
 
 def human_bytes(size_bytes: int) -> str:
-    """Return a size for people: `23.5GiB`, `512B`."""
+    """Return a human-readable size: `23.5GiB`, `512B`."""
     size = float(size_bytes)
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if size < 1024:

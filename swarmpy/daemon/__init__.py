@@ -1,6 +1,6 @@
-"""The supervisor of a node, `swarmpyd`, and what the node's standard-library processes share.
+"""The node supervisor, `swarmpyd`, and code shared by the node's standard-library-only processes.
 
-Owns the state directory itself: `lock`, `node.json` (role, addresses, boot id) and `run/` (sockets, pid
-records, orphans' exits). Reads the kernel's boot id and `/proc`. Imports the standard library only, and
-little of that: a supervisor that is small and simple is one that stays up.
+It owns the top level of the state directory: `lock`, `node.json` (role, addresses, boot ID) and `run/` (sockets, PID
+records, exit statuses of orphans). It reads the kernel's boot ID and `/proc`. It imports only a small part of the
+standard library, to stay small and reliable.
 """

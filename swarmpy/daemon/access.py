@@ -1,7 +1,7 @@
-"""Who may use the sockets for commands: besides the node's own user the members of a group, as with Docker.
+"""Group access to the CLI sockets, like the `docker` group.
 
-The directory of the sockets has that group, and whoever makes one of these two gives it the same. All others in there
-stay the node's own.
+The socket directory belongs to that group, and the processes that create the two CLI sockets give them the same group.
+All other sockets in it stay private to the node's user.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -14,15 +14,15 @@ import os
 from swarmpy.daemon.state import Unusable
 
 GROUP = "swarmpy"
-"""Whose members may, if there is such a group and no other one is named."""
+"""The default group with CLI access, used if it exists."""
 SOCKETS = ("node.sock", "control.sock")
 
 
 def find_group(name: str) -> int | None:
-    """Return the id of a group, or of the usual one if `name` is empty; None if there is no such one.
+    """Return the ID of the named group. An empty name means the default group, and gives None if that is missing.
 
     Raises:
-        Unusable: the group that was named is not there.
+        Unusable: the named group does not exist.
     """
     try:
         return grp.getgrnam(name or GROUP).gr_gid
@@ -33,22 +33,22 @@ def find_group(name: str) -> int | None:
 
 
 def open_to(run: str, group: int | None) -> None:
-    """Let the members of a group pass through the directory `run` to the sockets for commands; None: nobody.
+    """Give `group` access to the CLI sockets in the directory `run`; None gives no group access.
 
     Raises:
-        Unusable: this user may not give files to that group.
+        Unusable: this user may not chown files to that group.
     """
     try:
         os.chown(run, -1, os.getegid() if group is None else group)
         os.chmod(run, 0o750 if group is None else 0o710)
-        for name in SOCKETS:  # of processes that an earlier supervisor has left running
+        for name in SOCKETS:  # may belong to processes that a previous supervisor left running
             give_group(os.path.join(run, name))
     except PermissionError as error:
         raise Unusable(f"only root may open the command line to a group that it is not in ({group})") from error
 
 
 def give_group(path: str) -> None:
-    """Give a socket the group of its directory, if it is there."""
+    """Set a socket's group to that of its directory, if the socket exists."""
     try:
         os.chown(path, -1, os.stat(os.path.dirname(path)).st_gid)
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""Which address a node has: the one that was given, checked, or the machine's primary one."""
+"""Validation and auto-detection of the node's IP address."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ def family_of(address: str) -> socket.AddressFamily | None:
 
 
 def canonical(address: str) -> str:
-    """Return the one spelling of a numeric address; what is not one, as it is."""
+    """Return the canonical form of an IP address; any other text is returned unchanged."""
     family = family_of(address)
     return address if family is None else socket.inet_ntop(family, socket.inet_pton(family, address))
 
 
 def check_address(option: str, address: str) -> str:
-    """Return the canonical spelling of an address that this machine has.
+    """Check that `address` belongs to this machine and return its canonical form.
 
     Raises:
-        Unusable: it is no address, is no single one, or is not on this machine.
+        Unusable: it is not an IP address, is a wildcard, or is not on this machine.
     """
     family = family_of(address)
     if family is None:
@@ -48,10 +48,10 @@ def check_address(option: str, address: str) -> str:
 
 
 def own_address(former: str) -> str:
-    """Return the address of a node that nobody gave one: its former one, or the machine's if that is gone.
+    """Auto-detect the node's address: keep the previous one if the machine still has it, else use the primary one.
 
     Args:
-        former: empty at the first start. It stays where the machine has none yet, as its network is not up.
+        former: the previous address, empty on the first start. It is also kept if the network is not up yet.
     """
     try:
         return check_address("--addr", former)
@@ -61,7 +61,7 @@ def own_address(former: str) -> str:
 
 
 def primary_address() -> str:
-    """Return the address from which this machine would reach others, or 127.0.0.1; nothing is sent."""
+    """Return the source address of the default route, or 127.0.0.1. No packet is sent."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             # A datagram socket's connect only picks a route; 192.0.2.1 is reserved for documentation.

@@ -1,4 +1,4 @@
-"""What the node's administrator lets containers be and have: privileged, and devices of the node."""
+"""The record of whether the administrator allows privileged containers, and which host devices are allowed."""
 
 # pathlib would cost this process memory that it needs for nothing else.
 
@@ -11,11 +11,11 @@ import os
 from swarmpy.daemon.state import write_atomically
 
 RECORD = "allowed.json"
-"""Name of the file in `run/` that tells the worker: `{"privileged": false, "devices": ["/dev/fuse"]}`."""
+"""The file in `run/` that passes this to the worker: `{"privileged": false, "devices": ["/dev/fuse"]}`."""
 
 
 def note(devices: str, path: str, *, privileged: bool) -> None:
-    """Write the record.
+    """Write the container permissions to `path` for the worker.
 
     Args:
         devices: paths as a JSON array, or empty for none.
@@ -23,6 +23,6 @@ def note(devices: str, path: str, *, privileged: bool) -> None:
     record = {"privileged": privileged, "devices": json.loads(devices or "[]")}
     try:
         write_atomically(path, json.dumps(record).encode() + b"\n", sync=False)
-    except OSError:  # on a full disk; what was allowed before may not be now
+    except OSError:  # disk full: remove the old record, which may allow too much
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)

@@ -1,7 +1,7 @@
-"""The sockets of the Docker Engine API: held here, so that who does not use them pays for no process.
+"""Socket activation for the Docker Engine API, so that its server process runs only when it is used.
 
-The process behind them is started at the first connection, which waits in the socket meanwhile. The task host keeps
-copies: containers that have a socket mounted go on with the same one when swarmpyd is restarted.
+The server starts on the first connection, which waits in the backlog meanwhile. The task host keeps copies of the
+sockets, so a socket mounted into a container keeps working when swarmpyd restarts.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
 
 BACKLOG = 4096
 DEFAULT_MODE = 0o660
-_PAUSE_S = 1.0  # after a process that failed, before another one is started for the same connection
+_PAUSE_S = 1.0  # delay before a pending connection may restart a failed server
 _KEEPER_S = 0.5
 _LINE_BYTES = 65536
 
 
 class ApiSocket:
-    """One listening socket; `row` is what the process behind it is told of it: `path`, `profile`, `label`, `folder`."""
+    """One listening socket. `row` holds its settings for the server: `path`, `profile`, `label`, `folder`."""
 
     def __init__(self, sock: socket.socket, row: Mapping[str, object]) -> None:
         self.sock = sock
@@ -42,7 +42,7 @@ class ApiSocket:
 
 
 class ApiSockets:
-    """`open` them, then `watch`: a connection starts the process. `release` them when the node stops."""
+    """The Engine API listening sockets. Call `open`, then `watch`; call `release` when the node stops."""
 
     def __init__(self, loop: Loop, child: Child, keeper: str) -> None:
         """`keeper` is the path of the task host's socket."""
@@ -71,7 +71,7 @@ class ApiSockets:
             self._keep()
 
     def watch(self) -> None:
-        """Start the process at the next connection."""
+        """Start the API server when the next connection arrives."""
         if self._watching or self._released:
             return
         self._watching = True
@@ -79,14 +79,14 @@ class ApiSockets:
             self._loop.add(one.sock.fileno(), READ, self._called)
 
     def ended(self) -> None:
-        """Take in that the process has ended: of itself, as nobody asked for a while, or by a failure."""
+        """Resume watching after the API server has exited, either because it was idle or because it failed."""
         if self._child.last_status:
             self._loop.later(_PAUSE_S, self.watch)
         else:
             self.watch()
 
     def give(self, request: Request) -> None:
-        """Answer the process with a copy of one socket, and what it is; `not_found` after the last."""
+        """Reply with a copy of the numbered socket and its settings, or with `not_found` if there is none."""
         number = request.whole("number", least=0, most=1000)
         if number >= len(self._held):
             raise Refused("not_found", f"there is no socket {number} of the Docker API")
@@ -94,7 +94,7 @@ class ApiSockets:
         request.answer({"ok": True, **one.row}, [one.sock.fileno()])
 
     def release(self, *, for_good: bool) -> None:
-        """Listen no more. Unless it is for good, the sockets' files stay, and so do the task host's copies."""
+        """Close the sockets. Unless `for_good` is set, the socket files and the task host's copies remain."""
         self._released = True
         self._stop_watching()
         while self._held:
@@ -116,7 +116,7 @@ class ApiSockets:
                 self._loop.remove(one.sock.fileno())
 
     def _keep(self) -> None:
-        """Give the task host copies; it may still be starting."""
+        """Send copies of the sockets to the task host, retrying while it is still starting."""
         if self._released:
             return
         try:
@@ -128,10 +128,10 @@ class ApiSockets:
 
 
 def bind(path: str) -> socket.socket:
-    """Return a listening socket at a path, in place of one that nobody serves any more.
+    """Return a listening socket at `path`, replacing a stale socket file.
 
     Raises:
-        OSError: EADDRINUSE, somebody does; or the place cannot be written.
+        OSError: EADDRINUSE if another process listens there, or the path is not writable.
     """
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
@@ -149,22 +149,22 @@ def bind(path: str) -> socket.socket:
 
 
 def kept(keeper: str, path: str) -> socket.socket | None:
-    """Return the socket that the task host has kept for a path; None where it has none that is still there."""
+    """Return the task host's copy of the socket that is now at `path`, or None if it has none."""
     try:
         answer, fds = _ask(keeper, {"op": "kept", "name": _name(path)})
     except (OSError, ValueError):
-        return None  # no such file, no task host, or one of a release that keeps none
+        return None  # no such file, no task host, or an older task host that stores no sockets
     return socket.socket(fileno=fds[0]) if answer.get("ok") is True and fds else None
 
 
 def _name(path: str) -> str:
-    """Return what the task host calls the socket that is at a path now: another one there has another name."""
+    """Return the key under which the task host stores the socket now at `path`: its device and inode."""
     found = os.stat(path)
     return f"{found.st_dev}:{found.st_ino}"
 
 
 def _ask(keeper: str, request: dict[str, object], *given: int) -> tuple[dict[str, object], list[int]]:
-    """Send the task host one request with descriptors, and return its answer with those that come."""
+    """Send the task host one request with file descriptors; return its response and any descriptors received."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
         connection.settimeout(_KEEPER_S)
         connection.connect(keeper)

@@ -1,6 +1,6 @@
-"""The cgroups of this node's tasks: the worker notes where they are, and who stops the last task removes them.
+"""Removal of the task cgroups at node shutdown, from a list that the worker records.
 
-The worker makes and removes each task's own, but it is gone before the tasks are when the whole node stops.
+The worker normally creates and removes each task's cgroup, but at shutdown it exits before the tasks do.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ import contextlib
 import os
 
 RECORD = "cgroups"
-"""Name of the record in `run/`: this node's directory in each cgroup hierarchy, one a line."""
+"""The file in `run/` that lists this node's directory in each cgroup hierarchy, one per line."""
 
 
 def remove(record: str) -> list[str]:
-    """Remove what `record` names, groups of tasks first; return what stays, because it is not empty yet."""
+    """Remove the cgroup trees listed in the file `record`; return those that are not empty yet."""
     try:
         with open(record, encoding="utf-8") as file:
             directories = file.read().splitlines()
@@ -23,10 +23,10 @@ def remove(record: str) -> list[str]:
 
 
 def _remove(directory: str) -> bool:
-    """Remove a directory, and first those in it: the tasks' groups, and what they have made in these."""
+    """Remove a cgroup and its descendants, bottom-up; return whether that succeeded."""
     try:
         for place, _, _ in os.walk(directory, topdown=False):
-            with contextlib.suppress(FileNotFoundError):  # whoever made it removes it, too
+            with contextlib.suppress(FileNotFoundError):  # its creator may be removing it too
                 os.rmdir(place)
     except OSError:
         return False

@@ -1,4 +1,4 @@
-"""One process that the supervisor keeps running: start, adopt, restart with back-off, stop."""
+"""A supervised child process: start, adopt, restart with backoff, stop."""
 
 # pathlib would cost this process memory that it needs for nothing else.
 
@@ -23,33 +23,33 @@ if TYPE_CHECKING:
     from swarmpy.daemon.loop import Loop, Timer
     from swarmpy.daemon.spawn import Spawner
 
-EX_CONFIG = 78  # a child that says this would fail the same way again at once
-FAILED_PAUSE_S = 30.0  # but perhaps not later: at a boot its address may still be on its way
+EX_CONFIG = 78  # exit status of a child for which an immediate restart is pointless
+FAILED_PAUSE_S = 30.0  # retry such a child later: at boot, its address may not be configured yet
 STOP_GRACE_S = 10.0
 BACKOFF_FIRST_S = 0.1
 BACKOFF_MOST_S = 5.0
-CALM_S = 10.0  # a life as long as this forgives the deaths before it
+CALM_S = 10.0  # running this long resets the backoff
 
 STOPPED = "stopped"
 RUNNING = "running"
-WAITING = "waiting"  # for its back-off to pass
+WAITING = "waiting"  # in backoff
 STOPPING = "stopping"
 FAILED = "failed"
 
 
 def next_delay_s(last_s: float, lived_s: float) -> float:
-    """Return how long to wait before the next start, after waiting `last_s` before the one that just ended."""
+    """Return the next restart delay, given the previous delay and how long the process ran."""
     if last_s == 0.0 or lived_s >= CALM_S:
         return BACKOFF_FIRST_S
     return min(BACKOFF_MOST_S, last_s * 2)
 
 
 class Child:
-    """Keeps one process running while it is wanted. `on_gone` is called each time that it is not any more.
+    """Keeps one process running while it is wanted. `on_gone` is called each time the process exits.
 
-    `run_path` makes the path of a file in `run/`: `<name>.pid` names the living process for a supervisor to
-    come, `<name>.error` holds the sentence with which it refused to run (status 78). `stderr` is the path of a FIFO for
-    its standard error, which is ours without one.
+    `run_path` returns the path of a file in `run/`. `<name>.pid` identifies the running process for a later supervisor,
+    and `<name>.error` holds its message if it exited with status 78. `stderr` is the path of a FIFO for its standard
+    error; by default it inherits ours.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Child:
         self._wall = wall
         self._on_gone = on_gone
         self._stderr = stderr
-        self._held: Held | None = None  # None of a process that was adopted
+        self._held: Held | None = None  # None for an adopted process
         self._pidfd = -1
         self._start_time = 0
         self._since_s = 0.0
@@ -91,22 +91,22 @@ class Child:
 
     @property
     def alive(self) -> bool:
-        """Whether there is a process."""
+        """Whether the process is running."""
         return self._pidfd >= 0
 
     @property
     def why_not(self) -> str:
-        """Why it does not run: what it said itself, else how it ended."""
+        """The reason the process is not running: its own error message, or else its last exit status."""
         return self._error or self._last_exit
 
     def want(self) -> None:
-        """Have it running from now on."""
+        """Start the process and keep it running."""
         self._wanted = True
         if not self.alive:
             self._start()
 
     def unwant(self) -> None:
-        """Have it stopped: SIGTERM, and SIGKILL after 10 s."""
+        """Stop the process with SIGTERM, then SIGKILL after 10 s, and do not restart it."""
         self._wanted = False
         if self.alive:
             self._terminate()
@@ -115,11 +115,11 @@ class Child:
             self.state = STOPPED
 
     def let_end(self) -> None:
-        """Do not start it again when it ends by itself."""
+        """Do not restart the process when it exits."""
         self._wanted = False
 
     def restart(self) -> None:
-        """Stop it by SIGTERM, SIGKILL after 10 s, and start it again at once."""
+        """Stop the process with SIGTERM, then SIGKILL after 10 s, and start it again immediately."""
         self._delay_s = 0.0
         if self.alive:
             self._terminate()
@@ -128,9 +128,9 @@ class Child:
             self.want()
 
     def adopt(self, *, any_command: bool) -> bool:
-        """Take over what an earlier supervisor started, if it lives.
+        """Adopt the process that a previous supervisor started; return whether it was still there.
 
-        Unless `any_command`, one with another command line is restarted: its options have changed.
+        Unless `any_command` is set, it is restarted if its command line has changed.
         """
         try:
             with open(self._run_path(f"{self.name}.pid"), encoding="utf-8") as file:
@@ -149,7 +149,7 @@ class Child:
         return True
 
     def report(self) -> dict[str, object]:
-        """Return what `status` shows of it; `since` is in wall seconds."""
+        """Return this process's entry in the `status` response; `since` is a Unix timestamp."""
         return {
             "pid": self.pid or None,
             "state": self.state,
@@ -160,7 +160,7 @@ class Child:
         }
 
     def check(self) -> None:
-        """Deal with its exit, if it has exited."""
+        """Handle the process's exit, if it has exited."""
         if not self.alive:
             return
         if self._held is None:
@@ -209,10 +209,10 @@ class Child:
         self.check()
 
     def _gone(self, status: int | None) -> None:
-        """The process has exited: end its group, reap it, and do what is to be done next."""
+        """Handle an exit: kill the process group, reap the process, and restart it if it is wanted."""
         self._cancel()
         if self._held is not None:
-            # While the leader is not reaped its group's number cannot be another's.
+            # Kill before reaping: until then the process group ID cannot be reused.
             proc.kill_group(self.pid, signal.SIGKILL)
             os.waitpid(self.pid, 0)
         self.last_status = status
@@ -221,7 +221,7 @@ class Child:
         self._loop.remove(self._pidfd)
         os.close(self._pidfd)
         self.pid, self._pidfd = 0, -1
-        # Its record stays: it names a dead process, and its space is had for the next one on a full disk.
+        # The PID file stays: it is harmless, and reserves space for the next one if the disk fills up.
         was_stopping = self.state == STOPPING
         self.state = STOPPED
         if self._wanted:

@@ -1,7 +1,7 @@
-"""Clients of the supervisor's socket: a blocking one for commands and tests, and one for asyncio.
+"""Clients for the supervisor's socket: a blocking one for commands and tests, and one for asyncio.
 
-Both raise `SwarmError`: UNAVAILABLE when the supervisor cannot be reached or does not answer in time, else
-the code that its answer stands for.
+Both raise `SwarmError`: UNAVAILABLE if the supervisor is unreachable or times out, otherwise the code that corresponds
+to its error response.
 """
 
 from __future__ import annotations
@@ -38,18 +38,18 @@ _CONTROL_BYTES = socket.CMSG_SPACE(16 * 4)
 
 
 def socket_path(state_dir: Path | str) -> Path:
-    """Return where the supervisor of a state directory listens."""
+    """Return the path of the supervisor's socket in a state directory."""
     return Path(state_dir) / "run" / SOCKET
 
 
 def error_of(answer: Answer) -> SwarmError:
-    """Return the error that a refusing answer stands for."""
+    """Convert an error response to a `SwarmError`."""
     code = CODES.get(str(answer.get("code")), Code.INTERNAL)
     return SwarmError(code, str(answer.get("error") or "the answer gives no reason"))
 
 
 class Exchange:
-    """Requests to bytes, bytes and descriptors to answers: the protocol without its socket."""
+    """The sans-IO client side of the protocol: encodes requests, and decodes responses and passed descriptors."""
 
     def __init__(self) -> None:
         self._read = bytearray()
@@ -59,7 +59,7 @@ class Exchange:
         return json.dumps({"op": op, **fields}).encode() + b"\n"
 
     def receive(self, chunk: bytes, controls: list[tuple[int, int, bytes]]) -> None:
-        """Take in what one recvmsg(2) returned."""
+        """Buffer the data and descriptors from one recvmsg(2) call."""
         self._read += chunk
         for level, kind, content in controls:
             if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
@@ -68,10 +68,10 @@ class Exchange:
                 self._fds.extend(numbers)
 
     def answer(self) -> Answer | None:
-        """Return the next whole answer.
+        """Return the next complete response, or None if more data is needed.
 
         Raises:
-            SwarmError: the answer refuses the request.
+            SwarmError: the response is an error.
         """
         at = self._read.find(b"\n")
         if at < 0:
@@ -83,13 +83,13 @@ class Exchange:
         return answer
 
     def take_socket(self) -> socket.socket:
-        """Return the socket that came with the last answer; the caller owns it."""
+        """Return the socket passed with the last response; the caller owns it."""
         if not self._fds:
             raise SwarmError(Code.INTERNAL, "the supervisor's answer came without its socket")
         return socket.socket(fileno=self._fds.popleft())
 
     def close(self) -> None:
-        """Close descriptors that nobody took."""
+        """Close received descriptors that were never taken."""
         while self._fds:
             os.close(self._fds.popleft())
 
@@ -124,11 +124,11 @@ class SupervisorClient:
             raise _unreachable(path, error) from error
 
     def call(self, op: str, *, given: socket.socket | None = None, **fields: object) -> Answer:
-        """Send one request, with a copy of the socket `given`, and return its answer."""
+        """Send one request, optionally with a copy of the socket `given`, and return the response."""
         try:
             line = self._exchange.request(op, fields)
             sent = self._sock.sendmsg([line], _rights(given))
-            if sent < len(line):  # nothing more is sent to a supervisor that may have answered and gone
+            if sent < len(line):  # avoid an empty send: the supervisor may already have replied and exited
                 self._sock.sendall(line[sent:])
             while (answer := self._exchange.answer()) is None:
                 chunk, controls, _, _ = self._sock.recvmsg(_CHUNK_BYTES, _CONTROL_BYTES, socket.MSG_CMSG_CLOEXEC)
@@ -136,7 +136,7 @@ class SupervisorClient:
                     raise _unreachable(self._path, None)
                 self._exchange.receive(chunk, controls)
         except OSError as error:
-            # A late answer would be taken for the next call's.
+            # A late response would be mistaken for that of the next call.
             self.close()
             raise _unreachable(self._path, error) from error
         return answer
@@ -146,29 +146,29 @@ class SupervisorClient:
         return self.call("status")
 
     def bind(self, transport: str, address: str, port: int) -> socket.socket:
-        """Return the node's bound socket (TCP: listening) of that place; the caller owns this copy."""
+        """Return the node's socket for this address, bound and (for TCP) listening; the caller owns this copy."""
         self.call("bind", **_place(transport, address, port))
         return self._exchange.take_socket()
 
     def api_socket(self, number: int) -> tuple[socket.socket, Answer]:
-        """Return a copy of a socket of Docker's Engine API, and what it allows: `path`, `profile`, `label`, `folder`.
+        """Return a copy of an Engine API socket and its settings: `path`, `profile`, `label`, `folder`.
 
         Raises:
-            SwarmError: NOT_FOUND, there are not so many.
+            SwarmError: NOT_FOUND, there is no socket with that number.
         """
         answer = self.call("api_socket", number=number)
         return self._exchange.take_socket(), answer
 
     def unbind(self, transport: str, address: str, port: int) -> None:
-        """Have the supervisor close its copy."""
+        """Ask the supervisor to close its copy of a bound socket."""
         self.call("unbind", **_place(transport, address, port))
 
     def give(self, transport: str, address: str, port: int, sock: socket.socket) -> None:
-        """Hand a bound socket back to a supervisor that was restarted; `sock` stays the caller's too."""
+        """Send a copy of a bound socket back to a restarted supervisor; the caller keeps `sock`."""
         self.call("give", given=sock, **_place(transport, address, port))
 
     def set_role(self, *, manager: bool) -> None:
-        """Make the node a manager, or not one."""
+        """Set whether this node runs a manager process."""
         self.call("set_role", manager=manager)
 
     def restart(self, process: str) -> None:
@@ -176,11 +176,11 @@ class SupervisorClient:
         self.call("restart", process=process)
 
     def shutdown(self, *, tasks: bool) -> None:
-        """Stop the node; returns when the supervisor has begun to."""
+        """Stop the node; returns as soon as the shutdown has started."""
         self.call("shutdown", tasks=tasks)
 
     def exits(self, pids: list[int] | None = None) -> list[Answer]:
-        """Return exits of orphaned tasks: pid, start_time, status (wait status), at (wall seconds)."""
+        """Return the exit records of orphaned tasks: pid, start_time, status (wait status), at (Unix time)."""
         exits: list[Answer] = self.call("exits", pids=pids)["exits"]
         return exits
 
@@ -198,9 +198,9 @@ class SupervisorClient:
 
 
 class AsyncSupervisorClient:
-    """Client for asyncio and uvloop. Calls queue up; each must be answered within `timeout_s` seconds.
+    """Client for asyncio and uvloop. Calls are serialized, and each times out after `timeout_s` seconds.
 
-    It connects at its first call, and again at the first call after a failure: the supervisor may restart.
+    It connects on the first call and reconnects after a failure, because the supervisor may restart.
     """
 
     def __init__(self, path: Path, *, timeout_s: float = 5.0) -> None:
@@ -211,32 +211,32 @@ class AsyncSupervisorClient:
         self._exchange = Exchange()
 
     async def call(self, op: str, *, given: socket.socket | None = None, **fields: object) -> Answer:
-        """Send one request, with a copy of the socket `given`, and return its answer."""
+        """Send one request, optionally with a copy of the socket `given`, and return the response."""
         async with self._turn:
             return await self._call(op, given, fields)
 
     async def bind(self, transport: str, address: str, port: int) -> socket.socket:
-        """Return the node's bound, non-blocking socket (TCP: listening) of that place; the caller owns this copy."""
+        """Return the node's non-blocking socket for this address, bound and (for TCP) listening; the caller owns it."""
         return await self._take("bind", **_place(transport, address, port))
 
     async def unbind(self, transport: str, address: str, port: int) -> None:
-        """Have the supervisor close its copy."""
+        """Ask the supervisor to close its copy of a bound socket."""
         await self.call("unbind", **_place(transport, address, port))
 
     async def give(self, transport: str, address: str, port: int, sock: socket.socket) -> None:
-        """Hand a bound socket back to a supervisor that was restarted; `sock` stays the caller's too."""
+        """Send a copy of a bound socket back to a restarted supervisor; the caller keeps `sock`."""
         await self.call("give", given=sock, **_place(transport, address, port))
 
     async def keep(self, name: str, sock: socket.socket) -> None:
-        """Have the supervisor keep a copy of any socket under a name; `sock` stays the caller's too."""
+        """Store a copy of any socket in the supervisor under `name`; the caller keeps `sock`."""
         await self.call("keep", given=sock, name=name)
 
     async def kept(self, name: str) -> socket.socket:
-        """Return a non-blocking copy of the socket that is kept under a name. NOT_FOUND: none is."""
+        """Return a non-blocking copy of the socket stored under `name`. Raises NOT_FOUND if there is none."""
         return await self._take("kept", name=name)
 
     async def keep_only(self, names: Iterable[str]) -> None:
-        """Have the supervisor let go of the sockets that it keeps under all other names."""
+        """Ask the supervisor to close all stored sockets except those in `names`."""
         await self.call("keep_only", names=[*names])
 
     async def status(self) -> Answer:
@@ -244,11 +244,11 @@ class AsyncSupervisorClient:
         return await self.call("status")
 
     async def set_role(self, *, manager: bool) -> None:
-        """Make the node a manager, or not one."""
+        """Set whether this node runs a manager process."""
         await self.call("set_role", manager=manager)
 
     async def exits(self, pids: list[int] | None = None) -> list[Answer]:
-        """Return exits of orphaned tasks: pid, start_time, status (wait status), at (wall seconds)."""
+        """Return the exit records of orphaned tasks: pid, start_time, status (wait status), at (Unix time)."""
         exits: list[Answer] = (await self.call("exits", pids=pids))["exits"]
         return exits
 
@@ -281,7 +281,7 @@ class AsyncSupervisorClient:
         except OSError as error:
             raise _unreachable(self._path, error) from error
         finally:
-            # A late answer, after a timeout or a cancellation, would be taken for the next call's.
+            # After a timeout or cancellation, a late response would be mistaken for that of the next call.
             if not whole:
                 self.close()
         return answer
@@ -309,10 +309,10 @@ class AsyncSupervisorClient:
 
 
 def connected(path: Path) -> socket.socket:
-    """Return a non-blocking connection to a UNIX socket, which is made at once or never.
+    """Connect to a UNIX socket without blocking and return the non-blocking connection.
 
     Raises:
-        OSError: nobody listens there, or too many wait already.
+        OSError: nothing listens there, or the backlog is full.
     """
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     sock.setblocking(False)

@@ -1,8 +1,8 @@
-"""Which containerd this node uses, and the configuration of one of its own.
+"""Selection of the containerd that this node uses, and configuration of a private instance.
 
-A containerd of the node's own is preferred to the machine's: its version, plugins and restarts are ours, Docker or
-Kubernetes cannot change or stop it under our tasks, and several nodes can share a machine. The machine's is used where
-it was named, or where no containerd can be started from here.
+A private containerd is preferred to the system one: we control its version, plugins and restarts, Docker or Kubernetes
+cannot reconfigure or stop it, and several nodes can share a machine. The system containerd is used if it is configured
+explicitly or if a private one cannot be started.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -24,18 +24,18 @@ if TYPE_CHECKING:
     from swarmpy.daemon.settings import Settings
 
 RECORD = "containerd.json"
-"""Name of the file in `run/` that tells the worker what was found."""
+"""The file in `run/` that tells the worker which containerd to use."""
 OFF = "off"
 DRIVERS = ("overlayfs", "btrfs", "zfs", "native", "devmapper")
 SOCKET = "containerd.sock"
 TASKS = "containerd/io.containerd.runtime.v2.task"
-"""Name of the directory in `run/` with a directory for each namespace, and in that for each running container."""
+"""The directory in `run/` where containerd keeps `<namespace>/<container>` for each running container."""
 
 _PROGRAMS = ("containerd", "containerd-shim-runc-v2", "runc")
 _MACHINES_SOCKET = "/run/containerd/containerd.sock"
-_SBIN = ("/usr/local/sbin", "/usr/sbin", "/sbin")  # not in the PATH of everybody who becomes root
-# What nobody here asks for. Without it containerd starts faster and stays smaller, and Kubernetes' part of it, which
-# would listen on a TCP port, above all.
+_SBIN = ("/usr/local/sbin", "/usr/sbin", "/sbin")  # not always in root's PATH
+# Unused plugins. Without them containerd starts faster and uses less memory, and the Kubernetes CRI plugin does not
+# listen on a TCP port.
 _NEEDLESS = (
     "io.containerd.grpc.v1.cri",
     "io.containerd.internal.v1.opt",
@@ -45,7 +45,7 @@ _NEEDLESS = (
     "io.containerd.tracing.processor.v1.otlp",
     "io.containerd.snapshotter.v1.aufs",
     "io.containerd.nri.v1.nri",
-    # The names of containerd 2.
+    # Plugin names in containerd 2.
     "io.containerd.cri.v1.images",
     "io.containerd.cri.v1.runtime",
     "io.containerd.monitor.container.v1.restart",
@@ -54,9 +54,9 @@ _NEEDLESS = (
 
 
 class Runtime:
-    """What was found. `argv` is empty unless a containerd of the node's own is to run; `path` is its PATH.
+    """The selected containerd. `argv` and `path` (its PATH) are set only if a private instance must be started.
 
-    `missing` says why there is none, and is empty if there is.
+    `missing` is the reason why no containerd is available, or empty.
     """
 
     __slots__ = ("argv", "missing", "path", "socket")
@@ -69,17 +69,17 @@ class Runtime:
 
 
 def prepare(settings: Settings, directory: str, run_path: Callable[[str], str], environ: Mapping[str, str]) -> Runtime:
-    """Find a containerd, write the configuration of one of our own, and the record for the worker.
+    """Select a containerd, write its configuration if it is private, and record the choice for the worker.
 
     Raises:
-        Unusable: the data directory was made by another storage driver than the one that is asked for.
+        Unusable: the data directory was created with a different storage driver.
     """
     runtime = find(settings.containerd, run_path(SOCKET), environ, root=os.geteuid() == 0)
     if not runtime.missing:
         check_driver(directory, settings.storage_driver)
     if runtime.argv:
         content = configuration(directory, run_path, settings.storage_driver, settings.storage_options)
-        # Another content is another command line, so one that was adopted is restarted with it.
+        # The checksum is in the file name, so a changed configuration changes argv and restarts an adopted containerd.
         path = run_path(f"containerd-{binascii.crc32(content.encode()):08x}.toml")  # hashlib costs 4 MB
         try:
             os.makedirs(os.path.join(directory, "containerd"), mode=0o711, exist_ok=True)
@@ -93,17 +93,17 @@ def prepare(settings: Settings, directory: str, run_path: Callable[[str], str], 
         "missing": runtime.missing,
         "driver": settings.storage_driver,
     }
-    with contextlib.suppress(OSError):  # on a full disk the one before stays, which most likely says the same
+    with contextlib.suppress(OSError):  # disk full: the previous record stays and is most likely identical
         write_atomically(run_path(RECORD), json.dumps(record).encode() + b"\n", sync=False)
     return runtime
 
 
 def find(asked: str, own_socket: str, environ: Mapping[str, str], *, root: bool) -> Runtime:
-    """Return which containerd to use.
+    """Return the containerd to use.
 
     Args:
-        asked: the path of a socket, "off", or empty for what is best.
-        own_socket: where one of our own listens.
+        asked: the path of a socket, "off", or empty to auto-detect.
+        own_socket: the socket path for a private instance.
     """
     if asked == OFF:
         return Runtime(missing="containers are switched off on this node (--containerd off)")
@@ -125,7 +125,7 @@ def find(asked: str, own_socket: str, environ: Mapping[str, str], *, root: bool)
 
 
 def which(name: str, path: str) -> str:
-    """Return where a program lies, empty if it is not in `path`."""
+    """Return the path of the executable `name` in the search path `path`, or an empty string."""
     places = (os.path.join(directory or ".", name) for directory in path.split(os.pathsep))
     return next((place for place in places if os.path.isfile(place) and os.access(place, os.X_OK)), "")
 
@@ -139,15 +139,15 @@ def is_socket(path: str) -> bool:
 
 
 def driver_record(directory: str) -> str:
-    """Return the path of the file that says by which storage driver this node's images and containers are kept."""
+    """Return the path of the file that records which storage driver holds this node's images and containers."""
     return os.path.join(directory, "containerd", "driver")
 
 
 def check_driver(directory: str, asked: str) -> None:
-    """See that `asked`, which may be empty, is the driver that this state directory was begun with.
+    """Check that `asked`, unless empty, is the storage driver that this state directory was created with.
 
     Raises:
-        Unusable: it is another.
+        Unusable: the drivers differ.
     """
     try:
         with open(driver_record(directory), encoding="utf-8") as file:
@@ -162,13 +162,13 @@ def check_driver(directory: str, asked: str) -> None:
 
 
 def configuration(directory: str, run_path: Callable[[str], str], driver: str, options: str) -> str:
-    """Return the configuration file (TOML) of a containerd of our own.
+    """Return the TOML configuration of a private containerd.
 
     Args:
-        driver: the storage driver that was asked for, empty for what works.
-        options: JSON object, the driver's own options.
+        driver: the requested storage driver, or empty to auto-detect.
+        options: the driver's options as a JSON object.
     """
-    # Without a pool devmapper does nothing but complain.
+    # Without a pool, devmapper only logs errors.
     needless = [*_NEEDLESS, *(() if driver == "devmapper" else ("io.containerd.snapshotter.v1.devmapper",))]
     lines = [
         "version = 2",
@@ -178,7 +178,7 @@ def configuration(directory: str, run_path: Callable[[str], str], driver: str, o
         "[grpc]",
         f"address = {_text(run_path(SOCKET))}",
         "[ttrpc]",
-        f"address = {_text(run_path('ttrpc.sock'))}",  # its default name is too long for the longest directories
+        f"address = {_text(run_path('ttrpc.sock'))}",  # the default name can exceed the socket path limit
         "[debug]",
         'level = "warn"',
     ]
@@ -190,5 +190,5 @@ def configuration(directory: str, run_path: Callable[[str], str], driver: str, o
 
 
 def _text(value: str) -> str:
-    """Return a TOML string: JSON's has the same form for all that can be in a path."""
+    """Quote a TOML string. JSON quoting is equivalent for any path."""
     return json.dumps(value, ensure_ascii=False)

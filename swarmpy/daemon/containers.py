@@ -1,4 +1,4 @@
-"""The end of all containers: a process that can talk to containerd stops them, then containerd is stopped."""
+"""Container shutdown: a helper process stops all containers through containerd, then containerd is stopped."""
 
 # pathlib would cost this process memory that it needs for nothing else.
 
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
     from swarmpy.daemon.loop import Loop
 
 _STEP_S = 0.02
-_PATIENCE_S = 85.0  # above what the process takes: containerd's start, the containers' grace, unmounting
+_PATIENCE_S = 85.0  # longer than the helper needs: containerd start-up, the stop grace period, unmounting
 _PINS = "netns"
-"""Name of the directory in `run/` in which tasks' network namespaces are pinned, by mounts."""
+"""The directory in `run/` that holds the bind mounts of tasks' network namespaces."""
 _JOINED = "wiring"
-"""What is there as long as the node has links and rules of its own."""
+"""The entry in `run/` that exists while the node has network interfaces and firewall rules of its own."""
 
 
 class ContainerEnd:
-    """Runs once: `begin`, and later `over` is true.
+    """One-shot shutdown of all containers: call `begin`; `over` becomes true when it has finished.
 
-    A containerd that has died is started first: without it nobody takes the containers and their mounts away. The
-    process that speaks to it (`swarmpy.worker.ending`) is one of the few here that need libraries; so it is
-    started only where there is something to end.
+    A dead containerd is restarted first, because it is needed to remove containers and their mounts. The helper
+    (`swarmpy.worker.ending`) has to import third-party libraries, so it is started only if there is something to clean
+    up.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class ContainerEnd:
         self._is_stopping = False
 
     def begin(self) -> None:
-        """Start ending the containers."""
+        """Start stopping the containers."""
         self._deadline_s = self._loop.monotonic() + _PATIENCE_S
         if self._is_something_left():
             if self._runtime.argv:
@@ -60,7 +60,7 @@ class ContainerEnd:
 
     def _is_something_left(self) -> bool:
         if self._runtime.socket and not self._runtime.argv:
-            return True  # another's containerd: what it runs of ours cannot be seen from here
+            return True  # a shared containerd: we cannot see from here whether it runs our containers
         return any(os.path.exists(self._run_path(name)) for name in (_JOINED, LED)) or any(
             _is_filled(self._run_path(name)) for name in (TASKS, _PINS)
         )
@@ -81,7 +81,7 @@ class ContainerEnd:
 
 
 def _is_filled(directory: str) -> bool:
-    """Return whether there is anything below `directory`: in it, or in one of its directories."""
+    """Return whether `directory` contains a file or a non-empty subdirectory."""
     try:
         with os.scandir(directory) as entries:
             return any(not entry.is_dir() or bool(os.listdir(entry.path)) for entry in entries)

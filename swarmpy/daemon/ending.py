@@ -1,4 +1,4 @@
-"""The end of all tasks: have the task host stop them, and see that nothing is left."""
+"""Task shutdown: asks the task host to stop all tasks, then cleans up what remains."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ _SWEEPS = 100
 
 
 class TaskEnd:
-    """Runs once: `begin`, and later `done` is called.
+    """One-shot shutdown of all tasks: call `begin`; the `done` callback runs when it has finished.
 
-    A task host that has died is started first: only it knows the tasks. It gets the word, ends the tasks and
-    then itself; the containers end beside them. Whatever has slipped out of its task's process group and become a child
-    of ours is killed, the tasks' cgroups are removed, and the secrets and configs that they saw are forgotten.
+    A dead task host is restarted first, because only it knows the tasks. It stops them on request and exits; containers
+    are stopped in parallel. Finally, processes that escaped their task's process group and were reparented to us are
+    killed, the task cgroups are removed, and secrets and configs are deleted.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class TaskEnd:
         self._sweeps = 0
 
     def begin(self) -> None:
-        """Start telling the task host, and ending the containers."""
+        """Start shutting down the task host and the containers."""
         self._containers.begin()
         self._taskhost.want()
         self._step()
@@ -71,7 +71,7 @@ class TaskEnd:
             if self._taskhost.last_status == 0:
                 self._taskhost.unwant()
                 self._over = True
-            self._told_pid = 0  # it died before it was done: the next one is told again
+            self._told_pid = 0  # if it died before finishing, its replacement gets the request again
         elif self._loop.monotonic() > self._deadline_s and not self._over:
             say("swarmpyd: the task host did not stop its tasks in time; some may be left")
             self._over = True
@@ -106,7 +106,7 @@ class TaskEnd:
         self._connection = None
 
     def _sweep(self) -> None:
-        """Kill what is left of the tasks and has become our child, generation by generation."""
+        """Kill leftover task processes as they are reparented to us, then remove cgroups and payloads."""
         left = proc.children_of(os.getpid())
         groups = [] if left else cgroups.remove(self._cgroups)
         self._sweeps += 1

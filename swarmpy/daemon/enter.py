@@ -1,7 +1,7 @@
-"""What a forked child does to have a network, and the files that go with it, of its own.
+"""Moves a forked child into a network namespace and bind-mounts the files that belong to that network.
 
-The C library is called by way of `ctypes`, which the standard-library processes import here and at their very end only:
-the child becomes another program at once, and its parent never holds that memory.
+This needs `ctypes`, which the supervisor and task host otherwise import only at shutdown. Only the child imports this
+module, just before exec, so the parent does not pay for the memory.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -23,14 +23,14 @@ MS_SLAVE = 0x80000
 
 
 def enter_network(netns: str, binds: Mapping[str, str]) -> None:
-    """Move this process, which has one thread, to a network namespace, and show it files in place of the machine's.
+    """Move this single-threaded process into a network namespace, and bind-mount files over the host's.
 
     Args:
-        netns: where the namespace is pinned.
-        binds: by each file's name, the one that is seen there from now on; what the machine does not have is left out.
+        netns: the path at which the namespace is mounted.
+        binds: maps each target path to its replacement file; targets that do not exist on the host are skipped.
 
     Raises:
-        OSError: it is not there, or this process is not root.
+        OSError: the namespace does not exist, or this process is not root.
     """
     libc = ctypes.CDLL(None, use_errno=True)
     descriptor = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
@@ -39,7 +39,7 @@ def enter_network(netns: str, binds: Mapping[str, str]) -> None:
     if not binds:
         return
     _check(libc.unshare(CLONE_NEWNS))
-    # What the machine mounts later is seen, what is mounted here stays here.
+    # Later host mounts propagate into this namespace, but ours do not propagate out.
     _check(libc.mount(None, b"/", None, MS_REC | MS_SLAVE, None))
     for target, source in binds.items():
         real = os.path.realpath(target)

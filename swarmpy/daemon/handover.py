@@ -1,7 +1,7 @@
-"""The node's sockets from the end of one swarmpyd to the start of the next: who connects meanwhile waits in them.
+"""Handover of listening sockets across a swarmpyd restart, so that clients queue instead of being refused.
 
-A fork of the swarmpyd that ends holds them. So this needs neither systemd nor a process of the node, which may be of an
-earlier release; and as the fork ends by itself, nobody waits for ever where no swarmpyd comes back.
+A fork of the exiting swarmpyd holds the sockets. This needs neither systemd nor another node process, which might be of
+an older release. The fork exits after a timeout, so clients do not hang if swarmpyd never comes back.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -21,17 +21,20 @@ if TYPE_CHECKING:
 
 SOCKET = "handover.sock"
 UNUSED_S = 30.0
-"""How long a socket stays open for which there is no swarmpyd, or no data plane."""
-_STEP_S = 10.0  # between two processes that have nothing else to do
+"""How long a socket stays open without a swarmpyd or a data plane to use it."""
+_STEP_S = 10.0  # timeout for each step of the transfer
 _LONGEST_NAME = 256
 _ONLY_OWNER = 0o177
 
 
 class Handover:
-    """Make it while the state directory is locked, so that the next swarmpyd finds it, and `hold` once it is not."""
+    """The sending side of a socket handover.
+
+    Create it while the state directory is locked, so that the next swarmpyd finds it. Call `hold` after unlocking.
+    """
 
     def __init__(self, path: str, sockets: Mapping[str, int]) -> None:
-        """Take over descriptors by name; raises OSError if there is no space for a socket's file."""
+        """Take ownership of the named descriptors. Raises OSError if the handover socket cannot be created."""
         self._sockets = sockets
         self._asked = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with contextlib.suppress(FileNotFoundError):
@@ -44,7 +47,7 @@ class Handover:
         self._asked.listen()
 
     def hold(self) -> None:
-        """Leave a process behind that has the sockets until they are taken over, or for `UNUSED_S`."""
+        """Fork a process that holds the sockets until the next swarmpyd takes them, for at most `UNUSED_S`."""
         try:
             if os.fork():
                 return
@@ -62,7 +65,7 @@ class Handover:
             os._exit(0)
 
     def _hand_over(self) -> None:
-        # The sockets alone may be more than swarmpyd was started with, and the successor's connection is one more.
+        # The sockets plus the successor's connection may exceed the original limit on open files.
         most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
         self._asked.settimeout(UNUSED_S)
@@ -73,15 +76,15 @@ class Handover:
 
 
 def take_over(path: str) -> dict[str, int]:
-    """Return what the swarmpyd before this one has left, descriptors by name; the caller owns them."""
+    """Receive the descriptors that the previous swarmpyd left, by name; the caller owns them."""
     taken: dict[str, int] = {}
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as asking, contextlib.suppress(OSError):
         asking.settimeout(_STEP_S)
-        asking.connect(path)  # refused where nobody holds anything
+        asking.connect(path)  # fails if there is nothing to hand over
         while True:
             name, fds = receive(asking, _LONGEST_NAME)
             if not name:
                 break
-            if fds:  # else there is no room for one more
+            if fds:  # empty if we are out of file descriptors
                 taken[name.decode()] = fds[0]
     return taken

@@ -1,6 +1,6 @@
 """The supervisor's real entry point: `python -E -P -S lean.py OPTIONS`, started by `swarmpy.daemon.main`.
 
-Without site-packages and the argument parser the process that stays is 2 MB smaller.
+Without site-packages and the argument parser, the long-running process is 2 MB smaller.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""JSON objects, one a line, over UNIX stream sockets, with descriptors beside them.
+"""Newline-delimited JSON over UNIX stream sockets, with file descriptor passing.
 
-Nothing a client does blocks or ends the process: lines, queues and the work done for one client in one turn
-are bounded; what is malformed is answered by a sentence.
+No client can block or crash the process: line length, queue size and the work per client per loop iteration are
+bounded, and malformed input gets an error response.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -33,12 +33,12 @@ _READ_BYTES = 1 << 16
 
 
 def encode(body: dict[str, object]) -> bytes:
-    """Return `body` as one line."""
+    """Encode `body` as one line of JSON."""
     return json.dumps(body, separators=(",", ":")).encode() + b"\n"
 
 
 def decode(line: bytes) -> dict[str, object]:
-    """Return the object of one line.
+    """Decode one line as a JSON object.
 
     Raises:
         Refused: it is not JSON, or not an object.
@@ -53,7 +53,7 @@ def decode(line: bytes) -> dict[str, object]:
 
 
 class Connection:
-    """One peer: whole lines in to `on_line`, objects out, in order. Closes itself; `on_close` hears of it."""
+    """A connection to one peer. It calls `on_line` for each complete line, and `on_close` when it closes."""
 
     def __init__(
         self,
@@ -90,18 +90,18 @@ class Connection:
             self.close()
 
     def take_fd(self) -> int | None:
-        """Return the oldest descriptor that came in and was not taken; the caller owns it."""
+        """Return the oldest received descriptor that has not been taken, or None; the caller owns it."""
         return self._fds.pop(0) if self._fds else None
 
     def end(self) -> None:
-        """Close as soon as what is queued is sent."""
+        """Close the connection once the send queue is flushed."""
         self._ended = True
         self._read.clear()
         if not self.closed:
             self._watch()
 
     def close(self) -> None:
-        """Close now; what is queued is lost."""
+        """Close the connection now, discarding the send queue."""
         if self.closed:
             return
         self.closed = True
@@ -150,7 +150,7 @@ class Connection:
         if self.closed or self._ended:
             return
         if b"\n" in self._read[: LONGEST_LINE_BYTES + 1]:
-            # The rest waits for the next turn, and so does what the peer sends meanwhile.
+            # Stop reading, and handle the remaining lines in the next loop iteration.
             self._paused = True
             self._watch()
             self._loop.soon(self._resume)
@@ -201,7 +201,7 @@ class Connection:
 
 
 def receive(sock: socket.socket, most_bytes: int) -> tuple[bytes, list[int]]:
-    """Return what has come, and the descriptors beside it; `socket.recv_fds` would have our children inherit them."""
+    """Receive data and passed descriptors. Unlike `socket.recv_fds`, this marks them close-on-exec."""
     numbers = array.array("i")
     space = socket.CMSG_SPACE(MOST_FDS * numbers.itemsize)
     chunk, controls, _, _ = sock.recvmsg(most_bytes, space, socket.MSG_CMSG_CLOEXEC)
@@ -212,9 +212,9 @@ def receive(sock: socket.socket, most_bytes: int) -> tuple[bytes, list[int]]:
 
 
 class LineServer:
-    """Listens on a UNIX socket and hands each request to `handle`, which answers at once or later.
+    """Listens on a UNIX socket and passes each request to `handle`, which may respond immediately or later.
 
-    The caller holds the lock of the directory: a socket file that is there already is stale and replaced.
+    The caller must hold the directory's lock, so an existing socket file is stale and is replaced.
     """
 
     def __init__(
@@ -232,7 +232,7 @@ class LineServer:
         self._sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
-        # The mode is right from the first moment: chmod after bind would leave a gap.
+        # Use the umask, because chmod after bind would leave a window with the wrong mode.
         umask = os.umask(0o117)
         try:
             self._sock.bind(path)
@@ -287,19 +287,19 @@ def _refuse(connection: Connection, body: dict[str, object], code: str, sentence
 
 
 def say(sentence: str) -> None:
-    """Write one line to standard error, where the journal of the machine or a person reads it."""
+    """Log one line to standard error."""
     with contextlib.suppress(OSError, AttributeError):  # it may have been closed before we started
         sys.stderr.write(sentence + "\n")
         sys.stderr.flush()
 
 
 def is_listening(path: str) -> bool:
-    """Tell whether a process accepts connections at a UNIX socket's path; never waits."""
+    """Return whether a process is listening on the UNIX socket at `path`, without blocking."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         try:
             sock.connect(path)
         except BlockingIOError:
-            return True  # so many wait there already
+            return True  # the backlog is full
         except OSError:
             return False
         return True

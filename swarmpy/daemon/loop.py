@@ -1,6 +1,6 @@
-"""A small event loop on epoll: readiness, timers, signals, and work at the end of each turn.
+"""A small epoll event loop with I/O callbacks, timers, signals and end-of-iteration hooks.
 
-asyncio would cost each process 7 MB more, and its child watchers reap in ways that do not suit us.
+asyncio would cost each process 7 MB more, and its child watchers conflict with our own reaping.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ WRITE = select.EPOLLOUT
 
 
 class Timer:
-    """A call to come; `cancel()` takes it back."""
+    """A scheduled callback that can be cancelled."""
 
     __slots__ = ("at_s", "call", "order")
 
@@ -38,10 +38,10 @@ class Timer:
 
 
 class Loop:
-    """Runs callbacks until `stop()`. One thread; no callback may block.
+    """Runs callbacks in one thread until `stop()`. Callbacks must not block.
 
-    A turn is: wait, signals, ready descriptors, timers due, calls put off by `soon`, then the functions of
-    `each_turn`, which so see everything that came in together (one sync to disk for all of it).
+    Each iteration waits, then handles signals and ready descriptors, due timers, `soon` callbacks, and finally
+    `each_turn` callbacks. The latter can therefore batch an iteration's work, such as into one fsync.
     """
 
     def __init__(self, monotonic: Callable[[], float] = time.monotonic) -> None:
@@ -63,11 +63,11 @@ class Loop:
         self._calls[fd] = call
 
     def change(self, fd: int, events: int) -> None:
-        """Wait for other events on `fd`."""
+        """Change the events to wait for on `fd`."""
         self._epoll.modify(fd, events)
 
     def remove(self, fd: int) -> None:
-        """Forget `fd`, which must still be open."""
+        """Unregister `fd`, which must still be open."""
         if self._calls.pop(fd, None) is not None:
             self._epoll.unregister(fd)
 
@@ -83,11 +83,11 @@ class Loop:
         self._soon.append(call)
 
     def each_turn(self, call: Callable[[], None]) -> None:
-        """Call `call` at the end of every turn."""
+        """Call `call` at the end of every loop iteration."""
         self._each_turn.append(call)
 
     def on_signal(self, signum: int, call: Callable[[], None]) -> None:
-        """Call `call` in the loop, not in the handler, after the signal came in."""
+        """Call `call` from the loop, rather than from the signal handler, when the signal arrives."""
         if self._wakeup_read < 0:
             self._wakeup_read, self._wakeup_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
             self.add(self._wakeup_read, READ, self._signalled)
@@ -109,7 +109,7 @@ class Loop:
             self.turn()
 
     def turn(self) -> None:
-        """Wait for something to happen and deal with it, once."""
+        """Run one iteration of the loop."""
         for fd, events in self._epoll.poll(self._patience_s()):
             if call := self._calls.get(fd):
                 call(events)
@@ -124,11 +124,11 @@ class Loop:
             each()
 
     def stop(self) -> None:
-        """Return from `run` at the end of this turn."""
+        """Make `run` return after the current iteration."""
         self._stopping = True
 
     def close(self) -> None:
-        """Give back the descriptors and the signals; nothing may be called afterwards."""
+        """Close the loop's descriptors and reset the signal handlers. The loop is unusable afterwards."""
         if self._wakeup_read >= 0:
             signal.set_wakeup_fd(-1)
             for signum in self._signals:

@@ -1,7 +1,7 @@
-"""`swarmpyd`: reads the command line, then becomes the supervisor (`lean.py`) in the same process.
+"""`swarmpyd`: parses the command line, then execs the supervisor (`lean.py`).
 
-Reading options needs an argument parser, a guess of the state directory needs platformdirs, and becoming a
-subreaper needs ctypes. The process that stays for months needs none of them; exec lets go of them all.
+Start-up needs argparse for options, platformdirs for the default state directory, and ctypes to become a subreaper. The
+long-running supervisor needs none of them, and exec frees their memory.
 """
 
 from __future__ import annotations
@@ -39,13 +39,11 @@ def default_state_dir(environment: Mapping[str, str], *, root: bool) -> str:
 
 
 def parse(argv: Sequence[str] | None, environment: Mapping[str, str], *, root: bool) -> Settings:
-    """Return the settings of a command line; a wrong one ends the process with status 2 and a sentence.
-
-    What it leaves open is as in `node.toml`.
+    """Parse the command line, with defaults from `node.toml`. Exits with status 2 on a usage error.
 
     Raises:
-        SwarmError: `node.toml` cannot be read or makes no sense.
-        Unusable: there is no such group.
+        SwarmError: `node.toml` is unreadable or invalid.
+        Unusable: a configured group does not exist.
     """
     given = _parser(environment).parse_args(argv)
     state_dir = Path(given.state_dir or default_state_dir(environment, root=root)).absolute()
@@ -141,7 +139,7 @@ def _docker_sockets(given: str, file: NodeFile, state_dir: Path, *, root: bool) 
 
 
 def _api_sockets(sockets: tuple[DockerSocket, ...], group: str) -> str:
-    """Return the sockets as the supervisor reads them; those that name no group have `group`, an id or empty."""
+    """Encode the API sockets as JSON for the supervisor. `group` is the default group ID, or empty."""
     usual = int(group) if group else None
     rows = [
         {
@@ -165,13 +163,13 @@ def _device(text: str) -> str:
 
 
 def _options(driver: str, file: NodeFile) -> str:
-    """Return the options in the file as JSON, unless they are another driver's."""
+    """Return the storage options from `node.toml` as JSON, unless the command line selects a different driver."""
     is_for_it = not driver or driver == file.storage_driver
     return json.dumps(dict(file.storage_options)) if file.storage_options and is_for_it else ""
 
 
 def main() -> NoReturn:
-    """Read the command line and become the supervisor."""
+    """Parse the command line and exec the supervisor."""
     try:
         settings = parse(None, os.environ, root=os.geteuid() == 0)
     except (SwarmError, Unusable) as error:

@@ -1,4 +1,4 @@
-"""sd_notify(3) by hand: tell systemd how the service is."""
+"""A minimal sd_notify(3) implementation for reporting service status to systemd."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def notify(state: str) -> bool:
-    """Send `state`, such as "READY=1", to `NOTIFY_SOCKET`; return whether there was one that took it."""
+    """Send `state`, such as "READY=1", to `NOTIFY_SOCKET`; return whether it was delivered."""
     target = os.environ.get("NOTIFY_SOCKET", "")
     if target[:1] not in ("/", "@"):
         return False
@@ -26,10 +26,10 @@ def notify(state: str) -> bool:
 
 
 class Readiness:
-    """Tells systemd once that the node is ready: when its worker answers commands.
+    """Notifies systemd, once, that the node is ready when the worker starts serving commands.
 
-    A worker that ends before that does not hold up what else the node does, nor the boot of the machine: systemd is
-    told why it is not there.
+    If the worker exits before that, readiness is reported anyway with the reason as the status, so that neither the
+    rest of the node nor the machine's boot is blocked.
     """
 
     def __init__(self, send: Callable[[str], object] = notify) -> None:
@@ -38,7 +38,7 @@ class Readiness:
         self._lacks = False
 
     def worker_answers(self) -> None:
-        """Take in that commands are answered."""
+        """Report that the worker is serving commands."""
         if not self._is_told:
             self._send("READY=1")
         elif self._lacks:
@@ -46,7 +46,7 @@ class Readiness:
         self._is_told, self._lacks = True, False
 
     def worker_ended(self, why: str) -> None:
-        """Take in that the worker is not there, whatever becomes of it."""
+        """Report readiness with the reason why the worker exited, unless readiness was already reported."""
         if not self._is_told:
             self._send(f"READY=1\nSTATUS=no worker yet: {' '.join(why.split())}")
             self._is_told = self._lacks = True

@@ -14,9 +14,9 @@ MOST = 10_000
 
 
 class Orphans:
-    """The newest 10,000 exits, and a file of them so that they outlive this process.
+    """The latest 10,000 exit records of orphaned tasks, persisted to a file so that they survive a restart.
 
-    The file is not synced: it matters only while the machine stays up, and then the kernel has it.
+    The file is not synced, because it is meaningless after a reboot.
     """
 
     def __init__(self, path: str) -> None:
@@ -30,10 +30,10 @@ class Orphans:
                 self._lines += 1
 
     def add(self, pid: int, start_time: int, status: int, at_s: float) -> None:
-        """Remember one exit; `status` is a wait status, `at_s` wall seconds."""
+        """Record one exit; `status` is a wait status and `at_s` a Unix timestamp."""
         record: dict[str, object] = {"pid": pid, "start_time": start_time, "status": status, "at": at_s}
         self._remember(record)
-        # On a full disk it is remembered in memory only, which is all that is left to do.
+        # On a full disk the record is kept in memory only.
         with contextlib.suppress(OSError):
             self._lines += 1
             if self._lines > 2 * MOST:

@@ -1,4 +1,4 @@
-"""What containerd writes to standard error, without what it says at each start and end of a container."""
+"""Forwarding of containerd's stderr, without the noise that it logs at each container start and exit."""
 
 from __future__ import annotations
 
@@ -15,35 +15,32 @@ if TYPE_CHECKING:
 _F_SETPIPE_SZ = 1031
 _PIPE_BYTES = 1 << 20
 _PIECE_BYTES = 1 << 16
-# Containerd's configuration leaves the first two out of its own lines, but not out of its shims', which it passes on.
-# The last it says of each container that ends.
+# containerd's log level filters out the first two for its own lines, but not for those it forwards from shims. The
+# third is logged for every container that exits.
 _NEEDLESS = (b" level=info ", b" level=debug ", b'msg="cleaning up after shim disconnected"')
 
 
 class Output:
-    """Reads a FIFO that a child has as its standard error, and passes the lines on to ours.
+    """Reads a child's stderr from a FIFO and forwards the relevant lines to our stderr.
 
-    The child holds it open for reading, too, so it goes on when this process is away; what it says then waits in the
-    pipe for the next one.
+    The child also holds the FIFO open for reading, so it survives while this process is down. Its output then waits in
+    the pipe for the next supervisor.
     """
 
     def __init__(self, loop: Loop, path: str) -> None:
-        """
-        Raises:
-            OSError: the FIFO cannot be made.
-        """
+        """Create the FIFO if needed and start reading it. Raises OSError if it cannot be created."""
         with contextlib.suppress(FileExistsError):
             os.mkfifo(path, 0o600)
         self.path = path
         self._loop = loop
         self._rest = b""
         self._fd = os.open(path, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
-        with contextlib.suppress(OSError):  # there is a limit for those who are not root
+        with contextlib.suppress(OSError):  # the pipe size is limited for non-root users
             fcntl.fcntl(self._fd, _F_SETPIPE_SZ, _PIPE_BYTES)
         loop.add(self._fd, READ, self._ready)
 
     def close(self) -> None:
-        """Pass on what there is."""
+        """Forward pending output and close the FIFO."""
         self._ready(READ)
         self._loop.remove(self._fd)
         os.close(self._fd)
@@ -57,7 +54,7 @@ class Output:
 
 
 def output_of(loop: Loop, path: str) -> Output | None:
-    """Return the output of a child by the FIFO at `path`; None if there is no space for one."""
+    """Return an `Output` that reads the FIFO at `path`, or None if it cannot be created, as on a full disk."""
     try:
         return Output(loop, path)
     except OSError:

@@ -1,4 +1,4 @@
-"""What secrets and configs hold on this node: the worker keeps it, and who stops the last task forgets it."""
+"""Deletion of the secret and config contents that the worker stores on this node, after the last task stops."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _DETACH = 2
 
 
 def forget(directory: str) -> str:
-    """Delete all payloads and unmount their memory; return a sentence if that could not be done."""
+    """Delete all payloads and unmount their in-memory file system; return an error message, or "" on success."""
     try:
         for place, directories, files in os.walk(directory, topdown=False):
             for name in files:
@@ -28,7 +28,7 @@ def forget(directory: str) -> str:
 
 
 def _unmount(directory: str) -> None:
-    # This process is about to end: what the module takes does not matter any more.
+    # This process is about to exit, so the memory that ctypes takes no longer matters.
     import ctypes
 
     if ctypes.CDLL(None, use_errno=True).umount2(os.fsencode(directory), _DETACH) != 0:

@@ -1,6 +1,6 @@
-"""What the kernel knows of a process: identity, exit status, relations.
+"""Process information from the kernel: identity, exit status, parent and group.
 
-A process is named by (boot id, pid, start time): pids come round again, that triple does not.
+A process is identified by (boot ID, PID, start time), because PIDs are reused.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -22,7 +22,7 @@ _EXIT_CODE_OFFSET = 60
 
 
 class Stat:
-    """The fields of `/proc/<pid>/stat` that matter here; `exit_status` is a wait status, of zombies only."""
+    """The fields of `/proc/<pid>/stat` that we use. `exit_status` is a wait status, valid only for zombies."""
 
     __slots__ = ("exit_status", "group", "parent", "session", "start_time", "zombie")
 
@@ -38,7 +38,7 @@ class Stat:
 
 
 def read_stat(pid: int) -> Stat | None:
-    """Return what `/proc/<pid>/stat` says, or None when there is no such process."""
+    """Parse `/proc/<pid>/stat`; return None if there is no such process."""
     try:
         fd = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC)
     except (FileNotFoundError, ProcessLookupError):
@@ -57,7 +57,7 @@ def open_same(pid: int, start_time: int) -> int | None:
         pidfd = syscalls.pidfd_open(pid)
     except (ProcessLookupError, OSError):
         return None
-    # Asked after the pidfd is held: had the pid come round before, the start time tells.
+    # Check the start time after opening the pidfd, to detect a PID that was reused before.
     stat = read_stat(pid)
     if stat is None or stat.start_time != start_time:
         os.close(pidfd)
@@ -76,16 +76,17 @@ def peek_status(pid: int) -> int | None:
 
 
 def wait_status(info: os.waitid_result) -> int:
-    """Return `info` of waitid(2) in the form of waitpid(2)."""
+    """Convert a waitid(2) result to a waitpid(2) status."""
     if info.si_code == os.CLD_EXITED:
         return info.si_status << 8
     return info.si_status | (0x80 if info.si_code == os.CLD_DUMPED else 0)
 
 
 def strangers_status(pidfd: int, pid: int, start_time: int) -> int | None:
-    """Return the wait status of an exited process that is not our child; None if the kernel does not say.
+    """Return the wait status of an exited process that is not our child, or None if it is unavailable.
 
-    A zombie shows it in `/proc/<pid>/stat`; of a reaped one, a pidfd held since before tells (Linux 6.15).
+    For a zombie it comes from `/proc/<pid>/stat`. For a reaped process it comes from a pidfd opened earlier (Linux
+    6.15).
     """
     stat = read_stat(pid)
     if stat is not None and stat.start_time == start_time and stat.zombie:
@@ -102,7 +103,7 @@ def strangers_status(pidfd: int, pid: int, start_time: int) -> int | None:
 
 
 def _may_inspect(pid: int) -> bool:
-    """Return whether the kernel shows us the process's exit status; to others it shows 0, which would be a lie."""
+    """Return whether we may read the process's exit status; without permission the kernel shows a misleading 0."""
     user = os.geteuid()
     try:
         return user == 0 or os.stat(f"/proc/{pid}").st_uid == user
@@ -111,7 +112,7 @@ def _may_inspect(pid: int) -> bool:
 
 
 def exists(pidfd: int) -> bool:
-    """Return whether the process is still in the kernel's table, be it as a zombie."""
+    """Return whether the process still exists, even as a zombie."""
     try:
         syscalls.pidfd_send_signal(pidfd, 0)
     except ProcessLookupError:
@@ -122,9 +123,9 @@ def exists(pidfd: int) -> bool:
 
 
 def kill_group(leader: int, signum: int) -> bool:
-    """Signal a process group; return whether anything was there to take it.
+    """Signal a process group; return whether any process received the signal.
 
-    The caller makes sure that the number still is the group it means: the leader is not yet reaped.
+    The leader must not have been reaped yet, or the group ID might have been reused.
     """
     try:
         os.killpg(leader, signum)
@@ -134,13 +135,13 @@ def kill_group(leader: int, signum: int) -> bool:
 
 
 def kill(pid: int) -> None:
-    """Kill one process, if it is still there and ours to kill."""
+    """Send SIGKILL to a process, ignoring a missing process or missing permission."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.kill(pid, signal.SIGKILL)
 
 
 def read(pid: int, name: str) -> bytes:
-    """Return a file of `/proc/<pid>`; empty if the process has ended or is somebody else's."""
+    """Read a file in `/proc/<pid>`; return no bytes if the process has exited or access is denied."""
     try:
         fd = os.open(f"/proc/{pid}/{name}", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -162,9 +163,9 @@ def all_pids() -> list[int]:
 
 
 def remnants(groups: set[int]) -> list[int]:
-    """Return the processes whose session and group are one of `groups`, whose leader is gone.
+    """Return the live processes whose session and group ID is one of `groups` and whose leader is gone.
 
-    A number that a process has again is a stranger's, and so is its group.
+    An ID that matches an existing PID is skipped: it has been reused by an unrelated process.
     """
     pids, found = all_pids(), []
     leaderless = groups.difference(pids)
@@ -188,7 +189,7 @@ def boot_id() -> str:
 
 
 def say_status(status: int | None) -> str:
-    """Return a wait status in words."""
+    """Format a wait status for people."""
     if status is None:
         return "exited, status unknown"
     if os.WIFSIGNALED(status):

@@ -1,4 +1,4 @@
-"""Who balances the ports that are published on this node: the data plane's balancer, or the kernel."""
+"""The publish driver setting: published ports are served by the data plane's load balancer or by nftables."""
 
 # pathlib would cost this process memory that it needs for nothing else.
 
@@ -9,17 +9,17 @@ import contextlib
 from swarmpy.daemon.state import write_atomically
 
 AUTO = "auto"
-"""The kernel where it can be told and the node has an address of its own, as far as the machine's firewall allows."""
+"""Use nftables if it is available, the node has its own address and the host firewall allows it."""
 BALANCER = "balancer"
 NFTABLES = "nftables"
 DRIVERS = (AUTO, BALANCER, NFTABLES)
 RECORD = "publish-driver"
-"""Name of the file in `run/` that tells the worker."""
+"""The file in `run/` that passes the driver to the worker."""
 LED = "ports-led"
-"""Name of the file in `run/` that says which ports the kernel was told of: tables of ours are on the machine."""
+"""The file in `run/` that lists the ports forwarded by nftables. If it exists, our tables are installed."""
 
 
 def note(driver: str, path: str) -> None:
-    """Write the record."""
-    with contextlib.suppress(OSError):  # on a full disk the one before stays, which most likely says the same
+    """Write the publish driver to `path` for the worker."""
+    with contextlib.suppress(OSError):  # disk full: the previous record stays and is most likely identical
         write_atomically(path, (driver or AUTO).encode() + b"\n", sync=False)

@@ -1,4 +1,4 @@
-"""One request of the line protocol: its fields, read with their types checked, and its answer."""
+"""A request of the JSON line protocol, with type-checked field access and response helpers."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ if TYPE_CHECKING:
 
 
 class Refused(Exception):  # noqa: N818 - it is an answer, not a fault
-    """A request that is answered by `{"ok": false, "code": .., "error": sentence}`.
+    """Raised by a handler to send the error response `{"ok": false, "code": .., "error": message}`.
 
-    The processes that speak this protocol import no `swarmpy.errors`; their clients turn the code into one.
+    Servers of this protocol do not import `swarmpy.errors`; their clients convert the code to a `SwarmError`.
     """
 
     def __init__(self, code: str, sentence: str) -> None:
@@ -21,7 +21,7 @@ class Refused(Exception):  # noqa: N818 - it is an answer, not a fault
 
 
 class Request:
-    """A JSON object with an `op`; every reader raises `Refused("invalid", ..)` for a field of another type."""
+    """A JSON object with an `op`. The field accessors raise `Refused("invalid", ..)` for a value of the wrong type."""
 
     __slots__ = ("_reply", "_take_fd", "body", "op")
 
@@ -37,17 +37,17 @@ class Request:
         self.op = self.text("op", longest=64)
 
     def answer(self, body: dict[str, object], fds: Sequence[int] = ()) -> None:
-        """Send `body`, with the request's `seq` and copies of `fds`; of a client that is gone, nothing comes."""
+        """Send `body` with the request's `seq` and copies of `fds`. Does nothing if the client has disconnected."""
         if "seq" in self.body:
             body = {"seq": self.body["seq"], **body}
         self._reply(body, fds)
 
     def done(self, **fields: object) -> None:
-        """Answer that it went well."""
+        """Send a success response."""
         self.answer({"ok": True, **fields})
 
     def refuse(self, code: str, sentence: str) -> None:
-        """Answer that it did not."""
+        """Send an error response."""
         self.answer({"ok": False, "code": code, "error": sentence})
 
     def take_fd(self) -> int:

@@ -1,4 +1,4 @@
-"""What a supervisor is told at its start, and the command lines of its children."""
+"""The supervisor's start-up settings, and the command lines of its children."""
 
 # pathlib would cost this process memory that it needs for nothing else.
 
@@ -19,24 +19,27 @@ CONTAINERD = "containerd"
 DATAPLANE = "dataplane"
 WORKER = "worker"
 MANAGER = "manager"
-API = "engineapi"  # serves Docker's Engine API; runs while somebody uses it
+API = "engineapi"  # serves the Docker Engine API; started on demand
 PROCESSES = (TASKHOST, CONTAINERD, DATAPLANE, WORKER, MANAGER, API)  # in the order in which they start
-CONTAINER_END = "containerend"  # runs once, when the node ends with its tasks
+CONTAINER_END = "containerend"  # runs once, when the node shuts down with its tasks
 
 APART = (sys.executable, "-E", "-P")
-"""Python apart from where it is started and from PYTHONPATH: a user's own `click.py` there is none of the node's."""
+"""Runs Python ignoring the working directory and PYTHONPATH, so that a user's `click.py` cannot shadow ours."""
 
 Commands = dict[str, list[str]]
 
 
 class Settings:
-    """`addr` and `data_addr` may be empty: the node then keeps those it had, or takes the primary address.
+    """The supervisor's settings, as strings and flags that can be passed through exec.
 
-    `containerd` is a socket or "off", `storage_driver` a name, and `storage_options` the driver's own as a JSON object;
-    empty leaves each to what is found. `publish_driver` is one of `publishing.DRIVERS`, or empty for the first.
-    `api_sockets` are those of Docker's Engine API, as `api_sockets.ApiSockets.open` reads them; empty for none.
-    `allow_privileged` and `allow_devices`, paths as a JSON array, are what containers may be and have (`allowing`).
-    `group` is the id of the group whose members may use the command line (`access`), empty for none.
+    Attributes:
+        addr, data_addr: empty keeps the previous addresses, or uses the machine's primary address.
+        containerd: a socket path or "off"; empty auto-detects.
+        storage_driver, storage_options: a driver name (empty auto-detects) and its options as a JSON object.
+        publish_driver: one of `publishing.DRIVERS`; empty means the first.
+        api_sockets: the Engine API sockets in the format of `ApiSockets.open`; empty for none.
+        allow_privileged, allow_devices: container permissions (see `allowing`); devices are a JSON array of paths.
+        group: the ID of the group with CLI access (see `access`); empty for none.
     """
 
     __slots__ = (
@@ -92,7 +95,7 @@ class Settings:
 
 
 def from_argv(argv: Sequence[str]) -> Settings:
-    """Return the settings of arguments that `Settings.to_argv` made."""
+    """Parse arguments produced by `Settings.to_argv`."""
     values = dict(argument.removeprefix("--").split("=", 1) for argument in argv)
     return Settings(
         values["state-dir"],
@@ -112,21 +115,22 @@ def from_argv(argv: Sequence[str]) -> Settings:
 
 
 def package_root() -> str:
-    """Return the directory in which the package `swarmpy` lies."""
+    """Return the directory that contains the `swarmpy` package."""
     return os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 
 def commands(processes: str) -> Commands:
-    """Return the command line of each child but containerd, without the options that all of them get.
+    """Return the command line of each child except containerd, without the common options.
 
     Args:
-        processes: a JSON file of name to command line that replaces some of them, for tests; "" for none.
+        processes: for tests, a JSON file that overrides command lines by child name; "" for none.
+
     Raises:
-        Unusable: the file cannot be read, or names no child.
+        Unusable: the file cannot be read, or names an unknown child.
     """
     task_host = os.path.join(package_root(), "swarmpy", "worker", "taskhost", "__main__.py")
     table = {
-        # Without site-packages, which it needs for nothing, the task host is 1.5 MB smaller.
+        # The task host does not need site-packages and is 1.5 MB smaller without it.
         TASKHOST: [*APART, "-S", task_host],
         DATAPLANE: [*APART, "-m", "swarmpy.worker.dataplane"],
         WORKER: [*APART, "-m", "swarmpy.worker"],
@@ -147,5 +151,5 @@ def commands(processes: str) -> Commands:
 
 
 def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the supervisor's environment without what is between systemd and itself."""
+    """Return the environment for children: ours, without systemd's notification variables."""
     return {name: value for name, value in environment.items() if name not in ("NOTIFY_SOCKET", "WATCHDOG_PID")}

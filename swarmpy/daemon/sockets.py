@@ -1,6 +1,6 @@
-"""The sockets that the supervisor holds for the data plane, so that they outlive it.
+"""Listening sockets that the supervisor holds for the data plane, so that they survive its restarts.
 
-One that no data plane has for a while is closed: clients would wait in it for nobody.
+A socket that no data plane claims for a while is closed, because clients would hang in its backlog.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 BACKLOG = 4096
 UDP_BUFFER_BYTES = 4 << 20
 _SO_RCVBUFFORCE = 33  # not named by the socket module
-_LISTENING = "0A"  # in the kernel's table of sockets
+_LISTENING = "0A"  # TCP_LISTEN in /proc/net/tcp
 _EVERY_ADDRESS = frozenset(("0.0.0.0", "::"))
 _KINDS = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 
@@ -32,15 +32,15 @@ Key = tuple[str, str, int]  # transport, canonical address, port
 
 
 class BoundSockets:
-    """Answers bind, unbind and give. The same `bind` returns the same socket until it is unbound."""
+    """Handles the `bind`, `unbind` and `give` requests. Repeating a `bind` returns the same socket until `unbind`."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self._held: dict[Key, socket.socket] = {}
-        self._unused: dict[Key, float] = {}  # since no data plane has them: when they are closed
+        self._unused: dict[Key, float] = {}  # when to close each socket that no data plane has claimed
 
     def bind(self, request: Request) -> None:
-        """Answer with a copy of the socket of that name, bound now if need be."""
+        """Reply with a copy of the requested socket, binding it first if necessary."""
         key = _key(request)
         sock = self._held.get(key)
         if sock is None:
@@ -49,7 +49,7 @@ class BoundSockets:
         request.answer({"ok": True}, [sock.fileno()])
 
     def _bind_anew(self, key: Key) -> socket.socket:
-        """Bind a socket; those that only the last data plane had make room for it."""
+        """Bind a new socket, closing conflicting ones that the current data plane has not claimed."""
         try:
             return _bind(*key)
         except Refused as refused:
@@ -57,13 +57,13 @@ class BoundSockets:
             if refused.code != "in_use" or not in_the_way or not self._unused.keys() >= {*in_the_way}:
                 raise
             if key[1] in _EVERY_ADDRESS and self._is_shared(key):
-                raise  # they would give way for nothing: the data plane takes them again, as it has no other place
+                raise  # another program also has the port, so closing ours would not help, and they are still needed
         for held in in_the_way:
             self._close(held)
         return _bind(*key)
 
     def _is_shared(self, key: Key) -> bool:
-        """Tell whether another program has the same port on some address."""
+        """Return whether another program has bound the same port on any address."""
         transport, _, port = key
         ours = {os.fstat(sock.fileno()).st_ino for sock in self._held.values()}
         return any(inode not in ours for inode in _inodes(transport, port))
@@ -73,7 +73,7 @@ class BoundSockets:
         request.done(held=self._close(_key(request)))
 
     def give(self, request: Request) -> None:
-        """Take a socket over from the data plane: what a supervisor that died held comes back this way."""
+        """Accept a socket from the data plane. This recovers the sockets that a crashed supervisor held."""
         key = _key(request)
         sock = socket.socket(fileno=request.take_fd())
         try:
@@ -90,7 +90,7 @@ class BoundSockets:
         request.done()
 
     def disused(self) -> None:
-        """Take in that there is no data plane: the next one has `UNUSED_S` to bind what it goes on with."""
+        """Mark all sockets as unclaimed. The next data plane has `UNUSED_S` to claim those it needs."""
         due_s = self._loop.monotonic() + UNUSED_S
         for key in self._held:
             self._unused.setdefault(key, due_s)
@@ -111,13 +111,13 @@ class BoundSockets:
         return sock is not None
 
     def leave(self) -> dict[str, int]:
-        """Return all sockets by name, for the next supervisor's `inherit`; they are the caller's."""
+        """Remove and return all sockets by name, for the next supervisor's `inherit`; the caller owns them."""
         left = {"/".join(map(str, key)): sock.detach() for key, sock in self._held.items()}
         self._held.clear()
         return left
 
     def inherit(self, name: str, fd: int) -> None:
-        """Hold what the last supervisor has left."""
+        """Store a socket handed over by the previous supervisor."""
         transport, address, port = name.split("/")
         self._held[transport, address, int(port)] = socket.socket(fileno=fd)
 
@@ -165,26 +165,26 @@ def _bind(transport: str, address: str, port: int) -> socket.socket:
 
 
 def _overlap(one: Key, other: Key) -> bool:
-    """Tell whether one of two sockets has all addresses, and so the other's."""
+    """Return whether two bindings conflict because they share a port and one has the wildcard address."""
     places = [(transport, port, family_of(address)) for transport, address, port in (one, other)]
     return places[0] == places[1] and not _EVERY_ADDRESS.isdisjoint((one[1], other[1]))
 
 
 def _inodes(transport: str, port: int) -> Iterator[int]:
-    """Give the inode of each socket of this machine that is bound to a port, on any address; of TCP, that listens."""
+    """Yield the inode of each socket bound to `port` on any address; for TCP, only listening sockets."""
     for table in (f"/proc/self/net/{transport}", f"/proc/self/net/{transport}6"):
         with contextlib.suppress(FileNotFoundError), open(table, encoding="ascii") as rows:
             next(rows)
             for row in rows:
                 _, local, _, state, *_, inode = row.split()[:10]
                 if transport == "tcp" and state != _LISTENING:
-                    break  # those that listen come first, and connections may be many
+                    break  # listening sockets come first, and there may be many connections
                 if int(local.rpartition(":")[2], 16) == port:
                     yield int(inode)
 
 
 def _enlarge(sock: socket.socket) -> None:
-    """Ask for a large receive buffer, beyond the system's limit if we may: bursts are then not lost."""
+    """Enlarge the receive buffer, beyond the system limit if permitted, so that bursts are not dropped."""
     try:
         sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, UDP_BUFFER_BYTES)
     except OSError:

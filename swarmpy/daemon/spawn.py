@@ -1,8 +1,7 @@
-"""Start a program in two steps: fork and prepare, then `go`.
+"""Two-step process start: fork and prepare, then exec on `go`.
 
-Between the two the caller writes down whom it has started. The child waits for the word, and ends by itself
-if its parent dies first; so nothing ever runs that no record names. What fails on the way, up to exec
-itself, comes back over a socket that exec closes.
+The caller records the PID between the two steps. The child exits if its parent dies before `go`, so no program ever
+runs unrecorded. Errors up to and including exec are reported over a close-on-exec socket.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -30,12 +29,16 @@ _RESETTABLE = sorted(_ALL_SIGNALS - {signal.SIGKILL, signal.SIGSTOP})
 
 
 class Program:
-    """What to run, where, and as whom; standard input is /dev/null, and the environment is `env` alone.
+    """The specification of a program to run. Standard input is /dev/null, and the environment is exactly `env`.
 
-    `stdout` and `stderr`: a path (opened for reading and writing, so that a FIFO never lacks a reader), a
-    descriptor, or None for the parent's own. `rlimits`: name as in `ulimit`, such as "nofile", to (soft, hard).
-    `cgroup_procs`: files that the child joins before anything else. `netns`: the pin of a network namespace that it is
-    in, with `binds` (name to source) in place of the machine's files. None leaves a property as the parent's.
+    A setting of None is inherited from the parent.
+
+    Attributes:
+        stdout, stderr: a descriptor or a path. Paths are opened read-write, so that a FIFO always has a reader.
+        rlimits: maps a `ulimit` name, such as "nofile", to (soft, hard).
+        cgroup_procs: `cgroup.procs` files of the cgroups that the child joins first.
+        netns: the path of a network namespace to enter.
+        binds: with `netns`, files to bind-mount over the host's (target to source).
     """
 
     __slots__ = (
@@ -90,7 +93,7 @@ class Program:
 
 
 class Failure:
-    """Why a program did not start: `code` is not_found, denied or failed."""
+    """The reason a program did not start; `code` is not_found, denied or failed."""
 
     __slots__ = ("code", "sentence")
 
@@ -100,7 +103,7 @@ class Failure:
 
 
 class Held:
-    """A forked child that is waiting for `go`, in its own session; its pid is its process group too."""
+    """A forked child that waits for `go` before exec. It leads its own session and process group."""
 
     __slots__ = ("_report", "_sock", "pid", "pidfd", "program", "start_time")
 
@@ -113,7 +116,7 @@ class Held:
         self._report = b""
 
     def fileno(self) -> int:
-        """Return the descriptor to wait on for reading before `outcome` is asked."""
+        """Return the descriptor that becomes readable when `outcome` has a result."""
         return self._sock.fileno()
 
     def go(self) -> None:
@@ -124,7 +127,7 @@ class Held:
             return  # it has failed already; `outcome` says why
 
     def outcome(self) -> Failure | bool:
-        """Return True once the program runs, why it does not, or False while neither is known."""
+        """Return True if the program is running, a `Failure` if it did not start, or False if that is not known yet."""
         while True:
             try:
                 chunk = self._sock.recv(4096)
@@ -138,28 +141,27 @@ class Held:
         return _explain(self._report, self.program) if self._report else True
 
     def abandon(self) -> None:
-        """Make an end of a child that has not run its program, and reap it; at most microseconds."""
+        """Kill and reap a child that has not run its program yet. This blocks for microseconds at most."""
         os.kill(self.pid, signal.SIGKILL)
         os.waitpid(self.pid, 0)
         self.close()
         os.close(self.pidfd)
 
     def close(self) -> None:
-        """Give back the socket; the pidfd is the caller's."""
+        """Close the socket; the caller owns the pidfd."""
         self._sock.close()
 
 
 class Spawner:
-    """Forks children of a process with one thread.
+    """Forks children from a single-threaded process.
 
-    It raises the process's own limit of open files, since each child costs one, and gives the children the
-    limit that was there before. Create it before anything else opens descriptors: what was inherited is
-    marked so that no child inherits it on.
+    It raises this process's limit on open files, since each child costs a descriptor, and restores the original limit
+    in the children. Create it before opening other descriptors: it marks inherited ones close-on-exec.
     """
 
     def __init__(self) -> None:
         self._null = os.open(os.devnull, os.O_RDONLY)
-        # A descriptor of ours must never be 0, 1 or 2: the child puts its own in that place.
+        # Our descriptors must never be 0, 1 or 2, because the child overwrites those.
         while self._null <= 2:
             self._null = os.open(os.devnull, os.O_RDWR)
         self._nofile = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -172,15 +174,15 @@ class Spawner:
                     continue  # the descriptor that the listing itself used
 
     def close(self) -> None:
-        """Give back the spawner's own descriptor and the limit of open files."""
+        """Close the spawner's descriptor and restore the limit on open files."""
         os.close(self._null)
         resource.setrlimit(resource.RLIMIT_NOFILE, self._nofile)
 
     def fork(self, program: Program) -> Held:
-        """Return a child that has all but exec'ed.
+        """Fork a child that prepares to run `program` and then waits for `go`.
 
         Raises:
-            OSError: there is no process, descriptor or memory to be had.
+            OSError: the system is out of processes, descriptors or memory.
         """
         ours, theirs = socket.socketpair()
         # A signal between fork and exec must not reach this process's handlers in the child.
@@ -211,7 +213,7 @@ class Spawner:
 def _child(
     program: Program, sock: socket.socket, parents: socket.socket, null: int, nofile: tuple[int, int]
 ) -> NoReturn:
-    """Turn the forked process into `program`; never return, whatever happens."""
+    """Run in the forked child: prepare, wait for `go`, and exec `program`. Never returns."""
     step = ["prepare", ""]
     try:
         gc.disable()
@@ -230,7 +232,7 @@ def _child(
 
 
 def _become(program: Program, step: list[str], null: int, nofile: tuple[int, int]) -> None:
-    """Take on everything that `program` asks for; `step` says what is being done, for the report."""
+    """Apply the settings of `program` to this process, tracking the current step in `step` for error reports."""
     os.setsid()
     signal.set_wakeup_fd(-1)
     for signum in _RESETTABLE:
@@ -262,11 +264,11 @@ def _become(program: Program, step: list[str], null: int, nofile: tuple[int, int
         os.umask(program.umask)
     if program.netns is not None:
         step[:] = "network", program.netns
-        from swarmpy.daemon.enter import enter_network  # not at the top: only this child is to pay for it
+        from swarmpy.daemon.enter import enter_network  # lazy, so that only the child loads ctypes
 
         enter_network(program.netns, program.binds)
     if program.cwd is not None:
-        # Before the user changes: the directory is the program's, those above it need not let it pass.
+        # Before dropping privileges: the program's user may lack access to the parent directories.
         step[:] = "cwd", program.cwd
         os.chdir(program.cwd)
     step[:] = "user", f"{program.uid}:{program.gid}"
@@ -291,7 +293,7 @@ def _write(path: str, content: bytes) -> None:
 
 
 def _exec(program: Program) -> NoReturn:
-    """Run the program, looked up in the PATH of its own environment; return by an OSError only."""
+    """Exec the program, searching the PATH of its own environment. Raises OSError on failure."""
     name = program.argv[0]
     if "/" in name:
         os.execve(name, program.argv, program.env)
@@ -317,7 +319,7 @@ def rlimit_number(name: str) -> int:
 
 
 def _explain(report: bytes, program: Program) -> Failure:
-    """Return what a child reported, as a sentence."""
+    """Convert a child's error report to a `Failure` with a readable message."""
     parts = report.decode("utf-8", "replace").split("\0", 2)
     step, number, detail = parts[0], int(parts[1]), parts[2]
     why = os.strerror(number).lower() if number else detail

@@ -1,4 +1,4 @@
-"""The state directory: made, locked, and its `node.json` read and written."""
+"""The state directory: creation, locking, and access to `node.json`."""
 
 # pathlib would cost this process memory that it needs for nothing else.
 
@@ -26,7 +26,7 @@ _LOOK_S = 0.01
 
 
 class Unusable(Exception):  # noqa: N818 - it says what the directory is
-    """The node cannot start from here; the sentence says why and what to do."""
+    """A fatal start-up error. The message gives the cause and the fix."""
 
 
 class StateDirectory:
@@ -38,29 +38,29 @@ class StateDirectory:
         self._lock_fd = lock_fd
 
     def run(self, name: str) -> str:
-        """Return the path of a socket or record of this run of the machine."""
+        """Return the path of a file in `run/`, which holds state that is valid for one boot."""
         return os.path.join(self.path, "run", name)
 
     def write_node(self, node: Mapping[str, object]) -> None:
-        """Replace `node.json`, on disk when this returns."""
+        """Replace `node.json` atomically and durably."""
         write_atomically(os.path.join(self.path, "node.json"), json.dumps(node).encode() + b"\n", sync=True)
         self.node = dict(node)
 
     def forget_run(self) -> None:
-        """Remove what another boot of the machine left in `run/`: pids and sockets, and the state of its containerd."""
+        """Clear what a previous boot left in `run/`: PID files, sockets and containerd's runtime state."""
         run = os.path.join(self.path, "run")
         _clear(run, os.stat(run).st_dev)
 
     def close(self) -> None:
-        """Give the lock back."""
+        """Release the lock."""
         os.close(self._lock_fd)
 
 
 def open_state(path: str) -> StateDirectory:
-    """Make the directory if it is missing, lock it, and read its `node.json`.
+    """Create the state directory if it is missing, lock it, and read its `node.json`.
 
     Raises:
-        Unusable: it cannot be made, written, locked, or is of another format.
+        Unusable: it cannot be created, written or locked, or has an unsupported format version.
     """
     path = os.path.abspath(path)
     longest = len(os.fsencode(os.path.join(path, _LONGEST_SOCKET_NAME)))
@@ -70,7 +70,7 @@ def open_state(path: str) -> StateDirectory:
             f"the path of the state directory {path} is too long for UNIX sockets: give one of at most {room} bytes"
         )
     try:
-        # As root tasks may be other users, and have to pass through to their own folders.
+        # Under root, tasks may run as other users and must be able to reach their own directories.
         os.makedirs(path, mode=0o711 if os.geteuid() == 0 else 0o700, exist_ok=True)
         os.makedirs(os.path.join(path, "run"), mode=0o750, exist_ok=True)
         lock_fd = _lock(path)
@@ -84,7 +84,7 @@ def open_state(path: str) -> StateDirectory:
 
 
 def _clear(directory: str, device: int) -> None:
-    """Remove what is in a directory, as far as that can be; what is mounted below it is another's, and stays."""
+    """Empty a directory as far as possible, skipping file systems mounted below it."""
     with os.scandir(directory) as entries:
         for entry in entries:
             with contextlib.suppress(OSError):
@@ -96,10 +96,10 @@ def _clear(directory: str, device: int) -> None:
 
 
 def _lock(path: str) -> int:
-    """Return the lock's descriptor.
+    """Lock the state directory and return the lock's descriptor.
 
-    What a swarmpyd was just starting when it was killed has the lock until it has become another program: that is
-    waited for.
+    Waits if the recorded holder is dead, because a child forked by a killed swarmpyd holds the lock until it calls
+    exec.
     """
     fd = os.open(os.path.join(path, "lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     until_s = time.monotonic() + _LEFT_WITHIN_S
@@ -114,13 +114,13 @@ def _lock(path: str) -> int:
                 in_use = f"the state directory {path} is in use by another swarmpyd, pid {holder or 'unknown'}"
                 raise Unusable(in_use) from error
         time.sleep(_LOOK_S)
-    # Never shortened: on a full disk what is given back may be gone before it is wanted again.
+    # Never truncate: on a full disk the freed space could be taken before we write again.
     os.pwrite(fd, b"%-11d\n" % os.getpid(), 0)
     return fd
 
 
 def _may_run(holder: str) -> bool:
-    """Return whether there may be a process of this pid; one that has yet to write it has none."""
+    """Return whether the lock holder's PID may be alive. A holder that has not written its PID yet counts as alive."""
     stat = proc.read_stat(int(holder)) if holder.isdecimal() else None
     return not holder.isdecimal() or (stat is not None and not stat.zombie)
 
@@ -140,12 +140,12 @@ def _read_node(path: str) -> dict[str, object]:
 
 
 def write_atomically(path: str, content: bytes, *, sync: bool) -> None:
-    """Put `content` in place of the file at `path`: whole, or not at all.
+    """Replace the file at `path` with `content` atomically.
 
-    What it holds already is not written again, for which a full disk has no space; with `sync` it is, so that it lasts.
+    Without `sync`, unchanged content is not rewritten, so the call succeeds on a full disk.
 
     Raises:
-        OSError: it could not be written; the old file is as it was.
+        OSError: the write failed; the old file is unchanged.
     """
     if not sync and _holds(path, content):
         return
@@ -173,12 +173,12 @@ def _holds(path: str, content: bytes) -> bool:
 
 
 def write_in_place(path: str, content: bytes) -> None:
-    """Put `content`, padded with blanks to 4 KiB at least, over the file at `path`; needs no space once that is there.
+    """Overwrite a file in place, padded with spaces to at least 4 KiB, so that rewrites need no new disk space.
 
-    For what means nothing after a crash of the machine, which may leave a mixture.
+    This is not atomic. Use it only for data that is meaningless after a machine crash.
 
     Raises:
-        OSError: it could not be written.
+        OSError: the write failed.
     """
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
@@ -190,7 +190,7 @@ def write_in_place(path: str, content: bytes) -> None:
 
 
 def sync_directory(path: str) -> None:
-    """Make renames and new files in `path` last."""
+    """Fsync a directory, so that renames and new files in it are durable."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)

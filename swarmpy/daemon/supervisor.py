@@ -1,4 +1,4 @@
-"""The supervisor: the children, the control socket, the reaping of orphans, and the end of the node."""
+"""The supervisor: manages child processes, serves the control socket, reaps orphans and shuts the node down."""
 
 from __future__ import annotations
 
@@ -44,16 +44,16 @@ if TYPE_CHECKING:
     from swarmpy.daemon.settings import Commands, Settings
 
 SOCKET = "supervisor.sock"
-NODE_SOCKET = "node.sock"  # the worker's, for commands
-_PORT, _KEPT = "port", "kept"  # begin the names of sockets that are handed over
-STAYING = (TASKHOST, CONTAINERD)  # go on without us, as the tasks do whose keepers they are
+NODE_SOCKET = "node.sock"  # the worker's socket for CLI commands
+_PORT, _KEPT = "port", "kept"  # name prefixes of handed-over sockets
+STAYING = (TASKHOST, CONTAINERD)  # keep running when the supervisor exits, like the tasks they host
 
 
 def supervise(settings: Settings) -> None:
-    """Run the node of `settings.state_dir` until it is told to stop.
+    """Run the node in `settings.state_dir` until it is told to stop.
 
     Raises:
-        Unusable: it cannot start; the sentence says why.
+        Unusable: the node cannot start; the message says why.
     """
     table = commands(settings.processes)
     spawner = Spawner()
@@ -82,14 +82,14 @@ def supervise(settings: Settings) -> None:
 
 
 def prepare_node(state: StateDirectory, settings: Settings) -> None:
-    """Bring `node.json` up to date: the addresses, and the boot of the machine that `run/` belongs to.
+    """Update the addresses and boot ID in `node.json`, and clear `run/` after a reboot.
 
     Raises:
-        Unusable: an address is none of this machine's.
+        Unusable: an address does not belong to this machine.
     """
     old = state.node
     former, former_data = str(old.get("addr", "")), str(old.get("data_addr", ""))
-    # An address that was given stays, also if it is gone; one that was found here goes with the machine.
+    # An explicit address is kept even if the machine has lost it; an auto-detected one follows the machine.
     is_found = not settings.addr and (not former or old.get("found") is True)
     addr = own_address(former) if is_found else settings.addr or former
     if former and is_found and addr != former:
@@ -112,7 +112,7 @@ def prepare_node(state: StateDirectory, settings: Settings) -> None:
 
 
 class Supervisor:
-    """Everything that `swarmpyd` does once its directory is open. `start` it, run the loop, `close` it."""
+    """The core of `swarmpyd`: child processes and the control socket. Call `start`, run the loop, then `close`."""
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class Supervisor:
         self._task_end: TaskEnd | None = None
         self._readiness = Readiness()
         self._sockets = BoundSockets(loop)
-        self._kept = Kept()  # of other network namespaces, where this process cannot bind
+        self._kept = Kept()  # sockets in other network namespaces, where this process cannot bind
         self._orphans = Orphans(state.run("exits"))
         self._server = LineServer(loop, state.run(SOCKET), self._handle)
         self._runtime = runtime
@@ -175,7 +175,7 @@ class Supervisor:
             elif not adopted:
                 child.want()
             elif name == WORKER and is_listening(self._state.run(NODE_SOCKET)):
-                self._readiness.worker_answers()  # it has said so to the supervisor before this one
+                self._readiness.worker_answers()  # it reported readiness to the previous supervisor
 
         self._api.watch()
 
@@ -198,11 +198,13 @@ class Supervisor:
         if name == CONTAINERD:
             return bool(self._runtime.argv)
         if name == API:
-            return False  # until somebody connects
+            return False  # started on the first connection
         return name != MANAGER or self._state.node["manager"] is True
 
     def close(self) -> Handover | None:
-        """Give back the sockets, or return how the next supervisor has them, if the tasks go on."""
+        """Close all sockets or, if the tasks keep running, return a `Handover` that passes them to
+        the next supervisor.
+        """
         if self._containerd_says:
             self._containerd_says.close()
         self._server.close()
@@ -241,7 +243,7 @@ class Supervisor:
                 request.done()
             case "exits":
                 pids = set(request.wholes("pids", least=1, most=1 << 30)) if request.has("pids") else None
-                # Something may have ended in this very turn, before its SIGCHLD was seen.
+                # A task may have exited in this loop iteration, before its SIGCHLD was handled.
                 self._reap()
                 request.done(exits=self._orphans.known(pids))
             case "set_role":
@@ -309,12 +311,14 @@ class Supervisor:
                 continue
             stat = proc.read_stat(info.si_pid)
             os.waitpid(info.si_pid, 0)
-            # A task leads its session. Other orphans, which tasks left behind, are nobody's to ask for.
+            # Tasks are session leaders. No one asks for the status of other orphans that tasks leave behind.
             if stat and stat.session == info.si_pid:
                 self._orphans.add(info.si_pid, stat.start_time, proc.wait_status(info), self._wall())
 
     def _stop(self, *, tasks: bool) -> None:
-        """Stop all but the keepers of tasks, then the tasks with those if they are to stop, then this process."""
+        """Start the shutdown: stop all children except the task host and containerd, then the tasks
+        if `tasks` is set.
+        """
         if self._stopping:
             return
         self._stopping = True
@@ -335,7 +339,7 @@ class Supervisor:
             self._readiness.worker_ended(worker.why_not)
 
     def _go_on_stopping(self) -> None:
-        """See to the tasks once the children that go before them have ended."""
+        """Continue the shutdown once the other children have exited: stop the tasks, or exit and leave them running."""
         if self._task_end:
             return
         if any(child.state != STOPPED for name, child in self._children.items() if name not in STAYING):
@@ -347,7 +351,7 @@ class Supervisor:
             self._task_end = TaskEnd(self._loop, self._children[TASKHOST], containers, self._state, self._loop.stop)
             self._task_end.begin()
         else:
-            # Back-off must not start another one while this process ends.
+            # Do not restart them while this process is exiting.
             for name in STAYING:
                 self._children[name].let_end()
             self._loop.stop()
