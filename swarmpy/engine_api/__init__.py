@@ -1,7 +1,7 @@
-"""The Docker Engine API on UNIX sockets, for the tools that people already use: a process of its own.
+"""The Docker Engine API server: a separate process that lets existing Docker tools use swarmpy over UNIX sockets.
 
-Serves HTTP by aiohttp and talks to the node through `swarmpy.client` alone, so that no fault here touches the worker or
-a manager. swarmpyd holds the sockets, starts the process at the first connection, and lets it end when nobody has asked
-for a while. `routes` is the table of all calls; `handlers` parse, call and translate, by `swarmpy.docker`.
-Owns no file; what it remembers (commands of `exec`, streams that wait for a start) is gone with it.
+It serves HTTP with aiohttp and reaches the node only through `swarmpy.client`, so a fault here cannot affect the worker
+or a manager. swarmpyd holds the sockets and starts the process on the first connection; it exits when idle. `routes`
+lists all endpoints. `handlers` parse requests, call the node, and convert the results with `swarmpy.docker`. Its state
+(exec instances, attached streams) is in memory only.
 """

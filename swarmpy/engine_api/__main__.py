@@ -1,4 +1,4 @@
-"""`python -m swarmpy.engine_api`: started by swarmpyd at the first connection to a socket of Docker's."""
+"""`python -m swarmpy.engine_api`: started by swarmpyd on the first connection to an Engine API socket."""
 
 from __future__ import annotations
 

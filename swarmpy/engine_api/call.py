@@ -1,4 +1,4 @@
-"""One request as the handlers see it, and what they share: the node's client, commands of `exec`, waiting streams."""
+"""The per-request context for handlers, the state that they share, and response helpers."""
 
 from __future__ import annotations
 
@@ -48,9 +48,10 @@ MOST_BODY_BYTES: Final = 16 * 1024 * 1024
 
 @dataclass
 class Engine:
-    """What all calls share. `now` returns wall seconds; `pause_s` is how long what waits for a manager does not ask.
+    """State shared by all requests.
 
-    `reader` looks at the cluster by its managers, on nodes where workers may do that.
+    `now` returns Unix time. `pause_s` is the delay between retries while waiting for a manager. `reader` is a client
+    for reading cluster state from the managers, set on nodes with `cluster-reads` enabled.
     """
 
     client: Client
@@ -68,13 +69,13 @@ class Engine:
 
     @functools.cached_property
     def buildkit(self) -> BuildKit:
-        """What serves those who build by BuildKit's protocol."""
+        """The BuildKit protocol server, created on first use."""
         sessions = Sessions()
         return BuildKit(Builder(self.client, sessions, self.drafts, self.now), sessions)
 
     @contextmanager
     def at(self, container_id: str, session: ContainerSession) -> Iterator[None]:
-        """Have a session known as the one at a container: by it the container's terminal is resized."""
+        """Register `session` as the container's attach session during the block, so that resize requests can use it."""
         self._sessions[container_id] = session
         try:
             yield
@@ -86,7 +87,7 @@ class Engine:
         return self._sessions.get(container_id)
 
     async def in_background(self, work: AsyncGenerator[None]) -> None:
-        """Go on with `work` after it has yielded for the first time; what it raises before is raised here."""
+        """Run `work` as a background task and return once it first yields. Errors before that are raised here."""
         begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         async def go_on() -> None:
@@ -108,7 +109,7 @@ class Engine:
         await begun
 
     async def client_for(self, *, reads: bool) -> Client:
-        """Return who makes a call's own calls: on a worker another one for reads."""
+        """Return the client to use for a request: `reader` for cluster reads on a worker, else the node's client."""
         if self.reader is None or not reads:
             return self.client
         node = await self.client.node.info()
@@ -116,19 +117,19 @@ class Engine:
 
     @property
     def drafts(self) -> Path:
-        """Where files of builds lie meanwhile; what is there when this process starts is nobody's."""
+        """The directory for temporary build files. It is emptied when this process starts."""
         return self.state_dir / "builds"
 
     @property
     def is_busy(self) -> bool:
-        """Whether something would be lost if this process ended now."""
+        """Whether background work, attach sessions or execs are active, so that the process must not exit."""
         return bool(self._background or self._sessions) or self.execs.any_running
 
     async def container(self, ref: str) -> str:
-        """Return what the node calls the container that a client names by id, name, or the beginning of an id.
+        """Resolve a Docker container ID, ID prefix or name to a reference that the node understands.
 
         Raises:
-            ApiError: 404, there is none; 400, several ids begin so.
+            ApiError: 404, no such container; 400, the prefix is ambiguous.
         """
         ref = ref.removeprefix("/")
         own_id = container_ids.to_own(ref)
@@ -147,7 +148,7 @@ class Engine:
 
 
 class Call:
-    """A request with its shared surroundings."""
+    """One API request, with its API version, its socket's access profile, and the shared `Engine`."""
 
     def __init__(
         self,
@@ -167,15 +168,15 @@ class Call:
         self._named: dict[str, str] = {}
 
     def part(self, name: str) -> str:
-        """Return a part of the path."""
+        """Return a path parameter."""
         return self.request.match_info[name]
 
     async def container(self) -> str:
-        """Return the container that the path names, as the node calls it."""
+        """Resolve the container in the request path; see `find`."""
         return await self.find(self.part("id"))
 
     async def find(self, ref: str) -> str:
-        """Return the container that a client names, as the node calls it; one of another project is not there."""
+        """Resolve a client's container reference to the node's. Containers of other projects give 404."""
         found = await self.engine.container(ref)
         self._named[found] = ref
         if self.project is None:
@@ -186,14 +187,14 @@ class Call:
         return one.id
 
     def refusal(self, error: SwarmError) -> ApiError:
-        """Return what the client is told of an error, with containers called as it has called them."""
+        """Convert an error to an `ApiError`, replacing internal container IDs with the references the client used."""
         found = translated(error)
         for own_id, ref in self._named.items():
             found.message = found.message.replace(own_id, ref)
         return found
 
     def sees(self, labels: Mapping[str, str]) -> bool:
-        """Tell whether an object with these labels is there for who asks by this socket."""
+        """Return whether an object with these labels is visible on this socket."""
         return self.project is None or self.project.has(labels)
 
     def query(self, name: str, default: str = "") -> str:
@@ -203,10 +204,10 @@ class Call:
         return queries.switch(self.request.query[name]) if name in self.request.query else default
 
     def number(self, name: str) -> int | None:
-        """Return a whole number; None where there is none.
+        """Return an integer query parameter, or None if it is absent.
 
         Raises:
-            ApiError: 400, it is something else.
+            ApiError: 400, it is not an integer.
         """
         text = self.query(name)
         if text and not _INTEGER.fullmatch(text):
@@ -214,10 +215,10 @@ class Call:
         return int(text) if text else None
 
     def version_of(self, what: str) -> int:
-        """Return the version of an object that a change is built on.
+        """Return the `version` query parameter: the object version that an update is based on.
 
         Raises:
-            ApiError: 400, there is none, which would let one change undo another.
+            ApiError: 400, it is missing; without it, one update could overwrite another.
         """
         version = self.number("version")
         if version is None:
@@ -225,24 +226,24 @@ class Call:
         return version
 
     def moment(self, name: str) -> float:
-        """Return wall seconds, 0 where there is no such time in the query."""
+        """Return a time query parameter as Unix time, or 0 if it is absent."""
         return queries.moment(self.query(name), self.engine.now())
 
     def filters(self, known: Iterable[str]) -> dict[str, tuple[str, ...]]:
         return queries.filters(self.query("filters"), known)
 
     def pruning(self, filters: queries.Filters) -> Pruning:
-        """Return what a clean-up is narrowed to by the filters of `PRUNING`."""
+        """Parse the filters of a prune request (those in `PRUNING`)."""
         return asked_pruning(filters, lambda text: queries.moment(text, self.engine.now()))
 
     @asynccontextmanager
     async def stream(
         self, content_type: str, headers: Mapping[str, str] = NO_HEADERS
     ) -> AsyncIterator[web.StreamResponse]:
-        """Answer bit by bit: the head at once, the end when the block is left."""
+        """Stream a response: send the headers now, and end the body when the block exits."""
         response = web.StreamResponse(headers={"Content-Type": content_type, **headers})
         if self.request.version >= HttpVersion11:
-            response.enable_chunked_encoding()  # for older ones it ends with the connection
+            response.enable_chunked_encoding()  # for HTTP/1.0, closing the connection ends the body
         await response.prepare(self.request)
         yield response
         await response.write_eof()
@@ -250,7 +251,7 @@ class Call:
     async def send(
         self, pieces: AsyncGenerator[bytes], content_type: str, headers: Mapping[str, str] = NO_HEADERS
     ) -> web.StreamResponse:
-        """Answer with pieces. What fails before the first one is an ordinary refusal."""
+        """Stream `pieces` as the response. An error before the first piece becomes a normal error response."""
         async with aclosing(pieces):
             first = await anext(pieces, b"")
             async with self.stream(content_type, headers) as response:
@@ -260,10 +261,10 @@ class Call:
                 return response
 
     async def body(self) -> Fields:
-        """Return the JSON that came.
+        """Parse the JSON request body.
 
         Raises:
-            ApiError: 400, it is none, or too long.
+            ApiError: 400, it is not JSON or is too large.
         """
         data = await self.request.read()
         if not data.strip():
@@ -278,7 +279,7 @@ class Call:
 
 
 def answer(document: object, status: int = 200) -> web.Response:
-    """Return a document; Go's clients compare the content type to the letter, so it has no charset."""
+    """Return a JSON response. The content type has no charset, because Go clients compare it exactly."""
     return web.Response(status=status, body=line(document), headers={"Content-Type": JSON})
 
 
@@ -287,7 +288,7 @@ def line(document: object) -> bytes:
 
 
 def done(status: int = 204) -> web.Response:
-    """Return an answer without a body."""
+    """Return a response without a body."""
     return web.Response(status=status)
 
 

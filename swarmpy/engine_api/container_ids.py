@@ -1,4 +1,4 @@
-"""Ids of containers as Docker's clients write them: whole, or the beginning of one. Pure."""
+"""Matching of Docker-style container IDs and ID prefixes."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ _DIGITS: Final = re.compile(r"[0-9a-f]+")
 
 
 def may_begin_one(ref: str) -> bool:
-    """Tell whether an id of Docker's form could begin so; anything else is a name."""
+    """Return whether `ref` could be a prefix of a Docker-style ID; otherwise it must be a name."""
     return _DIGITS.fullmatch(ref) is not None
 
 
 def begins(ref: str, own_ids: Iterable[str]) -> list[str]:
-    """Return those of our ids whose form of Docker's begins with `ref`."""
+    """Return the swarmpy IDs whose Docker form starts with `ref`."""
     return [own_id for own_id in own_ids if to_docker(own_id).startswith(ref)]
 
 
 def means_task(ref: str, one: Container) -> bool:
-    """Tell whether a client that has named this container means its task: `docker inspect ID` looks for both."""
+    """Return whether `ref` refers to this container's task rather than the container; `docker inspect` tries both."""
     return bool(one.service_id) and one.id.startswith(ref)

@@ -1,4 +1,4 @@
-"""Documents of services, kept in the form in which they are sent: who asks for all of them mostly had them before."""
+"""Caches of encoded service documents and of task specs, which make repeated list requests cheap."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from swarmpy.model.spec import TaskSpec
 from swarmpy.model.task import Task
 
 MOST: Final = 5000
-"""How many are kept, each of some kilobytes."""
+"""The maximum number of entries per cache; each takes a few kilobytes."""
 Make = Callable[[Service, Mapping[str, str]], dict[str, Any]]
 
 
 class ServiceDocuments:
-    """By a service's id and version, which changes with all that is in the document but the networks' subnets."""
+    """An LRU cache of JSON-encoded service documents by service ID and version; cleared when subnets change."""
 
     def __init__(self) -> None:
         self._kept: OrderedDict[str, tuple[int, dict[str, msgspec.Raw]]] = OrderedDict()
         self._subnets: Mapping[str, str] = {}
 
     def get(self, service: Service, subnets: Mapping[str, str], make: Make) -> dict[str, msgspec.Raw]:
-        """Return a service's document, each of its fields as JSON.
+        """Return a service's document with each field already encoded as JSON.
 
         Args:
-            subnets: of the networks that there are, by id: the same mapping for all services of a list.
+            subnets: the subnet of each network by ID. Pass the same object for all services of one list.
         """
         if subnets is not self._subnets:
             if subnets != self._subnets:

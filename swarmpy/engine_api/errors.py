@@ -1,4 +1,4 @@
-"""Failures in the words and numbers that Docker's clients match. Pure."""
+"""Translation of errors to the HTTP statuses and messages that Docker clients expect."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ OUT_OF_SEQUENCE: Final = "rpc error: code = Unknown desc = update out of sequenc
 
 
 class ApiError(Exception):
-    """An answer that is a refusal: its HTTP status, and the sentence in `message`."""
+    """An error response: an HTTP status and a message."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -53,7 +53,7 @@ class ApiError(Exception):
 
 @contextmanager
 def saying(code: Code, status: int, message: str) -> Iterator[None]:
-    """Have an error with that code told in words that clients look for."""
+    """Replace a `SwarmError` with this code by an `ApiError` with the status and message that clients expect."""
     try:
         yield
     except SwarmError as error:
@@ -63,14 +63,14 @@ def saying(code: Code, status: int, message: str) -> Iterator[None]:
 
 
 def start_words(sentence: str) -> str:
-    """Add the words by which clients know that a program is missing, or cannot be run: 127 and 126."""
+    """Append the phrases from which Docker clients derive exit codes 127 (not found) and 126 (not executable)."""
     if "command not found" in sentence:
         return f"{sentence}: executable file not found in $PATH"
     return f"{sentence}: permission denied" if "not executable" in sentence else sentence
 
 
 def translated(error: SwarmError) -> ApiError:
-    """Return what a client of Docker's is told of an error of ours."""
+    """Convert a `SwarmError` to the equivalent Docker API error."""
     if error.code is Code.OUT_OF_SEQUENCE:
         return ApiError(STATUS[error.code], OUT_OF_SEQUENCE)
     if error.code is Code.FAILED_PRECONDITION:

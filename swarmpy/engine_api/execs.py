@@ -1,4 +1,4 @@
-"""Commands in containers as the Engine API has them: made, started, asked about, and known for a while after."""
+"""In-memory registry of exec instances, which are kept after they exit so that they can be inspected."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from swarmpy.client.sessions import ContainerSession
 from swarmpy.engine_api.errors import ApiError
 
 MOST: Final = 10_000
-"""Those made first are forgotten first; of each some hundred bytes are kept."""
+"""The maximum number of exec instances kept, at a few hundred bytes each. The oldest are evicted first."""
 
 
 @dataclass
 class Exec:
-    """One command. `exit_code` is None until it has ended."""
+    """One exec instance. `exit_code` is None until it has exited."""
 
     container_id: str
     command: tuple[str, ...]
@@ -44,7 +44,7 @@ class Exec:
 
 
 class Execs:
-    """All commands that clients have made since this process began."""
+    """The exec instances created since this process started."""
 
     def __init__(self) -> None:
         self._known: OrderedDict[str, Exec] = OrderedDict()
@@ -56,10 +56,10 @@ class Execs:
         return made.id
 
     def get(self, exec_id: str, sees: Callable[[Mapping[str, str]], bool] = lambda _: True) -> Exec:
-        """Return a command, if the caller `sees` its container, judging by the container's labels.
+        """Return an exec instance, provided that `sees` accepts the labels of its container.
 
         Raises:
-            ApiError: 404, there is none.
+            ApiError: 404, it does not exist or is not visible.
         """
         found = self._known.get(exec_id)
         if found is None or not sees(found.container_labels):
@@ -67,7 +67,7 @@ class Execs:
         return found
 
     def of(self, container_id: str) -> list[str]:
-        """Return the ids of the commands that run in a container."""
+        """Return the IDs of the execs that are running in a container."""
         return [one.id for one in self._known.values() if one.container_id == container_id and one.running]
 
     @property

@@ -1,4 +1,4 @@
-"""Output in frames, as containers without a terminal send it: stream, length, data. Pure."""
+"""Docker's multiplexed stream format for containers without a TTY: each frame has a stream ID, length and data."""
 
 from __future__ import annotations
 
@@ -20,5 +20,5 @@ def frame(stream: int, data: bytes) -> bytes:
 
 
 def content_type(version: tuple[int, int], *, tty: bool) -> str:
-    """Return what a stream is called: clients before 1.42 know one name only."""
+    """Return the content type of an output stream. Clients before API 1.42 know only the raw type."""
     return RAW if tty or version < (1, 42) else MULTIPLEXED

@@ -1,7 +1,7 @@
-"""A connection that leaves HTTP: raw bytes both ways, as `attach` and `exec` have it.
+"""HTTP connection hijacking: a raw bidirectional stream, as `attach` and `exec` use it.
 
-aiohttp closes a connection whose client has closed its sending half, and would read what follows as the next request.
-So the transport gets a protocol of ours, which keeps the input and leaves the rest to aiohttp's.
+aiohttp closes a connection that the client half-closes, and would parse further input as the next request. So the
+transport gets our own protocol, which takes the input and delegates everything else to aiohttp's.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _LOOK_S: Final = 0.001
 
 
 class _Input(asyncio.Protocol):
-    """Keeps what comes, and holds the client up when nobody takes it; what concerns the output goes to `inner`."""
+    """Buffers client input with backpressure, and forwards write flow control to aiohttp's protocol, `inner`."""
 
     def __init__(self, inner: Any, transport: asyncio.Transport) -> None:
         self._inner = inner
@@ -37,7 +37,7 @@ class _Input(asyncio.Protocol):
         self.lost = asyncio.Event()
 
     async def read(self) -> bytes:
-        """Return all that is here, as soon as there is anything; nothing at the end."""
+        """Wait for input and return all that is buffered; return empty bytes at EOF."""
         while not self._pieces and not self._is_over:
             self._changed.clear()
             await self._changed.wait()
@@ -57,7 +57,7 @@ class _Input(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         self._end()
-        return True  # its input has ended, and it reads on
+        return True  # keep the connection open for output
 
     def _end(self) -> None:
         self._is_over = True
@@ -76,13 +76,13 @@ class _Input(asyncio.Protocol):
 
 
 class _Unframed(web.StreamResponse):
-    """An answer that ends with its connection: who takes that over reads no chunks."""
+    """A response without chunked encoding or a length, which ends when the connection closes."""
 
     _length_check = False
 
 
 class Hijacked:
-    """One connection after its last answer. Use it by `open`, and `close` it."""
+    """A hijacked HTTP connection. Create it with `open` and finish with `close`."""
 
     def __init__(self, response: web.StreamResponse, protocol: _Input, transport: asyncio.Transport) -> None:
         self._response = response
@@ -91,7 +91,7 @@ class Hijacked:
 
     @classmethod
     async def open(cls, request: web.Request, content_type: str) -> Hijacked:
-        """Answer a request with the head alone. Its body must have been read."""
+        """Send the response headers and take over the connection. The request body must have been read."""
         transport = request.transport
         if not isinstance(transport, asyncio.Transport):
             raise ApiError(500, "the connection is gone")
@@ -112,7 +112,7 @@ class Hijacked:
         return cls(response, protocol, transport)
 
     async def write(self, data: bytes) -> None:
-        """Send output; waits while the client does not read. What a client that has gone misses is dropped."""
+        """Send output, waiting while the client is not reading. Output for a disconnected client is dropped."""
         try:
             await self._response.write(data)
         except ConnectionError:
@@ -123,16 +123,17 @@ class Hijacked:
         await self._protocol.lost.wait()
 
     async def input(self) -> AsyncIterator[bytes]:
-        """Yield what the client sends, until it closes its sending half."""
+        """Yield the client's input until it half-closes the connection."""
         while data := await self._protocol.read():
             yield data
 
     async def close(self) -> web.StreamResponse:
-        """End the output; return the answer for aiohttp.
+        """End the output and return the response for aiohttp.
 
-        What the client is still sending is read and dropped: if it were left, the client would lose the output's end.
+        Remaining input is read and discarded, because closing with unread input could make the client lose the last
+        output.
         """
-        with contextlib.suppress(ConnectionError, TimeoutError):  # nobody reads it any more
+        with contextlib.suppress(ConnectionError, TimeoutError):  # the client is gone, or keeps its side open
             await self._response.write_eof()
             self._transport.write_eof()
             async with asyncio.timeout(_LINGER_S):
@@ -142,7 +143,7 @@ class Hijacked:
 
 
 async def _until_read(transport: asyncio.Transport) -> None:
-    """Wait until the client has taken the head: docker-py loses what comes in one piece with it."""
+    """Wait briefly until the client has read the headers. docker-py loses data that arrives in the same read."""
     sock = transport.get_extra_info("socket")
     queued = array.array("i", [0])
     until_s = asyncio.get_running_loop().time() + _HEAD_READ_S

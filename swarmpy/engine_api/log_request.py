@@ -1,4 +1,4 @@
-"""What a client wants of a log, of a container as of a service."""
+"""The query parameters of container and service log requests, and log line formatting."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarmpy.units import is_whole_number
 
 @dataclass(frozen=True)
 class AskedLogs:
-    """`tail` is how many of the last lines, None for all; `since` and `until` are wall seconds, 0 for no bound."""
+    """The options of a log request. `tail` None means all lines; `since` and `until` are Unix times, 0 for no limit."""
 
     stdout: bool
     stderr: bool
@@ -28,9 +28,10 @@ class AskedLogs:
 
     @classmethod
     def of(cls, call: Call) -> AskedLogs:
-        """
+        """Parse the query of a log request.
+
         Raises:
-            ApiError: 400, neither of the streams is wanted.
+            ApiError: 400, neither stdout nor stderr is requested.
         """
         tail = call.query("tail")
         asked = cls(
@@ -51,14 +52,14 @@ class AskedLogs:
         return self.stderr if stderr else self.stdout
 
     def stamp(self, at: float) -> bytes:
-        """Return what stands before a line: its time, if that is wanted."""
+        """Return the timestamp prefix of a line, or nothing if timestamps were not requested."""
         if not self.timestamps:
             return b""
         seconds, _, rest = moment(at).removesuffix("Z").partition(".")
-        return f"{seconds}.{rest:0<9}Z ".encode()  # of one width: some clients cut it off by that
+        return f"{seconds}.{rest:0<9}Z ".encode()  # fixed width: some clients strip it by length
 
     def sent(self, line: LogLine, service_id: str, *, tty: bool) -> bytes:
-        """Return a line of a service's task: with `details` it says whose it is, which the command line reads."""
+        """Encode a service log line. With `details` it carries the node, service and task IDs, which the CLI parses."""
         whose = {"node": line.node_id, "service": service_id, "task": line.task_id} if self.details else {}
         details = ",".join(f"com.docker.swarm.{kind}.id={value}" for kind, value in whose.items())
         end = b"" if line.partial else b"\n"

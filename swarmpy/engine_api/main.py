@@ -1,4 +1,4 @@
-"""The process: arguments, the sockets that swarmpyd holds, serving until nobody has asked for a while."""
+"""Entry point of the Engine API process: gets its sockets from swarmpyd and serves them until idle."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from swarmpy.node_file import read_node_file
 from swarmpy.process import options, run
 
 IDLE_S: Final = 300.0
-"""How long nobody asks before the process ends; swarmpyd starts it again for the next one who does."""
+"""The process exits after this much idle time; swarmpyd restarts it on the next connection."""
 _LOOK_S: Final = 5.0
 
 
@@ -60,7 +60,7 @@ def _sockets(supervisor: SupervisorClient) -> Iterator[tuple[socket.socket, Prof
 async def serve(
     state_dir: Path, sockets: Iterable[tuple[socket.socket, Profile, Project | None]], idle_s: float
 ) -> None:
-    """Serve until nobody has been connected, and nothing was under way, for `idle_s`."""
+    """Serve until there have been no connections and no background work for `idle_s`."""
     async with Client.connect(state_dir=state_dir) as client, AsyncExitStack() as stack:
         engine = Engine(client, state_dir)
         if read_node_file(state_dir).cluster_reads:

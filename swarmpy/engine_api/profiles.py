@@ -1,7 +1,7 @@
-"""What a socket allows: everything, looking only, updating services as well, or the objects of a project. Pure.
+"""Access profiles of Engine API sockets: full, read-only, read plus service updates, or limited to one project.
 
-A socket in a container is as good as root on the node, also where it is mounted read-only. So there can be several,
-each with as much as its user needs.
+A full-access socket in a container is equivalent to root on the node, even if it is mounted read-only. A node can
+therefore have several sockets, each with only the access that its user needs.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from swarmpy.engine_api.visible import NOTHING, SHARED_VIEWS, VIEWS, View
 
 
 class Access(enum.Enum):
-    """What a call does: LOOK shows what there is, READ files, logs and secrets as well, CHANGE changes something."""
+    """The access level of a route: LOOK reads metadata, READ also files, logs and secrets, CHANGE modifies state."""
 
     LOOK = enum.auto()
     READ = enum.auto()
@@ -22,7 +22,7 @@ class Access(enum.Enum):
 
 
 class Profile(enum.StrEnum):
-    """The names by which `node.toml` chooses one."""
+    """A socket's access profile, as named in `node.toml`."""
 
     FULL = "full"
     READ = "read"
@@ -34,7 +34,7 @@ UPDATE_SERVICE: Final = "/services/{id}/update"
 
 
 def allows(profile: Profile, access: Access, path: str) -> bool:
-    """Tell whether calls of a route are allowed."""
+    """Return whether the profile allows a route."""
     if profile is Profile.PROJECT:
         return path.startswith(ROUTES)
     if profile is Profile.FULL or access is Access.LOOK:

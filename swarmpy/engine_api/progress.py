@@ -1,4 +1,4 @@
-"""Work that is told about while it goes on: a document a line, as pulls, pushes and builds have it."""
+"""Progress streams for pulls, pushes and builds: one JSON message per line."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ log = structlog.get_logger()
 
 
 async def progress(work: Callable[[Told], Awaitable[Iterable[Document]]]) -> AsyncGenerator[bytes]:
-    """Yield what `work` puts into its queue, then what it returns, or why it failed.
+    """Run `work` and yield the messages that it queues, followed by those it returns or by an error message.
 
-    What fails before anything was told is raised.
+    An error before the first message is raised instead, so that it becomes an HTTP error.
     """
     told: Told = asyncio.Queue(_MOST_WAITING)
     working = asyncio.ensure_future(work(told))
@@ -45,7 +45,7 @@ async def progress(work: Callable[[Told], Awaitable[Iterable[Document]]]) -> Asy
         except Exception:
             if not begun:
                 raise
-            log.exception("call_failed")  # the answer has begun: another one would only spoil it
+            log.exception("call_failed")  # the response has started, so report the error in the stream
             last = _failed("this is a bug; the node's log says where")
         for document in last:
             yield _line(document)

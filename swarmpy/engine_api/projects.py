@@ -1,6 +1,6 @@
-"""What the profile `project` allows: objects that have its label, made with nothing of the node. Pure.
+"""The rules of the `project` profile: access only to objects with the project's label, and none to the host.
 
-What is not known to be harmless is refused, so that nothing new is allowed by being forgotten here.
+The checks are allow-lists, so a new option is rejected until it is added here.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ ROUTES: Final = (
     "/images/{name:.+}/json",
     "/images/{name:.+}/history",
 )
-"""What a path begins with; images are shared by all, so that they can be pulled and not changed."""
+"""The allowed route prefixes. Images are shared between projects, so they can be pulled but not modified."""
 _HARMLESS: Final[Mapping[type, Collection[str]]] = {
     ContainerConfig: (
         "task",
@@ -94,19 +94,22 @@ _HARMLESS: Final[Mapping[type, Collection[str]]] = {
 }
 _SECURITY: Final = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")
 _LOG_DRIVERS: Final = ("", "json-file", "local", "none")
-"""Those that write to no place of the user's choice."""
+"""Log drivers that cannot write to a destination of the user's choice."""
 
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """`label` is `KEY=VALUE`. Directories right in `folder` may be mounted, and `socket`, by which the project asks."""
+    """The scope of a project socket.
+
+    `label` is `KEY=VALUE`. Containers may mount the direct children of `folder`, and the project's own API `socket`.
+    """
 
     label: str
     folder: str = ""
     socket: str = ""
 
     def has(self, labels: Mapping[str, str]) -> bool:
-        """Tell whether an object with these labels is the project's."""
+        """Return whether an object with these labels belongs to the project."""
         key, _, value = self.label.partition("=")
         return labels.get(key) == value
 
@@ -116,12 +119,12 @@ class Project:
         return {key: value}
 
     def labelled(self, body: Fields) -> Fields:
-        """Return the body of a request with the project's label on what it makes."""
+        """Return a create request's body with the project's label added."""
         others = {name: given for name, given in body.document.items() if name.casefold() != "labels"}
         return Fields({**others, "Labels": {**body.pairs("Labels"), **self.labels}})
 
     def check_options(self, body: Fields) -> None:
-        """Refuse security options before they are read: one may name a file of the node.
+        """Reject disallowed security options before they are parsed, because an option can name a host file.
 
         Raises:
             ApiError: 403.
@@ -131,10 +134,10 @@ class Project:
                 raise _refused(f"the security option {option[:40]}")
 
     def check(self, config: ContainerConfig) -> None:
-        """Refuse a container that is given anything of the node. Its networks and volumes are for the caller to check.
+        """Reject a container that gets any access to the host. The caller must check its networks and volumes.
 
         Raises:
-            ApiError: 403, with what is not allowed.
+            ApiError: 403, naming what is not allowed.
         """
         task = config.task
         isolation = task.container.isolation
@@ -159,7 +162,7 @@ class Project:
             self._check_mount(mount)
 
     def check_network(self, spec: NetworkSpec) -> None:
-        """Refuse a network that is the node's own, and what the node would go by for networks of others.
+        """Reject a network on the host's LAN, and one that provides or uses a shared network configuration.
 
         Raises:
             ApiError: 403.
@@ -180,9 +183,10 @@ class Project:
                 raise ApiError(403, f"{mount.source} cannot be mounted on this socket: {where}")
 
     def may_mount(self, source: str) -> bool:
-        """Tell whether a path of the node may be mounted.
+        """Return whether a host path may be bind-mounted.
 
-        Not what lies deeper: a container that has the directory could put a link there that leads out of it.
+        Only direct children of `folder` are allowed. A container that mounts one could replace a deeper path with a
+        symlink that points outside.
         """
         if source == self.socket:
             return True
@@ -201,6 +205,6 @@ def _refused(what: str) -> ApiError:
 
 
 def settings(row: Mapping[str, Any]) -> Project | None:
-    """Return the project of a socket, as swarmpyd tells it; None for sockets of other profiles."""
+    """Return the `Project` for a socket's settings from swarmpyd, or None if the socket has another profile."""
     label = str(row.get("label") or "")
     return Project(label, str(row.get("folder") or ""), str(row["path"])) if label else None

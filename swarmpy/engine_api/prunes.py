@@ -1,6 +1,7 @@
-"""Clean-ups that clients have asked for: told to who follows events, and remembered for a while for who asks later.
+"""`prune` events, with a short history for event requests that use `since`.
 
-The node itself tells of each object that is removed, and knows nothing of what it was removed with.
+They are generated here because the node reports only individual removals and does not know that they were part of a
+prune.
 """
 
 from __future__ import annotations
@@ -13,18 +14,18 @@ from typing import Final
 from swarmpy.model.event import NodeEvent
 
 MOST: Final = 256
-"""How many are remembered, as long as this process lives."""
+"""The number of prune events kept in memory."""
 
 
 class Prunes:
-    """All kinds of them since this process began."""
+    """Broadcasts prune events to listeners and keeps the most recent ones."""
 
     def __init__(self) -> None:
         self._past: deque[NodeEvent] = deque(maxlen=MOST)
         self._listeners: set[asyncio.Queue[NodeEvent]] = set()
 
     def done(self, kind: str, reclaimed_bytes: int, now: float) -> None:
-        """Take in that unused objects of a kind have been removed."""
+        """Publish an event for a completed prune of one object type."""
         event = NodeEvent(kind=kind, action="prune", id="", at=now, attributes={"reclaimed": str(reclaimed_bytes)})
         self._past.append(event)
         for queue in self._listeners:
@@ -33,7 +34,7 @@ class Prunes:
             queue.put_nowait(event)
 
     async def follow(self, since: float, until: float) -> AsyncGenerator[NodeEvent]:
-        """Yield what was done since a time, 0 for now, until another, 0 for any, and then what is done from now on."""
+        """Yield past events from `since` (0: none) to `until` (0: no limit), then new events as they happen."""
         queue: asyncio.Queue[NodeEvent] = asyncio.Queue(MOST)
         self._listeners.add(queue)
         try:

@@ -1,4 +1,4 @@
-"""What stands behind the question mark of a request, as Docker's engine reads it. Pure."""
+"""Parsing and matching of query parameters and filters, compatible with Docker Engine."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ Filters = Mapping[str, tuple[str, ...]]
 
 
 def switch(text: str) -> bool:
-    """Return whether a switch is on: docker-py writes `True`, the command line `1`."""
+    """Parse a boolean query parameter; docker-py sends `True`, the CLI `1`."""
     return text.strip().casefold() not in _FALSE
 
 
 def truth(name: str, values: Sequence[str]) -> bool | None:
-    """Return what a filter says that is true or false; None where it was not given.
+    """Parse a boolean filter; return None if it was not given.
 
     Raises:
-        ApiError: 400, it is neither.
+        ApiError: 400, the value is not a boolean.
     """
     if not values:
         return None
@@ -39,14 +39,14 @@ def truth(name: str, values: Sequence[str]) -> bool | None:
 
 
 def filters(text: str, known: Iterable[str], *, others: bool = False) -> dict[str, tuple[str, ...]]:
-    """Return the values of each known filter, () where it was not given.
+    """Parse the `filters` parameter into the values of each known filter; an absent filter gets ().
 
     Args:
-        text: JSON, `{"label": ["a=b"]}` or the older `{"label": {"a=b": true}}`.
-        others: whether filters that are not known are passed over.
+        text: JSON, either `{"label": ["a=b"]}` or `{"label": {"a=b": true}}`.
+        others: whether to ignore unknown filters.
 
     Raises:
-        ApiError: 400, it is neither, or a filter is not known.
+        ApiError: 400, the JSON has neither form, or a filter is unknown.
     """
     found: dict[str, tuple[str, ...]] = dict.fromkeys(known, ())
     if len(text) > MAX_FILTERS_CHARACTERS:
@@ -73,7 +73,7 @@ def filters(text: str, known: Iterable[str], *, others: bool = False) -> dict[st
 
 
 def only(name: str, values: Iterable[str], known: Iterable[str]) -> None:
-    """Refuse a filter that has another value than those there are.
+    """Check that all values of a filter are among the `known` ones.
 
     Raises:
         ApiError: 400.
@@ -85,13 +85,13 @@ def only(name: str, values: Iterable[str], known: Iterable[str]) -> None:
 
 
 def named(refs: Iterable[str], names: Mapping[str, str], noun: str) -> set[str]:
-    """Return the ids of objects that a filter has by their ids, names or beginnings of ids.
+    """Resolve IDs, names or ID prefixes to a set of IDs.
 
     Args:
-        names: those of all there are, by their ids.
+        names: the names of all existing objects, by ID.
 
     Raises:
-        ApiError: 404, there is none; 400, several ids begin so.
+        ApiError: 404, a reference matches nothing; 400, it is ambiguous.
     """
     found = set()
     for ref in refs:
@@ -106,7 +106,7 @@ def named(refs: Iterable[str], names: Mapping[str, str], noun: str) -> set[str]:
 
 
 def has_labels(labels: Mapping[str, str], wanted: Iterable[str]) -> bool:
-    """Tell whether all of `key` and `key=value` fit."""
+    """Return whether `labels` match every `key` or `key=value` in `wanted`."""
     for text in wanted:
         key, equals, value = text.partition("=")
         if key not in labels or (equals and labels[key] != value):
@@ -115,10 +115,10 @@ def has_labels(labels: Mapping[str, str], wanted: Iterable[str]) -> bool:
 
 
 def fits(name: str, patterns: Sequence[str], *texts: str) -> bool:
-    """Tell whether any of a filter's regular expressions is found in any of the texts; none is no condition.
+    """Return whether any of the regular expressions matches any of the texts; True if there are no patterns.
 
     Raises:
-        ApiError: 400, one is none.
+        ApiError: 400, a pattern is invalid.
     """
     for pattern in patterns:
         try:
@@ -130,12 +130,12 @@ def fits(name: str, patterns: Sequence[str], *texts: str) -> bool:
 
 
 def begins(text: str, wanted: Sequence[str]) -> bool:
-    """Tell whether a text begins with one of those that are wanted; none is no condition."""
+    """Return whether `text` starts with one of the prefixes; True if there are none."""
     return not wanted or text.startswith(tuple(wanted))
 
 
 def moment(text: str, now: float) -> float:
-    """Return wall seconds for `seconds[.nanos]`, a date, or a duration back from now; 0 for none.
+    """Parse `seconds[.nanos]`, a date, or a duration before `now` into Unix time; empty text gives 0.
 
     Raises:
         ApiError: 400, it is none of these.
@@ -158,5 +158,7 @@ def moment(text: str, now: float) -> float:
 
 
 def beginning(text: str, now: float) -> float:
-    """Return since when events are wanted, in wall seconds: `0` is since all that are known, nothing since now."""
+    """Parse the `since` of an events request into Unix time. "0" means all stored events; empty
+    gives 0, from now on.
+    """
     return moment(text, now) or float(bool(text))

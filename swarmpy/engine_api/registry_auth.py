@@ -1,4 +1,4 @@
-"""The credentials that clients send along: JSON in URL-safe base64. Pure."""
+"""Parsing of registry credential headers, which hold JSON in URL-safe base64."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from swarmpy.registry.reference import domain_of, parse_reference
 
 
 def registry_auth(header: str) -> RegistryAuth | None:
-    """Return what `X-Registry-Auth` says; None where it says nothing."""
+    """Parse `X-Registry-Auth`; return None if it has no credentials."""
     return asked_auth(_document(header))
 
 
 def image_auth(header: str, image: str) -> RegistryAuth | None:
-    """Return what `X-Registry-Auth` says for the registry of an image, whichever it names, as Docker has it."""
+    """Parse `X-Registry-Auth` as credentials for the image's registry, ignoring its server address as Docker does."""
     auth = registry_auth(header)
     return replace(auth, registry=parse_reference(image).domain) if auth is not None and image else None
 
 
 def registry_auths(header: str) -> dict[str, RegistryAuth]:
-    """Return what `X-Registry-Config` says, by the registries' addresses."""
+    """Parse `X-Registry-Config` into credentials by registry address."""
     rows = Fields({"registries": _document(header).document}).named("registries")
     return {address: auth for address, row in rows.items() if (auth := asked_auth(row)) is not None}
 
 
 def _document(header: str) -> Fields:
-    """Return the JSON of a header; nothing where it cannot be read, as Docker has it."""
+    """Decode a header's JSON. As in Docker, a malformed header counts as empty."""
     try:
         data = base64.urlsafe_b64decode(header + "=" * (-len(header) % 4))
         return Fields(foreign_json.parse(data) if data else {})
@@ -40,7 +40,7 @@ def _document(header: str) -> Fields:
 
 
 def asked_auth(fields: Fields) -> RegistryAuth | None:
-    """Return credentials from their JSON; None without any."""
+    """Convert a Docker auth config to `RegistryAuth`; return None if it has no credentials."""
     auth = RegistryAuth(
         registry=domain_of(fields.text("serveraddress")),
         username=fields.text("username"),

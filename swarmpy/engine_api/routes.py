@@ -1,4 +1,4 @@
-"""All calls of the API in one table: method, path, what the call does to whom, and who handles it."""
+"""The routing table of the Engine API: method, path, access level and handler."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The HTTP server: versions, common headers, and every failure as `{"message"}`."""
+"""The HTTP server: API version checks, access control, common headers, and JSON error responses."""
 
 from __future__ import annotations
 
@@ -31,16 +31,15 @@ _HEADERS: Final = {
 }
 NOT_FOUND: Final = "page not found"
 _MOST_HEAD_BYTES: Final = 1024 * 1024
-"""As Docker's engine: dockerode repeats whole containers and services behind the question mark.
-
-Credentials for builds are long, too.
+"""The same limit as Docker's. dockerode repeats whole container and service specs in the query string, and build
+credentials are long too.
 """
 _ENDING_S: Final = 2.0
 _OF_CLUSTER: Final = ("/services", "/tasks", "/nodes", "/networks")
 
 
 def make_app(engine: Engine, profile: Profile = Profile.FULL, project: Project | None = None) -> web.Application:
-    """Return the application that serves what a profile allows, each call with and without a version before it."""
+    """Return the aiohttp application for one socket. Each route is served with and without a version prefix."""
     app = web.Application(middlewares=[_refusals], client_max_size=MOST_BODY_BYTES)
     for route in ROUTES:
         handle = _handling(engine, route, profile, project)
@@ -54,7 +53,7 @@ def make_app(engine: Engine, profile: Profile = Profile.FULL, project: Project |
 
 
 def make_runner(app: web.Application, idle_s: float) -> web.AppRunner:
-    """Return what serves an application; a connection is kept while nobody asks for `idle_s`."""
+    """Return the runner for an application; idle connections are kept open for `idle_s`."""
     return web.AppRunner(
         app,
         handler_cancellation=True,
@@ -98,10 +97,10 @@ def _restricted(response: web.StreamResponse, view: View) -> web.StreamResponse:
 
 
 def _version(request: web.Request) -> tuple[int, int]:
-    """Return which version the client speaks: without a word of it the newest.
+    """Return the API version in the request path, or the newest if there is none.
 
     Raises:
-        ApiError: 400, it is none that is spoken here.
+        ApiError: 400, the version is invalid or unsupported.
     """
     text = request.match_info.get("version", API_VERSION)
     match = _NUMBER.fullmatch(text)
@@ -128,7 +127,7 @@ def _numbers(version: str) -> tuple[int, int]:
 async def _refusals(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Answer every failure as Docker's engine does."""
+    """Convert every exception to a Docker-style error response."""
     try:
         return await handler(request)
     except ApiError as error:
@@ -139,12 +138,12 @@ async def _refusals(
         return message(ApiError(413, f"the body is longer than {MOST_BODY_BYTES} bytes: {error.reason}"))
     except web.HTTPException:
         plain = re.sub("/{2,}", "/", request.path)
-        if plain != request.path:  # as of `/containers//web/json`, with the name that the list has
+        if plain != request.path:  # e.g. `/containers//web/json`: names in container lists start with a slash
             return web.Response(
                 status=308, headers={"Location": str(request.rel_url.with_path(plain, keep_query=True))}
             )
         return message(ApiError(404, NOT_FOUND))
-    except UnicodeEncodeError as error:  # JSON can name characters that there are not
+    except UnicodeEncodeError as error:  # JSON can contain unpaired surrogates
         return message(ApiError(400, f"{error.object[:60]!r} is no text"))
     except Exception:
         log.exception("call_failed", method=request.method, path=request.path)

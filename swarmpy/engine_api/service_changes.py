@@ -1,4 +1,4 @@
-"""What the profile `services` allows to change of a service: its image, its number of replicas, `ForceUpdate`. Pure."""
+"""Service updates under the `services` profile, which may change only the image, replicas and `ForceUpdate`."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from swarmpy.model.spec import ServiceSpec
 
 
 def narrow_update(body: Fields, before: ServiceSpec) -> ServiceSpec | None:
-    """Return the spec that a client asks for, None if it changes more than it may.
+    """Return the updated spec, or None if the request changes anything that the profile does not allow.
 
-    Clients send back what they were shown: with masked values, and as far as the types of Docker's API go.
+    Clients send back what they were shown, so masked values and fields that Docker's API types omit count as unchanged.
     """
     rest = {key: value for key, value in spec_document(before).items() if not body.has(key)}
     whole = Fields({**rest, **body.document})

@@ -1,4 +1,4 @@
-"""Containers that share something with others, which clients name by ids of Docker's kind."""
+"""Resolution of references to other containers in a create request: shared namespaces, links and `VolumesFrom`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarmpy.model.network import BRIDGE
 
 
 async def with_neighbours(call: Call, config: ContainerConfig) -> ContainerConfig:
-    """Return what a container is to be, with our ids of those that it shares something with."""
+    """Return the config with its references to other containers resolved to the node's IDs."""
     config = await _with_links(call, config)
     if config.task.neighbour:
         config = config.beside(await call.find(config.task.neighbour))
@@ -28,7 +28,7 @@ async def with_neighbours(call: Call, config: ContainerConfig) -> ContainerConfi
 
 
 async def _with_memory_of(call: Call, config: ContainerConfig, other: str) -> ContainerConfig:
-    """Return what a container is to be with the shared memory of another one."""
+    """Return the config with the `/dev/shm` mount of the container `other`."""
     donor = await call.client.containers.get(other)
     shared = next((mount for mount in donor.mounts if mount.target == SHM), None)
     if shared is None:
@@ -42,7 +42,7 @@ async def _with_memory_of(call: Call, config: ContainerConfig, other: str) -> Co
 
 
 async def _with_links(call: Call, config: ContainerConfig) -> ContainerConfig:
-    """Return what a container is to be with the others' names in its links on the node's own bridge."""
+    """Return the config with its links on the default bridge resolved to container names."""
     networks = []
     for joined in config.task.networks:
         if joined.target == BRIDGE and joined.links:

@@ -1,4 +1,4 @@
-"""Containers as Docker's clients know them; those of lists are kept, as most have not changed since the one before."""
+"""A cache of container list entries, and conversion of container documents to Docker-style IDs."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from swarmpy.model.network import CONTAINER
 
 MOST: Final = 1024
 _READ: Final = ("Id", "Image", "ImageID", "SizeRw")
-"""Fields that others look into; the rest is JSON already."""
+"""Fields that callers read; all others are stored as encoded JSON."""
 
 
 class Summaries:
-    """Rows of lists by container: made anew when the container is another object, which it is when it has changed."""
+    """A cache of container list entries. An entry is rebuilt when its `Container` object is replaced by a change."""
 
     def __init__(self) -> None:
         self._kept: OrderedDict[str, tuple[Container, dict[str, Any]]] = OrderedDict()
 
     def get(self, one: Container, now: float) -> dict[str, Any]:
-        """Return a container's row, which the caller may add to; `now` is in wall seconds."""
+        """Return a container's list entry, to which the caller may add fields; `now` is Unix time."""
         known = self._kept.get(one.id)
         if known is None or known[0] is not one:
             row = shown(container_summary(one, now), one)
@@ -36,11 +36,11 @@ class Summaries:
 
 
 def shown(document: dict[str, Any], one: Container) -> dict[str, Any]:
-    """Return a container's document with the id that Docker's clients know."""
+    """Adapt a container document for Docker clients, converting container IDs to Docker's form."""
     document["Id"] = container_ids.to_docker(one.id)
     config = document.get("Config", {})
     if not (config.get("Entrypoint") or one.config.task.container.command):
-        config["Entrypoint"] = None  # sent back, an empty list would be a choice
+        config["Entrypoint"] = None  # if a client sent an empty list back, it would override the image's
     host = document["HostConfig"]
     for name in ("NetworkMode", "PidMode", "IpcMode"):
         mode = host.get(name, "")

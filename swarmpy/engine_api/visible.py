@@ -216,7 +216,7 @@ SHARED_VIEWS: Final[Mapping[str, View]] = {
     "/images/{name:.+}/json": _IMAGE,
     "/images/{name:.+}/history": _fields("Id Created Tags Size", CreatedBy=_program_only, Comment=_masked),
 }
-"""What belongs to the whole node. These apply to a project too, which sees its own objects in full."""
+"""Views of node-wide data. These also apply to a project socket, which sees its own objects in full."""
 
 VIEWS: Final[Mapping[str, View]] = {
     **SHARED_VIEWS,

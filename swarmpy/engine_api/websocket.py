@@ -1,4 +1,4 @@
-"""A connection at a container by websocket, for browsers: raw bytes both ways, in binary messages."""
+"""Container attach over WebSocket, for browsers: raw bytes in binary messages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.engine_api.errors import ApiError
 
 
 class WebSocket:
-    """As `Hijacked` for who attaches. Use it by `open`, and `close` it."""
+    """A WebSocket attach connection with the interface of `Hijacked`. Create it with `open` and finish with `close`."""
 
     def __init__(self, socket: web.WebSocketResponse) -> None:
         self._socket = socket
@@ -19,10 +19,10 @@ class WebSocket:
 
     @classmethod
     async def open(cls, request: web.Request) -> WebSocket:
-        """Answer the request.
+        """Complete the WebSocket handshake.
 
         Raises:
-            ApiError: 400, it asks for no websocket.
+            ApiError: 400, the request is not a WebSocket upgrade.
         """
         socket = web.WebSocketResponse()
         if not socket.can_prepare(request):
@@ -31,7 +31,7 @@ class WebSocket:
         return cls(socket)
 
     async def write(self, data: bytes) -> None:
-        """Send output; what a client that has gone misses is dropped."""
+        """Send output. Output for a disconnected client is dropped."""
         try:
             await self._socket.send_bytes(data)
         except ConnectionError:
@@ -49,6 +49,6 @@ class WebSocket:
         self._lost.set()
 
     async def close(self) -> web.StreamResponse:
-        """End the connection; return the answer for aiohttp."""
+        """Close the connection and return the response for aiohttp."""
         await self._socket.close()
         return self._socket

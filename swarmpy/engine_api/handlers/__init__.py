@@ -1,1 +1,1 @@
-"""What the calls do, a module for each kind of object: read the request, ask the node, translate the answer."""
+"""Engine API handlers, one module per object type: parse the request, call the node, convert the result."""

@@ -1,4 +1,4 @@
-"""`docker build` without BuildKit: files in, output and an image out."""
+"""The classic (non-BuildKit) `docker build` endpoint."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _BUILDKIT: Final = "2"
 
 
 async def build(call: Call) -> web.StreamResponse:
-    """Build an image of the files in the body; those of clients that speak BuildKit's protocol come otherwise."""
+    """Build an image from the context in the request body, or delegate to the BuildKit handler if requested."""
     if call.query("version") == _BUILDKIT:
         return await buildkit.build(call)
     query = call.request.query
@@ -56,7 +56,7 @@ async def build(call: Call) -> web.StreamResponse:
 
 
 async def prune(_call: Call) -> web.Response:
-    """Say that the engine keeps nothing of its builds: what they left is buildah's, and maybe other programs'."""
+    """Report that nothing was pruned: the build cache belongs to buildah and may be shared with other programs."""
     return answer({"CachesDeleted": [], "SpaceReclaimed": 0})
 
 
@@ -76,7 +76,7 @@ def _recipe(asked: AskedBuild, context: Path) -> builder.Recipe:
 
 
 def _said_at_last(asked: AskedBuild, image_id: str) -> Sequence[Document]:
-    """Return what clients look for: the id, and its words."""
+    """Return the final progress messages of a build, from which clients read the image ID."""
     if asked.quiet:
         return ({"stream": f"{image_id}\n"},)
     names = (parse_reference(name).familiar() for name in asked.names)
@@ -88,7 +88,7 @@ def _said_at_last(asked: AskedBuild, image_id: str) -> Sequence[Document]:
 
 
 def _auths(header: str) -> builder.Credentials:
-    """Return who the client is to each registry, of a header that maps their addresses to credentials."""
+    """Return a callback that looks up an image's registry credentials in the `X-Registry-Config` header."""
     known = registry_auths(header)
 
     async def credentials(image: str) -> RegistryAuth | None:

@@ -1,6 +1,6 @@
-"""Builds by BuildKit's protocol: what clients ask, and their sessions, in which they are asked.
+"""BuildKit endpoints: build requests, and the sessions through which builds call back to the client.
 
-buildx and Compose ask by a connection of their own (`control`), `docker build` without buildx by an ordinary call.
+buildx and Compose use gRPC over a hijacked connection (`control`); `docker build` without buildx uses `POST /build`.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ _PROTOCOL: Final = "h2c"
 
 
 async def control(call: Call) -> web.StreamResponse:
-    """Serve what a client asks of builds."""
+    """Serve BuildKit's gRPC control API over a hijacked connection."""
     connection = await _hijacked(call)
     await tunnel.serve(connection, call.engine.buildkit.server())
     return await connection.close()
 
 
 async def session(call: Call) -> web.StreamResponse:
-    """Have builds ask a client for its files, until it goes."""
+    """Open a session through which builds fetch the client's files; it lasts until the client disconnects."""
     name = call.request.headers.get(SESSION, "")
     if not name:
         raise ApiError(400, f"the header {SESSION} is missing: it names the session")
@@ -46,9 +46,9 @@ async def session(call: Call) -> web.StreamResponse:
 
 
 async def build(call: Call) -> web.StreamResponse:
-    """Build an image of the files that a session serves; the steps are told between the lines of progress."""
+    """Build an image from the files of a client session, streaming BuildKit status updates as progress messages."""
     query = call.request.query
-    if call.query("session"):  # a client that is refused while it opens its session waits for it for ever
+    if call.query("session"):  # wait first: a client that gets an error while opening its session hangs
         await call.engine.buildkit.sessions.find(call.query("session"))
     if call.query("remote") != BY_SESSION:
         raise SwarmError(
@@ -74,7 +74,7 @@ async def build(call: Call) -> web.StreamResponse:
 
 
 async def cancel(call: Call) -> web.Response:
-    """End a build that is under way."""
+    """Cancel a running build."""
     call.engine.buildkit.builder.cancel(call.query("id"))
     return done(200)
 

@@ -1,4 +1,4 @@
-"""Containers as lists have them, and which of them a client asks for."""
+"""The container list endpoint and its filters."""
 
 from __future__ import annotations
 
@@ -55,12 +55,12 @@ async def listed(call: Call) -> web.Response:
 
 
 async def sized(call: Call, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Add what each container has with its image, where that was asked for."""
+    """Add `SizeRootFs` to each row if the request asks for sizes."""
     return with_sizes(rows, await call.client.images.list()) if call.switch("size") else rows
 
 
 def with_sizes(rows: list[dict[str, Any]], images: Iterable[LocalImage]) -> list[dict[str, Any]]:
-    """Add what each container has with its image to what it has written."""
+    """Set `SizeRootFs` in each row: the size of the writable layer plus that of the image."""
     sizes = {image.id: image.size_bytes for image in images}
     for row in rows:
         row["SizeRootFs"] = row.get("SizeRw", 0) + sizes.get(row.get("ImageID") or row["Image"], 0)
@@ -87,7 +87,7 @@ def chosen(found: Sequence[Container], filters: queries.Filters) -> list[Contain
             "id": lambda value: container_ids.to_docker(one.id).startswith(value) or one.id.startswith(value),
             "is-task": lambda value: bool(one.service_id) is queries.switch(value),
             "name": lambda value: queries.fits("name", (value,), one.name, f"/{one.name}"),
-            "isolation": lambda _: True,  # that of other systems
+            "isolation": lambda _: True,  # applies only to Windows
             "network": lambda value: is_on_network(one, value),
             "status": lambda value: one.state.status.name.lower() == value,
             "volume": lambda value: any(value in (mount.source, mount.target) for mount in one.mounts),
@@ -100,7 +100,7 @@ def chosen(found: Sequence[Container], filters: queries.Filters) -> list[Contain
 
 
 def _created(found: Sequence[Container], refs: Sequence[str]) -> float:
-    """Return when the container that a filter names was made."""
+    """Return the creation time of the container that a `before` or `since` filter names."""
     if not refs:
         return 0.0
     for one in found:

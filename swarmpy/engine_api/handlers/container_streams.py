@@ -1,4 +1,4 @@
-"""What goes on for as long as a container does: its streams, its log, its figures, and waiting for its end."""
+"""Long-lived container endpoints: attach, resize, logs, stats and wait."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ _CONDITIONS["removed"] = WaitFor.REMOVED
 
 
 async def wait(call: Call) -> web.StreamResponse:
-    """Answer the head at once, as `docker run` starts the container only then, and the exit code when it is known."""
+    """Wait for a container and send its exit code.
+
+    The headers are sent immediately, because `docker run` starts the container only after receiving them.
+    """
     word = call.query("condition")
     if word not in _CONDITIONS:
         raise ApiError(400, f"invalid condition: {word!r}")
@@ -43,7 +46,7 @@ async def wait(call: Call) -> web.StreamResponse:
     await call.client.containers.get(ref)
     waiting = asyncio.ensure_future(call.client.containers.wait(ref, _CONDITIONS[word]))
     try:
-        await asyncio.sleep(0)  # the call is on its way before the client is told that it may start
+        await asyncio.sleep(0)  # send the wait call before the client learns that it may start the container
         async with call.stream(JSON) as response:
             try:
                 code, failure = await waiting, None
@@ -56,29 +59,30 @@ async def wait(call: Call) -> web.StreamResponse:
 
 
 async def attach(call: Call) -> web.StreamResponse:
-    """Pass everything between the client and a container, which may be started a moment later."""
+    """Attach the client to a container's streams. The container may be started afterwards."""
     await call.request.read()
     return await _attach(call, lambda tty: Hijacked.open(call.request, content_type(call.version, tty=tty)))
 
 
 async def attach_by_websocket(call: Call) -> web.StreamResponse:
-    """Do the same for a browser: output comes as it is, whatever it was written to."""
+    """Attach over a WebSocket, with stdout and stderr unframed."""
     return await _attach(call, lambda _: WebSocket.open(call.request), raw=True)
 
 
 async def _attach(
     call: Call, connect: Callable[[bool], Awaitable[Connection]], *, raw: bool = False
 ) -> web.StreamResponse:
-    """
+    """Attach to the container in the request path, over the connection that `connect` opens.
+
     Args:
-        connect: answers the request, given whether the container has a terminal.
-        raw: whether there are no frames, as with a terminal.
+        connect: responds to the request, given whether the container has a TTY.
+        raw: whether to send output unframed, as for a TTY.
     """
     ref = await call.container()
     one = await call.client.containers.get(ref)
     tty = one.config.task.container.tty
     stream = call.switch("stream")
-    keys = parse_keys(call.query("detachKeys") or DEFAULT)  # before the connection stops being HTTP
+    keys = parse_keys(call.query("detachKeys") or DEFAULT)  # validate now, while an HTTP error is still possible
     opening = await call.client.containers.attach(
         ref,
         awaits=True,
@@ -112,10 +116,10 @@ async def converse(
     raw: bool,
     keys: bytes,
 ) -> Ended | None:
-    """Pass everything both ways until the program ends, or the client leaves; return how it ended.
+    """Relay input and output until the program exits or the client leaves; return the `Ended` event, if any.
 
     Args:
-        raw: whether output comes as it is, not in frames.
+        raw: whether to send output unframed.
     """
 
     async def type_in() -> None:
@@ -138,7 +142,7 @@ async def converse(
                         await connection.write(data if raw else frame(STDERR if stderr else STDOUT, data))
                     case Ended():
                         ended = event
-        except SwarmError as error:  # the connection is no HTTP any more, so it cannot be an answer of that
+        except SwarmError as error:  # the connection is hijacked, so report the error in the stream
             ended = Ended(error=error.message)
         if ended is not None and ended.error and ended.exit_code is None:
             text = ended.error.encode()
@@ -157,7 +161,7 @@ async def converse(
 
 
 async def resize(call: Call) -> web.Response:
-    """Give the container's terminal another size, by whoever is at it."""
+    """Resize the container's TTY through its attach session, opening a temporary one if there is none."""
     width, height = terminal_size(call.number("w"), call.number("h"))
     ref = await call.container()
     if not (await call.client.containers.get(ref)).state.pid:
@@ -178,7 +182,8 @@ async def logs(call: Call) -> web.StreamResponse:
     ref = await call.container()
     one = await call.client.containers.get(ref)
     if not keeps_lines(one.config.task.log_driver):
-        raise ApiError(501, "configured logging driver does not support reading")  # at which collectors give up
+        # log collectors stop retrying on this
+        raise ApiError(501, "configured logging driver does not support reading")
     tty = one.config.task.container.tty
     details = f"{_details(one)} ".encode() if asked.details else b""
     found = call.client.containers.logs(ref, follow=asked.follow, tail=asked.tail, since=asked.since, until=asked.until)
@@ -192,7 +197,7 @@ async def logs(call: Call) -> web.StreamResponse:
 
 
 def _details(one: Container) -> str:
-    """Return the labels and variables that the options of a container's log choose."""
+    """Return the labels and environment variables selected by the container's log options, as `key=value,...`."""
     spec = one.config.task.container
     variables = dict(pair.partition("=")[::2] for pair in (*one.inherited.env, *spec.env))
     chosen = chosen_attributes(one.config.task.log_driver.options, labels_of(one), variables)
@@ -208,7 +213,7 @@ async def stats(call: Call) -> web.StreamResponse:
     def told(now: Look | None, before: Look | None) -> bytes:
         return line({**figures_document(one.name, now, before, cpus), "id": container_ids.to_docker(one.id)})
 
-    if not (stream or one.state.pid):  # there will be nothing to compare
+    if not (stream or one.state.pid):  # a stopped container has no samples
         return web.Response(body=told(None, None), headers={"Content-Type": JSON})
     before: Look | None = None
     found = call.client.containers.stats((ref,), interval_s=1.0)

@@ -1,4 +1,6 @@
-"""Containers: made, looked at, changed and removed. Their streams and files are beside this."""
+"""Container lifecycle endpoints: create, inspect, update, remove and so on. Streams and files have
+their own modules.
+"""
 
 from __future__ import annotations
 
@@ -90,14 +92,16 @@ async def create(call: Call) -> web.Response:
 
 
 def missing(error: SwarmError, image: str) -> ApiError:
-    """Return what a client is told where a new container lacks something: 404 has the command line pull the image."""
+    """Convert a NOT_FOUND from container creation: 404 for a missing image, which makes the CLI pull it, else 400."""
     return (
         ApiError(404, f"No such image: {with_tag(image)}") if error.about == "image" else ApiError(400, error.message)
     )
 
 
 async def _with_images_command(call: Call, config: ContainerConfig) -> ContainerConfig:
-    """Have the image's own arguments run: an empty list as entrypoint leaves them, and an empty word does not."""
+    """Set the arguments to the image's `Cmd`. In Docker, an entrypoint of `[]` keeps that `Cmd`,
+    while `[""]` does not.
+    """
     container = config.task.container
     with saying(Code.NOT_FOUND, 404, f"No such image: {with_tag(container.image)}"):
         found = Fields(json.loads((await call.client.images.get(container.image)).config)).fields("config")
@@ -106,7 +110,9 @@ async def _with_images_command(call: Call, config: ContainerConfig) -> Container
 
 
 async def _check_platform(call: Call, image: str) -> None:
-    """Refuse an image for another platform than is asked for as if it were missing: the client pulls the right one."""
+    """Raise 404 if the local image is for a different platform than requested, so that the client
+    pulls the right one.
+    """
     wanted = call.query("platform")
     if not wanted:
         return
@@ -123,7 +129,7 @@ async def _check_platform(call: Call, image: str) -> None:
 
 @contextmanager
 def _no_image_is_missing() -> Iterator[None]:
-    """Have 404 mean nothing but a missing image: at that the command line pulls it, and asks again."""
+    """Turn not-found errors into 400, because on a 404 from create the CLI pulls the image and retries."""
     try:
         yield
     except ApiError as error:
@@ -135,7 +141,7 @@ def _no_image_is_missing() -> Iterator[None]:
 
 
 async def _asked(call: Call) -> Asked:
-    """Return what is asked for; on the socket of a project what it may have, with its label."""
+    """Parse a create request. On a project socket, also check that it is allowed and add the project's label."""
     body, project, is_old = await call.body(), call.project, call.version < CHOSEN_MACS
     lacking = await asyncio.to_thread(control_groups.lacking)
     if project is None:
@@ -158,7 +164,7 @@ async def _asked(call: Call) -> Asked:
 
 
 def _make(directory: str) -> None:
-    """Make the source of a bind mount where it is missing, as Docker's engine does."""
+    """Create the source directory of a bind mount if it is missing, as Docker does."""
     try:
         Path(directory).mkdir(parents=True, exist_ok=True)
     except FileExistsError:
@@ -168,7 +174,7 @@ def _make(directory: str) -> None:
 
 
 async def _taken(call: Call, error: SwarmError) -> str:
-    """Return the sentence of a name that is taken, which clients look into for the id of who has it."""
+    """Return Docker's name conflict message, from which clients parse the ID of the existing container."""
     name = call.query("name").removeprefix("/")
     for one in await call.client.containers.list(every=True):
         if one.name == name:
@@ -265,7 +271,7 @@ async def remove(call: Call) -> web.Response:
 
 
 async def prune(call: Call) -> web.Response:
-    """Remove containers that do not run; one that is gone or runs by now is no failure."""
+    """Remove stopped containers, skipping any that have meanwhile been started or removed."""
     asked = call.pruning(call.filters(PRUNING))
     deleted, reclaimed = [], 0
     for one in await call.client.containers.list(every=True, sizes=True):

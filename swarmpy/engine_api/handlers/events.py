@@ -1,4 +1,4 @@
-"""What happens on this node and in its swarm, as one stream."""
+"""The events endpoint, which merges node and swarm events into one stream."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def events(call: Call) -> web.StreamResponse:
 
 
 def told(kind: str, prune: Callable[[Call], Awaitable[web.Response]]) -> Callable[[Call], Awaitable[web.Response]]:
-    """Return what handles a clean-up of a kind of objects, and has it told once it is done."""
+    """Wrap a prune handler so that it emits a `prune` event for `kind` when it has finished."""
 
     async def handle(call: Call) -> web.Response:
         response = await prune(call)
@@ -70,7 +70,7 @@ def told(kind: str, prune: Callable[[Call], Awaitable[web.Response]]) -> Callabl
 
 
 def _shown(document: dict[str, Any]) -> dict[str, Any]:
-    """Return an event with the ids of containers that Docker's clients know."""
+    """Convert the container IDs in an event to Docker's form."""
     kind, actor = document["Type"], document["Actor"]
     if kind == "container" and actor["ID"]:
         actor["ID"] = document["id"] = container_ids.to_docker(actor["ID"])

@@ -1,4 +1,4 @@
-"""Commands beside a container's own program, in three steps: made, started, asked how they ended."""
+"""Exec endpoints: create, start, resize and inspect."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def create(call: Call) -> web.Response:
 
 
 async def start(call: Call) -> web.StreamResponse:
-    """Run a command. Whether it has a terminal was said when it was made; now, whether its output comes in frames."""
+    """Start an exec. Whether it has a TTY was fixed at creation; `Tty` here only selects unframed output."""
     body = await call.body()
     one = call.engine.execs.get(call.part("id"), call.sees)
     if one.started:
@@ -98,23 +98,23 @@ async def start(call: Call) -> web.StreamResponse:
                 ended = await converse(connection, session, events, raw=tty, keys=keys)
         finally:
             one.session = None
-        # Before the connection closes: the command line asks for it right after.
+        # Set the exit code before closing the connection: the CLI inspects it right afterwards.
         code = None if ended is None else ended.exit_code
         one.exit_code = _NOT_STARTED if code is None and ended is not None and ended.error else code
         return await connection.close()
 
 
 async def _attached(events: AsyncIterator[SessionEvent], one: Exec) -> AsyncGenerator[SessionEvent]:
-    """Yield what happens, without the output of a stream that the command was made without."""
+    """Yield the session's events, dropping output of streams that the exec is not attached to."""
     async for event in events:
         if not isinstance(event, Output) or (one.stderr if event.stderr else one.stdout):
             yield event
 
 
 async def _begun(events: AsyncGenerator[SessionEvent]) -> SessionEvent | None:
-    """Return how a command begins. One that cannot has failed, and whoever listens is told why.
+    """Return the first event of an exec, converting a failure to start into an `Ended` event.
 
-    The command line says nothing of a refusal but its number.
+    That way the reason reaches the user; for an HTTP error the CLI would show only the status code.
     """
     try:
         return await anext(events, None)
@@ -125,7 +125,7 @@ async def _begun(events: AsyncGenerator[SessionEvent]) -> SessionEvent | None:
 
 
 async def _run_alone(call: Call, one: Exec) -> AsyncGenerator[None]:
-    """Run a command that nobody listens to; yields once it runs."""
+    """Run a detached exec; yield once it has started."""
     opening = await call.client.containers.exec(
         one.container_id,
         one.command,

@@ -1,4 +1,4 @@
-"""Images of this node, and their way to and from registries and archives."""
+"""Image endpoints: list, inspect, pull, push, tag, remove, load and save."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from swarmpy.units import is_whole_number
 
 AUTH_HEADER: Final = "X-Registry-Auth"
 _FILTERS_ALONE: Final = (1, 41)
-"""Since this version there is no query `filter`, which has one name."""
+"""The API version that removed the `filter` query parameter, which takes a single name."""
 _FOUND: Final = 25
 _MOST_FOUND: Final = 100
 
@@ -67,7 +67,7 @@ async def listed(call: Call) -> web.Response:
 
 
 def _called(image: LocalImage, patterns: Sequence[str]) -> LocalImage:
-    """Return an image with those of its names that are asked for, with or without their tags."""
+    """Return the image with only those names that match one of the reference patterns."""
     if not patterns:
         return image
     fitting = (name for name in image.names if any(matches_pattern(name, pattern) for pattern in patterns))
@@ -75,7 +75,7 @@ def _called(image: LocalImage, patterns: Sequence[str]) -> LocalImage:
 
 
 async def shared_by(call: Call, images: Iterable[LocalImage]) -> tuple[int, dict[str, int]]:
-    """Return what images take and share, as `shared_bytes` does; one that is gone meanwhile is left out."""
+    """Return total and shared image sizes as `shared_bytes` does, skipping images that were removed meanwhile."""
     details = []
     for one in images:
         try:
@@ -132,7 +132,7 @@ async def history(call: Call) -> web.Response:
 
 
 async def create(call: Call) -> web.StreamResponse:
-    """Pull an image, or make one of the files that come. A tag may be a digest, and none stands for all there are."""
+    """Pull or import an image. `tag` may be a digest; without a tag, all tags are pulled."""
     name, tag = call.query("fromImage"), call.query("tag")
     if not name:
         return await _import(call)
@@ -159,7 +159,7 @@ async def create(call: Call) -> web.StreamResponse:
 
 @contextmanager
 def _missed(reference: str) -> Iterator[None]:
-    """Have a registry's refusal begin as Docker's does: by that programs tell an image that is not there."""
+    """Reword registry errors as Docker does, because programs recognize a missing image by that wording."""
     try:
         yield
     except SwarmError as error:
@@ -219,14 +219,14 @@ async def search(call: Call) -> web.Response:
 
 
 async def distribution(call: Call) -> web.Response:
-    """Tell what a registry has under a name: by it the command line says what services run, and on which nodes."""
+    """Inspect an image in its registry. The CLI uses this to pin a service's digest and platforms."""
     auth = registry_auth(call.request.headers.get(AUTH_HEADER, ""))
     found = await call.client.images.registered(call.part("name"), auth=auth, platforms=True)
     return answer(registered_document(found))
 
 
 async def push(call: Call) -> web.StreamResponse:
-    """Push an image; of a repository without a tag, as `docker push --all-tags` asks, all that are here."""
+    """Push an image. Without a tag, as for `docker push --all-tags`, push all local tags of the repository."""
     reference = named(call.part("name"), call.query("tag"))
     auth = registry_auth(call.request.headers.get(AUTH_HEADER, ""))
     names = tags_of(await call.client.images.list(), reference) if is_repository(reference) else [reference]
@@ -240,7 +240,7 @@ async def push(call: Call) -> web.StreamResponse:
 
         def watch(step: PullStep) -> None:
             sizes[step.digest] = step.total_bytes
-            if step.stage != "done":  # the manifest, which is no layer
+            if step.stage != "done":  # "done" is the manifest, not a layer
                 show(step)
 
         for name in names:
@@ -250,7 +250,7 @@ async def push(call: Call) -> web.StreamResponse:
                 except SwarmError as error:
                     if error.code is not Code.UNAUTHENTICATED:
                         raise
-                    # Clients look for it in the answer's lines, and know it by these words.
+                    # Start the stream first: clients look for this error in it, by its wording.
                     await told.put({"status": f"The push refers to repository [{without_tag(name)}]"})
                     why = "unauthorized: authentication required" if auth else "no basic auth credentials"
                     raise SwarmError(error.code, f"{error.message}: {why}") from error
@@ -263,13 +263,13 @@ async def push(call: Call) -> web.StreamResponse:
 
 
 def _into(told: Told, words: Mapping[str, str]) -> Callable[[PullStep], None]:
-    """Return what puts steps there: for a slow reader older ones are dropped, which mean nothing any more."""
+    """Return a callback that queues layer progress messages, dropping the oldest if the client reads slowly."""
     stages = LayerStages(words)
 
     def watch(step: PullStep) -> None:
         stage = stages.of(step)
         if not stage:
-            return  # what fails before the first layer is a refusal, not a line of progress
+            return  # a failure before the first layer should be an HTTP error, so send nothing yet
         if told.full():
             told.get_nowait()
         detail = {"current": step.done_bytes, "total": step.total_bytes} if step.total_bytes else {}
@@ -327,7 +327,7 @@ async def load(call: Call) -> web.StreamResponse:
 
 
 async def _said_of_loaded(call: Call, name: str) -> str:
-    """Return how Docker tells of an image that was loaded: one without a name by its ID."""
+    """Return the end of Docker's "Loaded image" line: the image's name, or its ID if it has none."""
     if not name.startswith(f"{NAMELESS}@"):
         return f": {name}"
     return f" ID: {(await call.client.images.get(name)).image.id}"

@@ -1,4 +1,4 @@
-"""Configs and secrets of the swarm, which have the same calls: what differs is a row of a table."""
+"""Config and secret endpoints. The handlers are shared and parameterized by object type."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Handler = Callable[[Call], Awaitable[web.StreamResponse]]
 
 @dataclass(frozen=True)
 class Kind:
-    """`calls` returns what the client has for this kind."""
+    """The differences between configs and secrets. `calls` selects the client's API for the type."""
 
     word: str
     calls: Callable[[Client], Any]
@@ -60,9 +60,9 @@ def listed(kind: Kind) -> Handler:
 
 
 async def _whole(call: Call, configs: Iterable[Config]) -> list[Config]:
-    """Return configs with their data, which lists leave out; one that is gone meanwhile is not there.
+    """Fetch the configs with their data, which lists omit, skipping any that were removed meanwhile.
 
-    Some are asked for at a time: the data of all may be more than one answer holds.
+    They are fetched individually, a few at a time, because all the data might not fit into one response.
     """
     places = asyncio.Semaphore(AT_ONCE)
 
@@ -98,7 +98,9 @@ def create(kind: Kind) -> Handler:
 
 
 def update(kind: Kind) -> Handler:
-    """Change labels. Every deploy of a stack sends the data, too, which must be the same, as Docker has it."""
+    """Return the handler that updates labels. Stack deploys also send the data, which must be
+    unchanged, as in Docker.
+    """
 
     async def handle(call: Call) -> web.Response:
         one, body, version = await _found(call, kind), await call.body(), call.version_of(kind.word)

@@ -1,4 +1,4 @@
-"""Networks: those that every node has, those that this one keeps by itself, and those of the swarm."""
+"""Network endpoints, for predefined, node-local and swarm networks."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _log = structlog.get_logger()
 FILTERS: Final = ("dangling", "driver", "id", "label", "name", "scope", "type")
 
 _TAKEN: Final = "invalid pool request: Pool overlaps with other one on this address space"
-"""At these words programs try another subnet."""
+"""Docker's wording, on which programs retry with another subnet."""
 
 
 async def listed(call: Call) -> web.Response:
@@ -72,7 +72,9 @@ async def listed(call: Call) -> web.Response:
 
 
 def _document(one: Listed) -> dict[str, Any]:
-    """Return a network as its client asked for it: of its own subnet Docker tells no gateway that it did not name."""
+    """Return a network's document. As in Docker, a local network with an explicit subnet shows only an explicit
+    gateway.
+    """
     document = as_asked(network_document(one), one.spec)
     if one.is_own and one.spec.subnet and not one.spec.gateway:
         for row in document["IPAM"]["Config"]:
@@ -85,12 +87,12 @@ async def _network(call: Call) -> Listed:
 
 
 async def named_network(call: Call, ref: str) -> Listed:
-    """Return the network of an id or a name; one of another project is not there."""
+    """Find a network by ID or name. Networks of other projects are not found."""
     scope = call.query("scope")
     known = [
         one
         for one in await known_networks(call.client)
-        if scope in ("", "local", "swarm")  # of the third that there is, `global`, is none
+        if scope in ("", "local", "swarm")  # no network has the third scope, `global`
         and not (scope == "swarm" and one.is_own)
         and not (scope == "local" and one.scope != scope)
         and (one.is_predefined or call.sees(one.spec.labels))
@@ -172,10 +174,10 @@ async def remove(call: Call) -> web.Response:
 async def connect(call: Call) -> web.Response:
     one, body = await _network(call), await call.body()
     endpoint = body.fields("EndpointConfig")
-    for warning in attachment_warnings(one.name, endpoint):  # the answer has no place for it
+    for warning in attachment_warnings(one.name, endpoint):  # the response has no field for warnings
         _log.warning("asked_without_effect", container=body.text("Container"), reason=warning)
     asked = asked_attachment(one.id, endpoint, is_old=call.version < CHOSEN_MACS)
-    if one.id == BRIDGE and asked.address:  # at these words updaters of containers try again without it
+    if one.id == BRIDGE and asked.address:  # container updaters retry without the address on this message
         raise ApiError(400, "user specified IP address is supported on user defined networks only")
     container = await call.find(body.text("Container"))
     if await _stays_alone(call, container, one):
@@ -195,12 +197,12 @@ async def connect(call: Call) -> web.Response:
 
 
 async def _stays_alone(call: Call, container: str, one: Listed) -> bool:
-    """Tell whether a container is on no network, and is to leave that or to come back to it."""
+    """Return whether this connects or disconnects `none` for a container that has only `none`, which is a no-op."""
     return one.id == NONE and network_names(await call.client.containers.get(container)) == [NONE]
 
 
 def _joined_already(container: str, one: Listed) -> AbstractContextManager[None]:
-    """Have a second place on a network refused in the words that Docker has for one of its kind."""
+    """Report a duplicate attachment with the status and message that Docker uses for the network's scope."""
     if one.scope == "swarm":
         return saying(Code.ALREADY_EXISTS, 409, f"{container} is already attached to network {one.name}")
     return saying(Code.ALREADY_EXISTS, 403, f"endpoint with name {container} already exists in network {one.name}")
@@ -215,7 +217,7 @@ async def disconnect(call: Call) -> web.Response:
 
 
 async def prune(call: Call) -> web.Response:
-    """Remove networks that nobody is on; one that is in use or gone is no failure."""
+    """Remove unused networks, skipping any that are in use or already gone."""
     asked = call.pruning(call.filters(PRUNING))
     removed = []
     for one in await known_networks(call.client):

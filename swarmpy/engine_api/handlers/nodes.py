@@ -1,4 +1,4 @@
-"""Nodes of the swarm."""
+"""Swarm node endpoints."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from swarmpy.model.states import Availability, NodeRole, word
 FILTERS: Final = ("id", "label", "membership", "name", "node.label", "role")
 _MEMBER: Final = "accepted"
 _MEMBERSHIPS: Final = (_MEMBER, "pending")
-"""Who has joined is a member: nobody waits for that."""
+"""Every node that has joined is accepted; none is ever pending."""
 
 
 async def listed(call: Call) -> web.Response:
@@ -42,7 +42,7 @@ async def listed(call: Call) -> web.Response:
 
 
 async def _roots(call: Call) -> tuple[RootCertificate, ...]:
-    """Return the cluster's root certificates; none on a worker, which may look at nodes alone."""
+    """Return the cluster's root certificates, or none on a worker, which may not read them."""
     try:
         return (await call.client.cluster.get()).roots
     except SwarmError as error:

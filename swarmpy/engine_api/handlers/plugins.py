@@ -1,4 +1,4 @@
-"""The volume plugins of this node, which Docker's clients look at here and its administrator installs."""
+"""Read-only plugin endpoints, which show the volume plugins that the administrator installed on this node."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def inspect(call: Call) -> web.Response:
 
 
 async def refuse(_call: Call) -> web.Response:
-    """Refuse whatever would change plugins: Docker's are containers with rights over the node."""
+    """Reject requests to install or change plugins, because Docker's managed plugins are privileged containers."""
     raise ApiError(
         501,
         "plugins are not installed or changed here: run the plugin's program on the node, with its socket in "

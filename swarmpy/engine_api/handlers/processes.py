@@ -1,4 +1,4 @@
-"""What runs in a container, in the columns that a client asks for."""
+"""The `docker top` endpoint."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _WITHIN_S: Final = 10.0
 
 
 async def top(call: Call) -> web.Response:
-    """Tell a container's processes: with `ps_args` in the words of the node's ps, as Docker's engine does."""
+    """List a container's processes. With `ps_args`, run the host's ps as Docker does."""
     processes = await call.client.containers.top(await call.container())
     asked = call.query("ps_args")
-    # By some options ps tells the environment of programs, too.
+    # Restricted sockets get only the default columns, because some ps options reveal environment variables.
     if asked in _USUAL or call.profile is not Profile.FULL:
         return answer({"Titles": TITLES, "Processes": [process_row(one) for one in processes]})
     pids = [str(one.pid) for one in processes]
@@ -35,13 +35,13 @@ async def top(call: Call) -> web.Response:
 
 
 async def _ps(asked: str, pids: Iterable[str]) -> list[list[str]]:
-    """Return the lines of ps in words, the titles first: those of some processes, and maybe of others.
+    """Run ps and return its lines split into words, header first. Other processes than `pids` may be included.
 
-    Without their numbers arguments such as `-o pid,args` are about those of this process's own terminal. Not every ps
-    takes numbers, nor with all arguments.
+    The PIDs are passed because arguments such as `-o pid,args` otherwise select only our own terminal's processes. Not
+    every ps accepts PIDs with all arguments, so on failure it is retried without them.
 
     Raises:
-        ApiError: 400, it does not take these arguments; 501, the node has no ps.
+        ApiError: 400, ps rejects the arguments; 501, the node has no ps.
     """
     if len(asked) > _MAX_PS_ARGS or "\0" in asked:
         raise ApiError(400, f"invalid ps_args: give at most {_MAX_PS_ARGS} characters, and no NUL")
@@ -59,7 +59,7 @@ async def _ps(asked: str, pids: Iterable[str]) -> list[list[str]]:
 
 
 async def _run(*command: str) -> tuple[int | None, bytes, bytes]:
-    """Run a program, and return its status, its output and its errors."""
+    """Run a program and return its exit status, stdout and stderr."""
     pipe = asyncio.subprocess.PIPE
     try:
         process = await asyncio.create_subprocess_exec(*command, stdout=pipe, stderr=pipe)
@@ -76,7 +76,7 @@ async def _run(*command: str) -> tuple[int | None, bytes, bytes]:
 
 
 def _of(pids: Collection[str], titles: list[str], rows: list[list[str]]) -> Iterator[list[str]]:
-    """Yield the rows of some processes: the last column has all that is left of a line."""
+    """Yield the rows for `pids`, joining surplus words into the last column."""
     place, last = titles.index(_PID), len(titles) - 1
     for row in rows:
         if len(row) > place and row[place] in pids:

@@ -1,4 +1,4 @@
-"""Services of the swarm, and their logs."""
+"""Swarm service endpoints, including service logs."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ _ONLY_ALLOWED: Final = "only image, replicas and ForceUpdate of a service may be
 _CLIENTS_PIN: Final = (1, 30)
 """From this API version on, clients resolve the digest of a service's image themselves."""
 _WORDS: Final = {"rollback": ("none", "previous"), "registryAuthFrom": ("spec", "previous-spec")}
-"""What parameters of an update may say. Credentials are kept by registry, whichever spec they came with."""
+"""The valid values of these update parameters. `registryAuthFrom` has no effect: credentials are
+stored per registry.
+"""
 
 
 async def listed(call: Call) -> web.Response:
@@ -62,7 +64,7 @@ async def _subnets(call: Call) -> dict[str, str]:
 
 
 def _document(service: Service, subnets: Mapping[str, str]) -> Document:
-    """Return a service as its client asked for it."""
+    """Return a service's document with its specs as the client submitted them, without added defaults."""
     document = _whole_document(service, subnets)
     for name, spec in (("Spec", service.spec), ("PreviousSpec", service.previous_spec)):
         if spec is not None:
@@ -71,7 +73,7 @@ def _document(service: Service, subnets: Mapping[str, str]) -> Document:
 
 
 def _whole_document(service: Service, subnets: Mapping[str, str]) -> Document:
-    """Return a service with all that is in force."""
+    """Return a service's document with all defaults filled in."""
     document = service_document(service, subnets)
     endpoint = document["Endpoint"]
     endpoint["Ports"], endpoint["Spec"]["Ports"] = published(endpoint["Ports"]), published(endpoint["Spec"]["Ports"])
@@ -171,7 +173,7 @@ async def logs(call: Call) -> web.StreamResponse:
 
 
 async def send_logs(call: Call, service: Service, ref: str) -> web.StreamResponse:
-    """Send the log of a service, or of the one task of it that `ref` is."""
+    """Stream the logs of a service or of one of its tasks; `ref` is the service or task ID."""
     asked = AskedLogs.of(call)
     tty = service.spec.task.container.tty
     found = call.client.logs(ref, follow=asked.follow, tail=asked.tail, since=asked.since, until=asked.until)

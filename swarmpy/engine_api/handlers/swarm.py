@@ -1,4 +1,4 @@
-"""The swarm that this node is in: begun, joined, left, its settings."""
+"""Swarm endpoints: init, join, leave, inspect, update and unlock."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def init(call: Call) -> web.Response:
     body = await call.body()
     availabilities = {word(one): one for one in Availability}
     info = await call.client.node.info()
-    if body.flag("ForceNewCluster") and info.cluster_id:  # else there is nothing to go on with
+    if body.flag("ForceNewCluster") and info.cluster_id:  # without an existing cluster this is a normal init
         return answer(await _begin_anew(call, body, info))
     spec = asked_cluster(body.fields("Spec"), ClusterSpec())
     pools = body.texts("DefaultAddrPool")
@@ -57,9 +57,10 @@ async def init(call: Call) -> web.Response:
 
 
 async def _begin_anew(call: Call, body: Fields, info: NodeInfo) -> str:
-    """Have this node's manager go on alone; return the node's id.
+    """Force a new cluster with this node as its only manager; return the node's ID.
 
-    Where it leads and is the only one, only the settings change: Ansible asks with `force: true` in each run.
+    If it already is the only manager and healthy, only the settings are updated, because Ansible sends `force: true` on
+    every run.
     """
     addr = body.text("AdvertiseAddr")
     if _leads_alone(info) and (not addr or info.managers[0] in (addr, f"{addr}:2377")):
@@ -75,7 +76,7 @@ def _leads_alone(info: NodeInfo) -> bool:
 
 
 def _listen(text: str) -> str:
-    """Return where the manager listens; Docker's default, every address, leaves it to the node."""
+    """Return the manager's listen address. Docker's default, 0.0.0.0, becomes empty so that the node chooses."""
     return "" if text.startswith(_EVERY) else text
 
 
@@ -131,9 +132,9 @@ async def update(call: Call) -> web.Response:
 
 
 async def _rotate_root(call: Call, asked: Fields, before: Cluster) -> None:
-    """Replace the root certificate if the settings come with one, or with another number of forced rotations.
+    """Rotate the root CA if the request has a new certificate or a different `ForceRotate` counter.
 
-    That number is kept: who asks again with the same one finds it done.
+    The counter is stored, so repeating a request with the same value does nothing.
     """
     if asked.raw("ExternalCAs"):
         raise not_supported("an external CA")

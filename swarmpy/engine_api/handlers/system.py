@@ -1,4 +1,4 @@
-"""The node itself: whether it is there, what it is, what its disk holds."""
+"""System endpoints: ping, version, info, login and disk usage."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ _PING_HEADERS: Final = {
     "Builder-Version": "1",
 }
 _KINDS_APART: Final = (1, 42)
-"""Since this version clients ask for the disk usage of one kind of objects."""
+"""From this API version on, clients can request the disk usage of specific object types."""
 _AWAY: Final = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.NOT_LEADER, Code.FAILED_PRECONDITION})
-"""What is answered while this node's manager, or the managers' leader, is not there: `info` tells of the node then."""
+"""Error codes that mean the local manager or the leader is unavailable. `info` then reports only on the node."""
 
 
 async def ping(call: Call) -> web.Response:
-    """Say that the engine is there; the command line shows its swarm verbs by the header about that."""
+    """Respond to a ping. The CLI uses the `Swarm` header to decide which swarm commands to show."""
     node = await call.client.node.info()
     return web.Response(body=b"OK", headers={**_PING_HEADERS, "Swarm": swarm_word(node)})
 
@@ -65,7 +65,7 @@ async def info(call: Call) -> web.Response:
 
 
 async def _held(call: Call) -> tuple[list[Container], list[LocalImage]]:
-    """Return the containers and images of the node: none where it runs none, as services may be of processes alone."""
+    """Return the node's containers and images; both are empty on a node without a container runtime."""
     try:
         return await call.client.containers.list(every=True), await call.client.images.list()
     except SwarmError as error:
@@ -83,7 +83,7 @@ async def auth(call: Call) -> web.Response:
 
 
 async def disk_usage(call: Call) -> web.Response:
-    """Tell what the node's disk holds, of each kind of objects or of those that are asked for."""
+    """Report disk usage for all object types, or for the requested ones."""
     parts = {"container": _containers, "image": _images, "volume": _volumes, "build-cache": _builds}
     asked = call.request.query.getall("type", []) if call.version >= _KINDS_APART else []
     for kind in asked:

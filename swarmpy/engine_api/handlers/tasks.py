@@ -1,4 +1,4 @@
-"""Tasks of the swarm."""
+"""Swarm task endpoints."""
 
 from __future__ import annotations
 
@@ -56,16 +56,16 @@ async def listed(call: Call) -> web.Response:
 
 
 def _from_zero(task: Task) -> Task:
-    """Return a task with the slot that Docker's engine gives it: those of a job begin with 0.
+    """Return the task with its slot numbered as in Docker, where the slots of a job start at 0.
 
-    Clients that wait for a service ask for its tasks that are up to date, and go through the slots of jobs from there.
-    To others a task has the slot that is in its name.
+    This is only for clients that wait for a service (they use the `_up-to-date` filter), because they count job slots
+    from 0. Other clients see the slot that is in the task's name.
     """
     return replace(task, slot=task.slot - 1) if task.iteration and task.slot else task
 
 
 def _wanted(services: Iterable[Service], filters: queries.Filters) -> dict[str, Service]:
-    """Return the services whose tasks are asked for, by their ids."""
+    """Return the services that match the `service` and `label` filters, by ID."""
     known = {service.id: service for service in services}
     named = queries.named(filters["service"], {one.id: one.name for one in known.values()}, "service")
     return {
@@ -76,7 +76,7 @@ def _wanted(services: Iterable[Service], filters: queries.Filters) -> dict[str, 
 
 
 def _passes(task: Task, service: Service, filters: queries.Filters) -> bool:
-    """Tell whether a task of a wanted service passes the filters that are about tasks."""
+    """Return whether a task matches the task-level filters."""
     tests: Mapping[str, Callable[[str], bool]] = {
         "_up-to-date": lambda value: not queries.switch(value) or task.spec_version == service.spec_version,
         "desired-state": lambda value: word(task.desired_state) == value,
@@ -95,7 +95,7 @@ async def _template(call: Call, task: Task, service: Service) -> dict[str, Any]:
 
 
 def shown(task: Task, service: Service, template: Mapping[str, Any], networks: Mapping[str, Network]) -> dict[str, Any]:
-    """Return a task with its template, its container, and its networks by name."""
+    """Return a task's document, including its spec, container status and network attachments."""
     document = task_document(task)
     ports = port_status(task, service.endpoint.ports)
     status = {"Message": "", **document["Status"], "PortStatus": ports, "ContainerStatus": None}

@@ -1,4 +1,4 @@
-"""Volumes of this node."""
+"""Volume endpoints."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ async def _volume(call: Call) -> LocalVolume:
 
 
 async def own_volume(call: Call, name: str) -> None:
-    """Have a project's volume of that name, made if there is none.
+    """Ensure that the named volume exists and belongs to this socket's project.
 
     Raises:
-        ApiError: 409, it is somebody else's.
+        ApiError: 409, it exists outside the project.
     """
     assert call.project is not None, "others have volumes made with their containers"
     if not call.sees((await call.client.volumes.create(name, call.project.labels, {}, "")).labels):
@@ -86,7 +86,7 @@ async def remove(call: Call) -> web.Response:
 
 
 async def prune(call: Call) -> web.Response:
-    """Remove volumes that no container uses: before 1.42 those with a name, too."""
+    """Remove unused anonymous volumes; named ones too with the `all` filter or before API 1.42."""
     filters = call.filters(("all", "label", "label!"))
     asked = call.pruning(filters)
     every = call.version < (1, 42) or any(map(queries.switch, filters["all"]))
