@@ -1,5 +1,6 @@
-"""Our objects as Docker's JSON, one function for each kind: the one place that knows the Engine API's names and units.
+"""Conversion between swarmpy's model and the JSON of the Docker Engine API.
 
-What `inspect` shows and what the templates of `--format` read comes from here. Pure: objects of the model in, documents
-out. A document may have fields beside Docker's; none of Docker's has another meaning.
+This is the only place that knows the API's field names and units. The `*_request` modules parse requests; the others
+build the documents that `inspect` prints and `--format` templates read. There is no I/O. A document may have extra
+fields, but Docker's own fields keep their meaning.
 """

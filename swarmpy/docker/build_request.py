@@ -1,4 +1,4 @@
-"""What a client of the Docker Engine API asks of a build: the query of `POST /build` -> options of buildah. Pure."""
+"""Parsing of the `POST /build` query into buildah options."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.docker.fields import Fields
 from swarmpy.errors import Code, SwarmError, invalid
 
 BY_SESSION: Final = "client-session"
-"""Where the files of a build are that a client of BuildKit sends."""
+"""The value of `remote` when a BuildKit client sends the build context through its session."""
 _DEFAULT_NETWORKS: Final = ("", "default", "bridge")
 _SWITCHES: Final[Mapping[str, str]] = {"forcerm": "force-rm", "nocache": "no-cache", "squash": "squash"}
 _VALUES: Final[Mapping[str, str]] = {
@@ -28,16 +28,16 @@ _VALUES: Final[Mapping[str, str]] = {
 }
 _UNSET: Final = ("", "0")
 _IMAGE: Final = ("", "moby", "image", "cacheonly")
-"""Kinds of output that leave an image on the node: what is wanted of no kind is built to see whether it can be."""
+"""Output types that produce an image on the node. A build that requests no output produces one too."""
 _FILES: Final = ("local", "tar")
 
 
 @dataclass(frozen=True)
 class AskedBuild:
-    """What to build.
+    """A parsed build request.
 
-    `dockerfile` is a path in the context, empty for the usual one; `options` are further ones of buildah's. `output` is
-    how the client gets the files of the result: `local`, `tar`, or empty, where the node gets an image.
+    `dockerfile` is a path in the context, empty for the default. `options` are extra buildah arguments. `output` is
+    `local` or `tar` to send the resulting files to the client, or empty to store an image on the node.
     """
 
     dockerfile: str
@@ -51,14 +51,14 @@ class AskedBuild:
 
 
 def asked_build(query: Callable[[str], Sequence[str]], switch: Callable[[str], bool]) -> AskedBuild:
-    """Return what the query asks for.
+    """Parse the query of `POST /build`.
 
     Args:
-        query: returns all values of a key.
-        switch: tells whether a key is on.
+        query: returns all values of a parameter.
+        switch: returns a boolean parameter.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT or NOT_SUPPORTED, and which key it is about.
+        SwarmError: INVALID_ARGUMENT or NOT_SUPPORTED, naming the parameter.
     """
 
     def text(key: str) -> str:
@@ -88,10 +88,10 @@ def asked_build(query: Callable[[str], Sequence[str]], switch: Callable[[str], b
 
 
 def asked_output(kinds: Sequence[str]) -> str:
-    """Return what `AskedBuild.output` is for the kinds of output that a client wants.
+    """Map the requested output types to a value for `AskedBuild.output`.
 
     Raises:
-        SwarmError: NOT_SUPPORTED, and which.
+        SwarmError: NOT_SUPPORTED, a type or the combination is not supported.
     """
     wanted = {"" if kind in _IMAGE else kind for kind in kinds} or {""}
     if len(wanted) > 1 or not wanted <= {"", *_FILES}:

@@ -1,4 +1,4 @@
-"""The swarm's settings, both ways. Pure."""
+"""Conversion of swarm settings to and from Docker's JSON."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     from swarmpy.client.results import RootCertificate
 
 _FIXED: Final = {"LogEntriesForSlowFollowers": 500, "ElectionTick": 10, "HeartbeatTick": 1}
-"""Settings of Raft that clients know of and nobody can change."""
+"""Raft settings that clients expect to see but that cannot be changed."""
 DATA_PATH_PORT: Final = 4789
-"""By which nodes send each other what is sent on overlay networks."""
+"""The default port for overlay network traffic between nodes."""
 
 
 def cluster_document(cluster: Cluster, roots: Sequence[RootCertificate] = ()) -> Document:
-    """Return the swarm; `roots` are its root certificates as managers describe them."""
+    """Return the swarm's document; `roots` are its root CA certificates."""
     spec = cluster.spec
     return {
         "ID": cluster.id,
@@ -57,10 +57,10 @@ def cluster_document(cluster: Cluster, roots: Sequence[RootCertificate] = ()) ->
 
 
 def asked_cluster(body: Fields, before: ClusterSpec) -> ClusterSpec:
-    """Return the settings that a client wants; what it leaves out, or sends as 0, stays as it was.
+    """Apply a swarm spec from a request to `before`. Omitted fields, and most that are 0, keep their values.
 
     Raises:
-        SwarmError: NOT_SUPPORTED, another value of what cannot be changed.
+        SwarmError: NOT_SUPPORTED, the request changes a fixed Raft setting.
     """
     raft, dispatcher = body.fields("Raft"), body.fields("Dispatcher")
     for name, value in _FIXED.items():

@@ -1,4 +1,4 @@
-"""What a client of the Docker Engine API asks of an image that is made of a container: a `Config` -> changes. Pure."""
+"""Conversion of the `Config` in a commit request to Dockerfile instructions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarmpy.docker.parts import CHECK_OPTIONS
 
 
 def asked_changes(config: Fields) -> tuple[str, ...]:
-    """Return the instructions of a Dockerfile that say the same as the body of `POST /commit`."""
+    """Return the Dockerfile instructions equivalent to the body of `POST /commit`."""
     found = [f"{word} {json.dumps(config.texts(name))}" for name, word in _COMMANDS.items() if config.texts(name)]
     found += [f"{word} {config.text(name)}" for name, word in _TEXTS.items() if config.text(name)]
     found += [f"ENV {_literal(pair)}" for pair in config.texts("Env") if "=" in pair]
@@ -23,7 +23,7 @@ def asked_changes(config: Fields) -> tuple[str, ...]:
 
 
 def _check(check: Fields) -> str:
-    """Return a health check as a Dockerfile has it; of one without a command its options alone."""
+    """Return the arguments of a HEALTHCHECK instruction; only the options if the check has no command."""
     test = check.texts("Test")
     if test == ("NONE",):
         return "NONE"
@@ -34,7 +34,7 @@ def _check(check: Fields) -> str:
 
 
 def _literal(pair: str) -> str:
-    """Return `NAME=value` for an instruction that is to take it as it is, `$` and quotes among it."""
+    """Quote `NAME=value` so that a Dockerfile instruction takes it literally, including `$` and quotes."""
     return "'" + pair.replace("'", r"'\''") + "'"
 
 

@@ -1,4 +1,4 @@
-"""Containers of a node: the object of GET /containers/{id}/json."""
+"""The container document returned by `GET /containers/{id}/json`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def container_document(one: Container, mountpoints: Mapping[str, str], driver: s
     """Return a container as `inspect` shows it.
 
     Args:
-        mountpoints: where the node has its volumes, by their names.
-        driver: what keeps the node's containers' files.
+        mountpoints: the host path of each volume, by name.
+        driver: the name of the node's storage driver.
     """
     return Sparse(
         {
@@ -66,7 +66,7 @@ def _state(state: ContainerState) -> Document:
             "OOMKilled": state.oom_killed,
             "Dead": False,
             "Pid": state.pid,
-            # That of the last run says nothing of the present one.
+            # While the container is up, the stored exit code belongs to the previous run.
             "ExitCode": 0 if is_up else state.exit_code or 0,
             "Error": state.error,
             "StartedAt": moment(state.started_at),

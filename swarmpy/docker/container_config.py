@@ -1,4 +1,4 @@
-"""What a container is to be: what it runs, as its user and its image say together, and what it has of its node."""
+"""The `Config` and `HostConfig` sections of a container document."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ _WITHOUT_EFFECT: Final[Mapping[str, object]] = {
     **dict.fromkeys(("ReadonlyPaths", "StorageOpt", "VolumesFrom"), None),
     "ConsoleSize": [0, 0],
 }
-"""Fields of `HostConfig` that mean nothing here: they are as the client gave them, or as Docker has them unset."""
+"""`HostConfig` fields that have no effect, with Docker's unset values. A value from the client is echoed back."""
 _NULLS: Final[Mapping[str, object]] = {
     "Links": [],
     **{name: [] for name, unset in _WITHOUT_EFFECT.items() if unset is None},
 }
-"""What templates find there where they are null."""
+"""The values that `--format` templates see for fields that are null."""
 
 
 def config_document(one: Container) -> Document:
-    """Return `Config`: what the user has left open is as the image has it."""
+    """Return `Config`, with the image's defaults for anything that the user did not set."""
     spec, image, config = one.config.task.container, one.inherited, one.config
     given = given_fields(one)
     bound = (f"{binding.target}/{word(binding.transport)}" for binding in config.ports)
@@ -95,7 +95,7 @@ def _healthcheck(own: Healthcheck | None, image: Healthcheck | None) -> Document
 
 
 def _bindings(given: Fields) -> Document:
-    """Return `PortBindings` as they were asked for: an empty address, which is every one, stays empty."""
+    """Return `PortBindings` as the client sent them; an empty address (all addresses) stays empty."""
     asked = given.fields("PortBindings")
     rows = {target: asked.rows(target) for target in asked.document}
     return Named(
@@ -107,7 +107,7 @@ def _bindings(given: Fields) -> Document:
 
 
 def host_config(one: Container) -> Document:
-    """Return `HostConfig`. What can be unset is null then: a zero that somebody posts back would mean something."""
+    """Return `HostConfig`. Unset optional fields are null, because a zero sent back by a client would be a setting."""
     config, task, spec = one.config, one.config.task, one.config.task.container
     given = given_fields(one).fields("HostConfig")
     bound, elsewhere = _bound(one), said_elsewhere(one)
@@ -150,7 +150,7 @@ def host_config(one: Container) -> Document:
 
 
 def _joined(fitting: Fitting, given: Fields) -> dict[str, str]:
-    """Return the modes of namespaces that are another container's, or that others may join."""
+    """Return `PidMode` and `IpcMode` for namespaces that belong to another container or are shareable."""
     others = {"PidMode": fitting.pid_of, "IpcMode": fitting.ipc_of}
     modes = {name: f"{CONTAINER}{other}" for name, other in others.items() if other}
     return {"IpcMode": SHAREABLE, **modes} if given.text("IpcMode") == SHAREABLE else modes
@@ -160,16 +160,18 @@ _RULES: Final = {kind: word(kind) for kind in RestartKind}
 
 
 def _bound(one: Container) -> list[Mount]:
-    """Return the mounts that `-v` says all of and that no client has put into `Mounts`.
+    """Return the mounts that `-v` syntax can express and that the client did not list in `Mounts`.
 
-    They are in `Binds`, or without a name in `Volumes`.
+    They are shown in `Binds`, or in `Volumes` if they are anonymous.
     """
     rows = {row.text("Target") for row in given_fields(one).fields("HostConfig").rows("Mounts")}
     return [mount for mount in one.config.task.container.mounts if _is_plain(mount) and mount.target not in rows]
 
 
 def _as_given(row: Fields) -> Document:
-    """Return a mount in its client's words, which are compared with what it says next; the rest is known as well."""
+    """Return a mount exactly as the client sent it, because clients diff it. Templates can still
+    read the other fields.
+    """
     known = mount_document(asked_mount(row))
     return Sparse(row.document, {**known, **(known.empty if isinstance(known, Sparse) else {})})
 
@@ -180,7 +182,7 @@ def _is_plain(mount: Mount) -> bool:
 
 
 def _bind(mount: Mount) -> str:
-    """Return a mount as `-v` has it: `/srv:/data:ro`."""
+    """Format a mount in `-v` syntax: `/srv:/data:ro`."""
     options = [
         *(["ro"] if mount.read_only else []),
         *([mount.options["propagation"]] if "propagation" in mount.options else []),

@@ -1,4 +1,4 @@
-"""Where a container is reached: its networks, its addresses there, the ports of the machine that lead to it."""
+"""The network sections of a container document: networks, addresses and published ports."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ _UP: Final = (ContainerStatus.RUNNING, ContainerStatus.PAUSED)
 
 
 def given_fields(one: Container) -> Fields:
-    """Return what a client of the Docker Engine API asked for the container with; nothing for others."""
+    """Return the Engine API request that created the container; empty if it was created another way."""
     return Fields(json.loads(one.config.given) if one.config.given else {})
 
 
 def network_settings(one: Container) -> Document:
-    """Return `NetworkSettings`. Addresses at its top are those on the node's own network, as Docker's on `bridge`."""
+    """Return `NetworkSettings`. As in Docker, the top-level addresses are those on the default `bridge` network."""
     home = _document(one, ContainerNetwork(id=BRIDGE, address=one.address, gateway=one.gateway))
     top = ("EndpointID", "Gateway", "GlobalIPv6Address", "GlobalIPv6PrefixLen", "IPAddress", "IPPrefixLen")
     return {
@@ -65,7 +65,7 @@ def is_on_network(one: Container, ref: str) -> bool:
 
 
 def network_mode(one: Container) -> str:
-    """Return the network that a container was made with: for Docker's clients what it joins later is beside that."""
+    """Return `NetworkMode`: the network that the container was created with, regardless of later connects."""
     given = given_fields(one)
     mode = given.fields("HostConfig").text("NetworkMode")
     if not one.config.given or given.flag("NetworkDisabled") or mode.startswith(CONTAINER):
@@ -74,22 +74,22 @@ def network_mode(one: Container) -> str:
 
 
 def links_document(one: Container) -> list[str] | None:
-    """Return `HostConfig.Links` as Docker has them, `/db:/web/store`; updaters of containers take them apart."""
+    """Return `HostConfig.Links` in Docker's format, `/db:/web/store`, which container updaters parse."""
     links = asked_links(given_fields(one).fields("HostConfig"))
     if network_mode(one) != BRIDGE:
-        return None  # they are the network's there
+        return None  # on other networks, links belong to the endpoint
     return [f"/{other}:/{one.name}/{name}" for other, _, name in (link.partition(":") for link in links)] or None
 
 
 def network_documents(one: Container) -> dict[str, Document]:
-    """Return a container's networks by name: those of the cluster, and those of the node's that it is on."""
+    """Return `NetworkSettings.Networks`: the container's endpoints by network name."""
     own = {
         name: ContainerNetwork(id=name, name=name, address=one.address, gateway=one.gateway if name == BRIDGE else "")
         for name in network_names(one)
         if name in PREDEFINED
     }
     found = {**{network.name: network for network in one.networks}, **own}
-    if one.state.status not in _UP:  # an address that was chosen is kept for it, but it is not there
+    if one.state.status not in _UP:  # a stopped container keeps its static address, but it is not shown
         found = {name: msgspec.structs.replace(network, address="", gateway="") for name, network in found.items()}
     asked = {joined.target: joined for joined in one.config.task.networks if joined.target != BRIDGE}
     given = given_fields(one).fields("NetworkingConfig").named("EndpointsConfig")
@@ -115,9 +115,9 @@ def given_with_endpoint(one: Container, network: str, endpoint: Fields) -> str:
 
 
 def _as_given(place: Document, endpoint: Fields) -> Document:
-    """Return a place on a network with what a client has said of it that has no effect here.
+    """Add the client's `IPAMConfig` and `DriverOpts` to an endpoint document, including settings without effect.
 
-    That is of no interest once the container has joined the network anew, with another address.
+    They are omitted if the container has since reconnected with a different address.
     """
     ipam, now = endpoint.raw("IPAMConfig") or {}, place["IPAMConfig"] or {}
     if ipam.get("IPv4Address", "") != now.get("IPv4Address", ""):
@@ -151,7 +151,7 @@ def _prefix_length(network: ContainerNetwork) -> int:
 
 
 def mac_address(one: Container, network: ContainerNetwork) -> str:
-    """Return a container's link-layer address on a network, chosen by its user or made of the other one."""
+    """Return a container's MAC address on a network: the configured one, or one derived from its IP address."""
     chosen = next((asked.mac_address for asked in one.config.task.networks if asked.target == network.id), "")
     return chosen or (mac_of(ipaddress.IPv4Address(network.address)) if network.address and network.gateway else "")
 
@@ -174,14 +174,14 @@ def with_protocol(port: str) -> str:
 
 
 def _ports(one: Container) -> Mapping[str, Any]:
-    """Return where each port is published, null for one that is exposed alone; nothing of a container that is down."""
+    """Return the host bindings of each port, or null if it is only exposed. Empty for a stopped container."""
     if one.state.status not in _UP:
         return Named()
     return Named({**dict.fromkeys(bindings_document(exposed_ports(one))), **bindings_document(one.ports)})
 
 
 def bindings_document(bindings: Iterable[PortBinding]) -> dict[str, list[dict[str, str]]]:
-    """Return bindings by the port that they lead to: `80/tcp`."""
+    """Group host bindings by container port, such as `80/tcp`."""
     found = Named()
     for binding in bindings:
         port = f"{binding.port}-{binding.last}" if binding.last else str(binding.port or "")
@@ -191,7 +191,7 @@ def bindings_document(bindings: Iterable[PortBinding]) -> dict[str, list[dict[st
 
 
 def port_rows(one: Container) -> list[Document]:
-    """Return the ports as a list of containers has them: the published ones first."""
+    """Return the `Ports` of a container list entry, published ports first."""
     published = [
         {
             "IP": binding.address or _EVERY,
@@ -208,13 +208,13 @@ def port_rows(one: Container) -> list[Document]:
 
 
 def has_port(text: str, bindings: Iterable[PortBinding], *, exposed: bool = False) -> bool:
-    """Tell whether a filter, such as `80`, `80/udp` or `8000-8010`, means a port that is published.
+    """Return whether a port filter, such as `80`, `80/udp` or `8000-8010`, matches one of the bindings.
 
     Args:
-        exposed: look for the container's port instead of the machine's.
+        exposed: match the container port instead of the host port.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it means no port at all.
+        SwarmError: INVALID_ARGUMENT, the filter is not a port or range.
     """
     numbers, _, protocol = text.partition("/")
     asked = parse_port_range(numbers)
@@ -224,7 +224,7 @@ def has_port(text: str, bindings: Iterable[PortBinding], *, exposed: bool = Fals
 
 
 def ports_text(rows: Iterable[Mapping[str, Any]]) -> str:
-    """Return such ports as people read them: `0.0.0.0:8080->80/tcp, 9000/tcp`."""
+    """Format the rows from `port_rows` for display: `0.0.0.0:8080->80/tcp, 9000/tcp`."""
     return ", ".join(
         f"{row['IP']}:{row['PublicPort']}->{row['PrivatePort']}/{row['Type']}"
         if "PublicPort" in row

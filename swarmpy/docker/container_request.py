@@ -1,4 +1,4 @@
-"""What a client of the Docker Engine API asks of a new container -> ours. The other way round is `container`. Pure."""
+"""Parsing of Engine API container create requests. The `container` module converts the other way."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _NO_LOG: Final = "none"
 _TERMINAL_CELLS: Final = range(65_536)
 _UNSET: Final[tuple[object, ...]] = (None, 0, -1, "", False, {}, [])
 _ON_IPV4: Final = {"::": "", "::1": "127.0.0.1"}
-"""Which addresses of the node are as open as those of IPv6."""
+"""The IPv4 equivalents of the IPv6 wildcard and loopback addresses."""
 NO_ENTRYPOINT: Final = ("",)
 _DEFAULT_NETWORKS: Final = frozenset({"", "default", network.BRIDGE})
 _WITHOUT_EFFECT: Final[Mapping[str, str]] = {
@@ -67,11 +67,14 @@ _WITHOUT_EFFECT: Final[Mapping[str, str]] = {
     "StorageOpt": "a storage driver option",
     "UsernsMode": "a user namespace",
 }
-"""What is kept and given back, and does nothing: the answer says so, as Docker's does of what its kernel lacks."""
+"""`HostConfig` fields that are stored and echoed but have no effect. Setting one adds a warning to the response."""
 
 
 class Asked(NamedTuple):
-    """`make` are directories of the node that are made if need be, `there` those that must exist."""
+    """A parsed container create request.
+
+    `make` lists the bind mount sources to create if they are missing, and `there` those that must already exist.
+    """
 
     config: ContainerConfig
     warnings: tuple[str, ...]
@@ -80,14 +83,14 @@ class Asked(NamedTuple):
 
 
 def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool = False) -> Asked:
-    """Return what the body of `POST /containers/create` asks for.
+    """Parse the body of `POST /containers/create`.
 
     Args:
-        lacking: the limits that the machine's control groups do not have.
-        is_old: whether the client speaks a version before `CHOSEN_MACS`.
+        lacking: the limits that the machine's cgroups do not support.
+        is_old: whether the client's API version is older than `CHOSEN_MACS`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT or NOT_SUPPORTED, and which field it is about.
+        SwarmError: INVALID_ARGUMENT or NOT_SUPPORTED, naming the field.
     """
     host = body.fields("HostConfig")
     found = asked_mounts(body, host, is_old=is_old)
@@ -127,11 +130,11 @@ def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool 
 
 
 _LABELS: Final = ("label=", "label:")
-"""How options about SELinux begin. Docker takes them on machines without it, too."""
+"""Prefixes of SELinux security options. Docker accepts them on machines without SELinux too."""
 
 
 def _warnings(body: Fields, host: Fields, lacking: Container[str]) -> tuple[str, ...]:
-    """Return a sentence for each thing that is asked for and has no effect."""
+    """Return a warning for each requested setting that has no effect."""
     endpoints = body.fields("NetworkingConfig").named("EndpointsConfig")
     found = [
         f"{what} (HostConfig.{name}) has no effect here"
@@ -160,7 +163,7 @@ def _warnings(body: Fields, host: Fields, lacking: Container[str]) -> tuple[str,
 
 
 def log_warnings(name: str, options: Mapping[str, str]) -> list[str]:
-    """Return a sentence for each option of a log that is not as asked for; `name` is the driver's."""
+    """Return a warning for each log option that is ignored or changed; `name` is the log driver."""
     if name == _NO_LOG:
         return ["the log's options have no effect with the driver none"] if options else []
     return [f"the log's option {option} {sentence}" for option, sentence in without_idle(options)[1].items()]
@@ -195,7 +198,9 @@ def terminal_size(width: object, height: object) -> tuple[int, int]:
 
 
 def _shared_memory(host: Fields, mounts: Iterable[Mount]) -> tuple[Mount, ...]:
-    """Return the mount of shared memory that others may join: a volume, since it is to outlive none of them."""
+    """Return the `/dev/shm` mount for shareable IPC. It is a tmpfs volume, so that other containers
+    can mount it too.
+    """
     if host.text("IpcMode") != SHAREABLE or any(mount.target == SHM for mount in mounts):
         return ()
     options = {"type": "tmpfs", "device": "tmpfs", "o": f"size={host.whole('ShmSize') or SHM_BYTES},mode=1777"}
@@ -203,7 +208,7 @@ def _shared_memory(host: Fields, mounts: Iterable[Mount]) -> tuple[Mount, ...]:
 
 
 def _other(host: Fields, name: str) -> str:
-    """Return the container whose namespace is wanted, by `container:NAME`; empty for none."""
+    """Return NAME if the field `name` is `container:NAME`, else an empty string."""
     return host.text(name).removeprefix(CONTAINER) if host.text(name).startswith(CONTAINER) else ""
 
 
@@ -241,7 +246,7 @@ def _container(body: Fields, host: Fields, mounts: tuple[Mount, ...]) -> Contain
 
 
 def asked_restart(policy: Fields) -> RestartRule:
-    """Return the rule of `{"Name": "on-failure", "MaximumRetryCount": 3}`."""
+    """Parse a restart policy such as `{"Name": "on-failure", "MaximumRetryCount": 3}`."""
     name = policy.text("Name") or "no"
     if name not in RESTARTS:
         raise invalid(f"invalid restart policy: unknown policy '{name}'; use one of {', '.join(RESTARTS)}")
@@ -255,24 +260,24 @@ def asked_ulimits(fields: Fields) -> tuple[Ulimit, ...]:
 
 
 def _entrypoint(body: Fields) -> tuple[str, ...]:
-    """Return the entrypoint: of null the image's, and none for an empty word or list."""
+    """Parse `Entrypoint`: null inherits the image's, and an empty string or list clears it."""
     words = body.texts("Entrypoint")
     return NO_ENTRYPOINT if body.has("Entrypoint") and not any(words) else words
 
 
 def asked_log(name: str, options: Mapping[str, str]) -> LogDriver:
-    """Return a driver with the options that mean something here; Docker takes any for the one that keeps nothing."""
+    """Return a log driver with only its effective options. As in Docker, the `none` driver accepts any options."""
     return LogDriver(name=name, options={} if name == _NO_LOG else without_idle(options)[0])
 
 
 def _bindings(body: Fields, host: Fields) -> tuple[PortBinding, ...]:
-    """Return the ports to publish: with `PublishAllPorts` those that are exposed, too, each on a free one."""
+    """Return the ports to publish. With `PublishAllPorts`, exposed ports are published on free host ports too."""
     found: list[PortBinding] = []
     exposed = dict.fromkeys(body.named("ExposedPorts") if host.flag("PublishAllPorts") else ())
     bindings = host.fields("PortBindings")
     for target in {**exposed, **bindings.document}:
         places = list(bindings.rows(target)) or [Fields({})]
-        if not _is_ipv6_alone(places):  # clients give a port for IPv6 beside the one for IPv4
+        if not _is_ipv6_alone(places):  # clients send an IPv6 binding alongside the IPv4 one
             places = [at for at in places if ":" not in at.text("HostIp")]
         for at in places:
             address = _ON_IPV4.get(at.text("HostIp"), at.text("HostIp"))
@@ -284,7 +289,7 @@ def _bindings(body: Fields, host: Fields) -> tuple[PortBinding, ...]:
 
 
 def _instead_of(addresses: Set[str]) -> str:
-    """Return where a port is that is asked for on these addresses of IPv6 alone."""
+    """Return the end of the warning about a port that was requested only on these IPv6 addresses."""
     if "::" in addresses:
         return "on IPv4, too"
     return "on 127.0.0.1 instead of ::1" if "::1" in addresses else "nowhere: name an address of IPv4"
@@ -295,7 +300,7 @@ def _is_ipv6_alone(places: Iterable[Fields]) -> bool:
 
 
 def _networks(body: Fields, host: Fields, *, is_old: bool) -> tuple[NetworkAttachment, ...]:
-    """Return the networks: the mode's, with its aliases, and the further ones that the endpoints name."""
+    """Return the networks to attach: the one in `NetworkMode` first, then the others in `EndpointsConfig`."""
     if body.flag("NetworkDisabled"):
         return (NetworkAttachment(target=network.NONE),)
     mode = host.text("NetworkMode")
@@ -306,16 +311,16 @@ def _networks(body: Fields, host: Fields, *, is_old: bool) -> tuple[NetworkAttac
     if network.excludes_others(mode):
         return (NetworkAttachment(target=mode),)
     found = [asked_attachment(name, endpoints.get(name, Fields({})), is_old=is_old) for name in dict.fromkeys(names)]
-    if found and not found[0].mac_address:  # old clients say it of the container
+    if found and not found[0].mac_address:  # old clients set the MAC address on the container
         found[0] = msgspec.structs.replace(found[0], mac_address=body.text("MacAddress"))
     return tuple(found)
 
 
 def asked_isolation(host: Fields, *, joins: bool = False) -> Isolation:
-    """Return what sets a container apart from its node, of `HostConfig` or of what `service inspect` shows.
+    """Parse the isolation settings of a `HostConfig`, or of the `Isolation` object that `service inspect` shows.
 
     Args:
-        joins: whether it may share namespaces with other containers, which is said elsewhere (`Fitting`).
+        joins: whether to accept `container:NAME` namespace modes, which the caller stores in `Fitting`.
     """
     fields: dict[str, Any] = {}
     for option in host.texts("SecurityOpt"):
@@ -347,7 +352,7 @@ def _device(row: Fields) -> DeviceMapping:
 
 
 def _gpus(request: Fields) -> Gpus:
-    """Return what a device request asks for; its capabilities are sets of which one has to do."""
+    """Parse a GPU device request. Its capabilities are alternative sets, of which the first is used."""
     capabilities: object = next(iter(request.items("Capabilities")), [])
     if not isinstance(capabilities, list):
         raise invalid("HostConfig.DeviceRequests: Capabilities are lists of words in a list")

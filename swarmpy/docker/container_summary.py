@@ -1,4 +1,4 @@
-"""Containers of a node: the row of GET /containers/json, which commands list, too."""
+"""The container list entry of `GET /containers/json`, which the CLI uses too."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from swarmpy.model.volume import LOCAL, LocalVolume
 
 
 def container_summary(one: Container, now: float) -> Document:
-    """Return a container as a list has it; `now` is in wall seconds."""
+    """Return a container's list entry; `now` is Unix time."""
     return {
         "Id": one.id,
         "Names": [f"/{one.name}"],
@@ -39,12 +39,12 @@ def container_summary(one: Container, now: float) -> Document:
 
 
 def labels_of(one: Container) -> dict[str, str]:
-    """Return a container's labels, its image's among them."""
+    """Return a container's labels, including those of its image."""
     return Named({**one.inherited.labels, **one.config.task.container.labels})
 
 
 def status_text(state: ContainerState, now: float) -> str:
-    """Return what a container does, since when: `Up 5 seconds (healthy)`, `Exited (0) 2 minutes ago`."""
+    """Return a container's status for display: `Up 5 seconds (healthy)`, `Exited (0) 2 minutes ago`."""
     up = f"Up {units.human_duration(max(0.0, now - state.started_at))}"
     match state.status:
         case ContainerStatus.RUNNING:
@@ -69,7 +69,7 @@ def mount_documents(one: Container, mountpoints: Mapping[str, str]) -> list[Docu
 
 
 def with_drivers(one: Container, volumes: Iterable[LocalVolume]) -> Container:
-    """Return a container with the driver of each volume that it mounts by name alone."""
+    """Return the container with each volume mount's missing driver filled in from `volumes`."""
     drivers = {volume.name: volume.driver for volume in volumes}
     mounts = (replace(mount, driver=mount.driver or drivers.get(mount.source, "")) for mount in one.mounts)
     return replace(one, mounts=tuple(mounts))
@@ -92,7 +92,7 @@ def _mount(mount: Mount, mountpoints: Mapping[str, str]) -> Document:
 
 
 def said_elsewhere(one: Container) -> set[str]:
-    """Return where the mounts are that no list of mounts has: those of `Tmpfs`, and shared memory."""
+    """Return the mount targets that are omitted from mount lists: `Tmpfs` entries and a shared `/dev/shm`."""
     host = given_fields(one).fields("HostConfig")
     return {*host.pairs("Tmpfs"), *([SHM] if shares_memory(host) else [])}
 

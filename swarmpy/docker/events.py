@@ -1,4 +1,4 @@
-"""What happens, in the form of `GET /events`. Pure."""
+"""Event documents for `GET /events`, and event filters."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ FILTERS: Final = ("event", "label", "scope", "type", *OBJECTS)
 
 
 def node_event(event: NodeEvent) -> Document:
-    """Return something that happened on this node."""
+    """Return the document for a node-local event."""
     return _document(event.kind, event.action, event.id, dict(event.attributes), event.at, "local")
 
 
 def cluster_event(change: Change, before: Service | Node | Network | None, now: float) -> Document | None:
-    """Return a change of the swarm; None where it is none that its users hear of.
+    """Return the event document for a change in the cluster, or None if the change produces no event.
 
     Args:
-        before: the object as it was, where that is known.
+        before: the object before the change, if known.
     """
     event = object_event(change.object, before, now, removed=change.removed)
     return None if event is None else swarm_event(event)
 
 
 def swarm_event(event: NodeEvent) -> Document:
-    """Return an event of one of the swarm's objects."""
+    """Return the document for an event about a swarm object."""
     return _document(event.kind, event.action, event.id, dict(event.attributes), event.at, "swarm")
 
 
@@ -58,7 +58,7 @@ def _document(kind: str, action: str, object_id: str, attributes: dict[str, str]
 
 
 def passes(document: Document, filters: Mapping[str, Sequence[str]]) -> bool:
-    """Tell whether an event passes all of `FILTERS`: `health_status` means each of its states."""
+    """Return whether an event matches all filters. `event=health_status` matches every health state."""
     actor = document["Actor"]
     kind, action = document["Type"], document["Action"]
     if filters["type"] and kind not in filters["type"]:

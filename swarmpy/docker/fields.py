@@ -1,4 +1,4 @@
-"""Reading Docker's JSON as leniently as its engine does: keys in any case, and null for nothing. Pure."""
+"""Typed access to Docker's JSON, as lenient as Docker Engine: keys are case-insensitive, and null means unset."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ _MAX_NUMBER: Final = 2**64
 
 
 class Fields:
-    """One object of a document. A value of another type than is asked for is refused by its path."""
+    """A JSON object with typed getters. A value of the wrong type raises INVALID_ARGUMENT with its field path."""
 
     def __init__(self, document: object, path: str = "") -> None:
-        """
+        """Wrap a JSON object; `path` is its location for error messages.
+
         Raises:
             SwarmError: INVALID_ARGUMENT, `document` is neither an object nor null.
         """
@@ -32,15 +33,15 @@ class Fields:
 
     @property
     def document(self) -> Mapping[str, Any]:
-        """The object as it came."""
+        """The underlying JSON object."""
         return self._document
 
     def has(self, name: str) -> bool:
-        """Tell whether there is something else than null."""
+        """Return whether the field is present and not null."""
         return self.raw(name) is not None
 
     def raw(self, name: str) -> Any:
-        """Return a value as it came; None where there is none."""
+        """Return a field's value without checking its type, or None if it is missing."""
         if name in self._document:
             return self._document[name]
         return self._document.get(self._folded.get(name.casefold(), ""))
@@ -72,7 +73,7 @@ class Fields:
         return float(value)
 
     def seconds(self, name: str, default: float = 0.0) -> float:
-        """Return a duration, which Docker writes in nanoseconds."""
+        """Return a duration field in seconds; Docker sends nanoseconds."""
         return self.whole(name) / _NANO if self.has(name) else default
 
     def flag(self, name: str, *, default: bool = False) -> bool:
@@ -84,7 +85,7 @@ class Fields:
         return value
 
     def texts(self, name: str) -> tuple[str, ...]:
-        """Return a list of strings; one string alone is a list of it."""
+        """Return a list of strings. A single string counts as a list of one."""
         value = self.raw(name)
         if value is None:
             return ()
@@ -95,7 +96,7 @@ class Fields:
         return tuple(value)
 
     def pairs(self, name: str) -> dict[str, str]:
-        """Return an object of strings; null stands for an empty one."""
+        """Return an object with string values. Null counts as empty."""
         value = self.raw(name)
         if value is None:
             return {}
@@ -107,7 +108,7 @@ class Fields:
         return Fields(self.raw(name), self._at(name))
 
     def items(self, name: str) -> list[Any]:
-        """Return a list as it came; null stands for an empty one."""
+        """Return a list without checking its items. Null counts as empty."""
         value = self.raw(name)
         if value is None:
             return []
@@ -119,7 +120,7 @@ class Fields:
         return tuple(Fields(item, f"{self._at(name)}[{place}]") for place, item in enumerate(self.items(name)))
 
     def named(self, name: str) -> dict[str, Fields]:
-        """Return an object of objects, by their keys."""
+        """Return an object whose values are objects, each wrapped in `Fields`."""
         value = self.raw(name)
         if value is None:
             return {}

@@ -1,4 +1,4 @@
-"""What a container uses, as `GET /containers/{id}/stats` tells it. Pure."""
+"""The container stats document of `GET /containers/{id}/stats`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _NOT_COUNTED: Final = (
     "io_time_recursive",
     "sectors_recursive",
 )
-"""What control groups of version 2 do not tell of disks: null to Docker's clients, some of which insist on the name."""
+"""Block I/O stats that cgroup v2 does not provide. They are sent as null because some clients require the keys."""
 
 _USAGE: Final = {"total_usage": "cpu_ns", "usage_in_kernelmode": "cpu_kernel_ns", "usage_in_usermode": "cpu_user_ns"}
 _THROTTLING: Final = {
@@ -31,7 +31,7 @@ _THROTTLING: Final = {
 
 
 class Look(NamedTuple):
-    """Figures at a moment: wall seconds, and the processor time that the machine had until then, in nanoseconds."""
+    """One stats sample, with its Unix time and the machine's cumulative CPU time in nanoseconds."""
 
     figures: ContainerFigures
     at: float
@@ -39,10 +39,10 @@ class Look(NamedTuple):
 
 
 def figures_document(name: str, now: Look | None, before: Look | None, cpus: int) -> Document:
-    """Return two looks one after the other; clients make the ratio of them themselves.
+    """Return the stats document for two consecutive samples; clients compute CPU usage from the difference.
 
     Args:
-        now: None for a container that does not run, of which there are no figures.
+        now: the current sample, or None for a container that is not running.
     """
     disks = dict.fromkeys(("io_service_bytes_recursive", *_NOT_COUNTED))
     document: Document = {
@@ -78,7 +78,8 @@ def _used(figures: ContainerFigures, disks: Document) -> Document:
         document["memory_stats"] = {
             "usage": figures.memory_bytes + figures.memory_cache_bytes,
             "limit": figures.memory_limit_bytes,
-            "stats": dict.fromkeys(("inactive_file", "cache"), figures.memory_cache_bytes),  # clients take off either
+            # clients subtract one of these
+            "stats": dict.fromkeys(("inactive_file", "cache"), figures.memory_cache_bytes),
         }
     return document
 

@@ -1,4 +1,4 @@
-"""What clients of the Docker Engine API ask of a health check -> ours. Pure."""
+"""Parsing of health checks in Engine API requests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _SHORTEST_CHECK_S: Final = 0.001
 
 
 def asked_healthcheck(check: Fields) -> Healthcheck | None:
-    """Return a health check; None where there is none, so that the image's counts."""
+    """Parse a health check. Return None if none is set, so that the image's applies."""
     if not check:
         return None
     for name in ("Interval", "Timeout", "StartPeriod", "StartInterval"):
@@ -29,7 +29,7 @@ def asked_healthcheck(check: Fields) -> Healthcheck | None:
 
 
 def health_warnings(check: Fields) -> list[str]:
-    """Return a sentence where nothing is checked though something is asked for."""
+    """Return a warning if the test has an unknown type, so that nothing is checked."""
     words = check.texts("Test")
     if not words or words[0] in TESTS:
         return []
@@ -37,7 +37,7 @@ def health_warnings(check: Fields) -> list[str]:
 
 
 def _test(words: tuple[str, ...]) -> tuple[str, ...]:
-    """Return a test as Docker's engine understands it, which takes any words."""
+    """Normalize a test as Docker does: an unknown type disables the check instead of being an error."""
     if words and words[0] not in TESTS:
         return ("NONE",)
-    return words[:2] if words[:1] == ("CMD-SHELL",) else words  # to a shell the rest are arguments of the line
+    return words[:2] if words[:1] == ("CMD-SHELL",) else words  # a shell would treat the rest as $0, $1, ...

@@ -1,4 +1,4 @@
-"""Images of a node."""
+"""Docker's JSON documents for images, and helpers for image requests."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _CONFIG: Final[Mapping[str, object]] = {
     **dict.fromkeys(("AttachStderr", "AttachStdin", "AttachStdout", "OpenStdin", "StdinOnce", "Tty"), False),
     **dict.fromkeys(("Cmd", "Entrypoint", "Env", "Labels", "OnBuild", "Volumes"), None),
 }
-"""Fields of an image's `Config` that programs look for, as Docker has them unset."""
+"""Fields of an image's `Config` that programs expect, with Docker's unset values."""
 _NO_NAMES: Final = Named()
 _NULLS: Final[Mapping[str, object]] = {
     **dict.fromkeys(("Cmd", "Entrypoint", "Env", "OnBuild", "Shell"), ()),
@@ -34,11 +34,11 @@ _NULLS: Final[Mapping[str, object]] = {
     "Healthcheck": None,
     "StopSignal": "",
 }
-"""What templates find there where an image says nothing."""
+"""The values that `--format` templates see for fields that an image does not set."""
 
 
 def image_document(detail: ImageDetail) -> Document:
-    """Return an image as Docker shows it: its configuration as it came, and what the node knows."""
+    """Return an image as `inspect` shows it: its stored configuration plus local metadata."""
     image, config = detail.image, json.loads(detail.config)
     return {
         "Id": image.id,
@@ -69,19 +69,19 @@ def _config(given: Document) -> Document:
 
 
 def with_maker(document: Document) -> Document:
-    """Return an image with the container that it was made of, which is not known: it is as the image is.
+    """Add the legacy `Container` and `ContainerConfig` fields to an image document; the latter copies `Config`.
 
-    Docker has left it out since API version 1.45. docker-compose 1, which asks by the newest version, looks there for
-    the volumes of a container that it makes anew, and clients in Rust insist on both fields.
+    Docker dropped them in API 1.45. But docker-compose 1, which uses the newest API version, reads volumes from there
+    when it recreates a container, and Rust clients require both fields.
     """
     return {**document, "Container": "", "ContainerConfig": document["Config"]}
 
 
 def added_between(found: Sequence[LocalImage], before: Iterable[str], since: Iterable[str]) -> Sequence[LocalImage]:
-    """Return the images that came here before, and since, those that are named.
+    """Return the images added to this node before all images in `before` and after all in `since`.
 
     Raises:
-        SwarmError: NOT_FOUND, one of the named is not here.
+        SwarmError: NOT_FOUND, a referenced image does not exist.
     """
     until = min((_named(found, ref).added_at for ref in before), default=math.inf)
     after = max((_named(found, ref).added_at for ref in since), default=-math.inf)
@@ -89,7 +89,7 @@ def added_between(found: Sequence[LocalImage], before: Iterable[str], since: Ite
 
 
 def registered_document(found: RegisteredImage) -> Document:
-    """Return what a registry has under a name."""
+    """Return the distribution document of an image in a registry: its descriptor and platforms."""
     descriptor = {"mediaType": found.media_type, "digest": found.digest, "size": found.size_bytes}
     platforms = [
         dict(zip(("os", "architecture", "variant"), each.split("/"), strict=False)) for each in found.platforms
@@ -119,12 +119,12 @@ def asked_platform(text: str) -> str:
 
 
 def tags_of(found: Iterable[LocalImage], repository: str) -> list[str]:
-    """Return the names with a tag that images have in a repository, the tags in order.
+    """Return the tagged names of the local images in a repository, sorted by tag.
 
     Raises:
         SwarmError: NOT_FOUND, there are none.
     """
-    from swarmpy.registry.reference import tags_in  # here, as lists of images do without
+    from swarmpy.registry.reference import tags_in  # lazy: image lists do not need it
 
     names = tags_in(repository, (tag for image in found for tag in image.tags))
     if not names:
@@ -141,18 +141,20 @@ def _named(found: Iterable[LocalImage], ref: str) -> LocalImage:
 
 
 def _digests(image: LocalImage) -> list[str]:
-    """Return the names with a digest; one without any name is shown as `<none>` by who finds none."""
+    """Return an image's `RepoDigests`, without the placeholder of unnamed images, which clients show as `<none>`."""
     return [name for name in image.names if "@" in name and not name.startswith(f"{NAMELESS}@")]
 
 
 def shared_bytes(images: Iterable[ImageDetail]) -> tuple[int, dict[str, int]]:
-    """Return what the layers of images take, each counted once, and what each image, by its id, shares with others."""
+    """Return the total size of all layers, each counted once, and the bytes that each image shares
+    with others, by ID.
+    """
     sizes: dict[str, int] = {}
     users = Counter[str]()
     stacks: dict[str, list[str]] = {}
     for one in images:
         stack = stacks[one.image.id] = []
-        for layer in one.layers:  # the same one is kept anew on top of others
+        for layer in one.layers:  # a layer is shared only if its parent layers are the same too
             stack.append(f"{stack[-1] if stack else ''} {layer.diff_id}")
             sizes[stack[-1]] = layer.size_bytes
         users.update(stack)
@@ -180,7 +182,7 @@ def manifest_summaries(image: LocalImage) -> list[Document]:
 
 
 def image_summary(image: LocalImage, shared: int = -1) -> Document:
-    """Return an image as a list has it, with the bytes that it shares with others; below zero they are not known."""
+    """Return an image's list entry. `shared` is the bytes shared with other images, or -1 if unknown."""
     return {
         "Id": image.id,
         "ParentId": "",

@@ -1,4 +1,4 @@
-"""What Docker calls the stages of a layer that is pulled or pushed."""
+"""Docker's progress labels for the layers of a pull or push."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ _MOVES: Final = frozenset({"fetched", "unpacking"})
 
 
 class LayerStages:
-    """Tells the stage of each layer from the steps of one pull or push."""
+    """Derives each layer's stage from the progress steps of one pull or push."""
 
     def __init__(self, words: Mapping[str, str]) -> None:
         self.words = words
         self._moved: set[str] = set()
 
     def of(self, step: PullStep) -> str:
-        """Return the stage that a step tells of; empty if it tells of no layer."""
+        """Return the stage to show for a step, or an empty string if the step is not about a layer."""
         if not step.digest or step.stage not in self.words:
             return ""
         if step.stage in _MOVES:
             self._moved.add(step.digest)
         elif step.stage == "done" and self.words is PULL and step.digest not in self._moved:
-            return "exists"  # it was unpacked already, and nothing came
+            return "exists"  # already unpacked, so nothing was downloaded
         return step.stage

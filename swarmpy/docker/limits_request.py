@@ -1,4 +1,4 @@
-"""Limits of a container's control group, as clients of the Docker Engine API ask for them -> ours. Pure."""
+"""Conversion of a container's cgroup limits to and from the Engine API's `HostConfig`."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ _NUMBERS_LIST: Final = re.compile(r"\d+(-\d+)?(,\d+(-\d+)?)*")
 
 
 def with_limits(config: ContainerConfig, asked: Fields) -> ContainerConfig:
-    """Return what a container is to be with the limits that are asked for; others stay.
+    """Return `config` with the requested limits applied; other limits are unchanged.
 
     Args:
         asked: `HostConfig`, or the body of `POST /containers/{id}/update`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, they cannot be.
+        SwarmError: INVALID_ARGUMENT, the limits are invalid.
     """
     task = config.task
     limits = Resources(
@@ -70,7 +70,7 @@ def with_limits(config: ContainerConfig, asked: Fields) -> ContainerConfig:
 
 
 def _check(limits: Resources, reserved: int, fitting: Fitting) -> None:
-    """Refuse what Docker's engine refuses, in its words."""
+    """Validate limits with the same rules and messages as Docker Engine."""
     memory, swap = limits.memory_bytes, fitting.swap_bytes
     if memory and memory < _LEAST_MEMORY:
         raise invalid("Minimum memory limit allowed is 6MB")
@@ -98,7 +98,7 @@ def _check(limits: Resources, reserved: int, fitting: Fitting) -> None:
 
 
 def limit_warnings(asked: Fields, lacking: Container[str]) -> tuple[str, ...]:
-    """Return a sentence for each limit that is asked for and that the machine's control groups do not have."""
+    """Return a warning for each requested limit that the machine's cgroups do not support."""
     return tuple(
         f"Your kernel does not support {what} or the cgroup is not mounted. It has no effect (HostConfig.{name})."
         for name, (ours, what) in _LACKING.items()
@@ -107,7 +107,7 @@ def limit_warnings(asked: Fields, lacking: Container[str]) -> tuple[str, ...]:
 
 
 def limits_document(config: ContainerConfig) -> dict[str, Any]:
-    """Return the limits as `HostConfig` has them."""
+    """Return the limit fields of `HostConfig`."""
     fitting, limits = config.fitting, config.task.limits
     return {
         **{name: getattr(fitting, ours) for name, ours in (_NUMBERS | _TEXTS).items()},

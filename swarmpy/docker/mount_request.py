@@ -1,4 +1,4 @@
-"""Mounts in the Engine API's requests, of containers (`Binds`, `Volumes`, `Tmpfs`, `Mounts`) and of services. Pure."""
+"""Parsing of mounts in Engine API requests, for containers (`Binds`, `Volumes`, `Tmpfs`, `Mounts`) and services."""
 
 from __future__ import annotations
 
@@ -21,10 +21,11 @@ _TYPES: Final = {"bind": MountType.BIND, "volume": MountType.VOLUME, "tmpfs": Mo
 
 
 class AskedMounts(NamedTuple):
-    """A container's mounts, one for each place. Of their sources `make` are made if need be, `there` must exist.
+    """The parsed mounts of a container, one per target.
 
-    Neither has what a container sees of its engine: where that is, the node knows when the container starts.
-    `declared` are the paths that only `Volumes` names; `driver` is `VolumeDriver`, empty for local.
+    `make` lists the bind sources to create if they are missing, and `there` those that must exist. Neither includes
+    Docker engine paths, which the node resolves when the container starts. `declared` lists the paths that appear only
+    in `Volumes`. `driver` is `VolumeDriver`, empty for local.
     """
 
     mounts: tuple[Mount, ...]
@@ -35,10 +36,10 @@ class AskedMounts(NamedTuple):
 
 
 def asked_mounts(body: Fields, host: Fields, *, is_old: bool = False) -> AskedMounts:
-    """Return what `Binds` (whose directories Docker's engine makes), `Mounts`, `Tmpfs` and `Volumes` ask for.
+    """Parse `Binds`, `Mounts`, `Tmpfs` and `Volumes`. As in Docker, missing sources of `Binds` are to be created.
 
     Args:
-        is_old: whether the client speaks an API version before 1.44, in which read-only is not recursive.
+        is_old: whether the client's API version is before 1.44, where read-only is not recursive.
     """
     driver = "" if host.text("VolumeDriver") == LOCAL else host.text("VolumeDriver")
     bound = [with_driver(parse_volume(text, Path("/")), driver) for text in host.texts("Binds")]
@@ -75,10 +76,10 @@ def _writable_below(mount: Mount) -> Mount:
 
 
 def asked_mount(row: Fields) -> Mount:
-    """Return the mount of a row of `Mounts`, which containers and services share.
+    """Parse one entry of `Mounts`, for a container or a service.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a type that there is not, or a path that is not absolute.
+        SwarmError: INVALID_ARGUMENT, the type is unknown or a path is not absolute.
     """
     word = row.text("Type") or "volume"
     if word not in _TYPES:
@@ -113,7 +114,7 @@ def asked_mount(row: Fields) -> Mount:
 
 
 def _pair(option: object) -> tuple[str, str]:
-    """Return an option of a file system in memory: `["exec"]` or `["uid", "5"]`."""
+    """Parse a tmpfs option, such as `["exec"]` or `["uid", "5"]`, into (name, value)."""
     match option:
         case [str(name)]:
             return name, ""

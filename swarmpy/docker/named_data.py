@@ -1,4 +1,4 @@
-"""Configs and secrets of a swarm."""
+"""Conversion of configs and secrets to and from Docker's JSON."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ S = TypeVar("S", bound=ConfigSpec | SecretSpec)
 
 
 def asked_data(kind: type[S], body: Fields) -> S:
-    """Return the spec that a client sends of a config or secret."""
+    """Parse the spec of a config or secret from a request body."""
     return kind(
         name=body.text("Name"),
         labels=body.pairs("Labels"),
@@ -29,9 +29,11 @@ def asked_data(kind: type[S], body: Fields) -> S:
 
 
 def data_of(body: Fields) -> bytes:
-    """
+    """Decode the base64 `Data` field.
+
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is not base64. By how the sentence begins Swarmpit tells that it has to encode.
+        SwarmError: INVALID_ARGUMENT, it is not base64. Swarmpit matches the start of this message and retries with
+            encoded data.
     """
     text = "".join(body.text("Data").splitlines())
     try:
@@ -47,7 +49,7 @@ def config_document(one: Config) -> Document:
 
 
 def secret_document(one: Secret) -> Document:
-    """Return a secret without what it holds."""
+    """Return a secret's document, without its data."""
     return _document(one)
 
 

@@ -1,4 +1,4 @@
-"""Networks as rows and as JSON documents, in the names of the Docker Engine API; pure."""
+"""Docker-style list rows and JSON documents for networks."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from swarmpy.notation.ports import protocol_word
 
 @dataclass(frozen=True)
 class Listed:
-    """A network as it is shown: one of the cluster, one that this node keeps by itself, or one that every node has."""
+    """A network as shown to users: a cluster network, a node-local one (`is_own`), or a predefined one."""
 
     id: str
     spec: NetworkSpec
@@ -52,19 +52,19 @@ class Listed:
 
 
 def of_cluster(network: Network) -> Listed:
-    """Return a stored network."""
+    """Return the `Listed` for a network in the cluster's store."""
     local = network.spec.driver is NetworkDriver.BRIDGE
     return Listed(network.id, network.spec, word(network.spec.driver), "local" if local else "swarm", network)
 
 
 def of_node(network: Network) -> Listed:
-    """Return a network that this node keeps by itself."""
+    """Return the `Listed` for a node-local network."""
     driver = "null" if network.spec.config_only else word(network.spec.driver)
     return Listed(network.id, network.spec, driver, "local", network, is_own=True)
 
 
 def of_row(row: NetworkRow) -> Listed:
-    """Return a network of the cluster as a node knows it that is no manager."""
+    """Return the `Listed` for a cluster network from the partial information that a worker has."""
     driver = NetworkDriver.BRIDGE if row.local else NetworkDriver.OVERLAY
     options = {PARENT: row.parent} if row.parent else {}
     driver = NetworkDriver.MACVLAN if row.is_lan else driver
@@ -73,7 +73,7 @@ def of_row(row: NetworkRow) -> Listed:
 
 
 def predefined() -> tuple[Listed, ...]:
-    """Return the networks that every node has: their names are their ids."""
+    """Return the predefined networks (bridge, host, none), whose IDs are their names."""
     drivers = {BRIDGE: "bridge", HOST: "host", NONE: "null"}
     return tuple(Listed(name, NetworkSpec(name=name), driver, "local") for name, driver in drivers.items())
 
@@ -131,7 +131,7 @@ def network_document(one: Listed, containers: Iterable[ContainerAttachment] = ()
 
 
 def as_asked(document: Document, spec: NetworkSpec) -> Document:
-    """Add to a network's document what its client asked for in vain; return it."""
+    """Add the settings that the client requested but that have no effect to a network's document, and return it."""
     given = Fields(json.loads(spec.given or "{}"))
     ipam = given.fields("IPAM")
     document["EnableIPv6"] = given.flag("EnableIPv6")

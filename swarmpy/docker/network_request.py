@@ -1,6 +1,6 @@
-"""A network, and a container's place on one, as clients of the Docker Engine API send and show them -> ours. Pure.
+"""Parsing of network create requests and endpoint settings from the Engine API.
 
-The other way round are `network` and `container_network`.
+The `network` and `container_network` modules convert the other way.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from swarmpy.model.states import NetworkDriver, word
 
 _DRIVERS: Final = {"": NetworkDriver.BRIDGE, **{word(driver): driver for driver in NetworkDriver}}
 CHOSEN_MACS: Final = (1, 44)
-"""Since this version `EndpointSettings` asks for a link-layer address.
+"""The API version from which `EndpointSettings.MacAddress` is honored.
 
-Before, who makes a container anew sends back what the former one had: two would have it, once somebody gets the
-former's address.
+Older clients that recreate a container send back the old container's MAC address. That would become a duplicate once
+another container gets the old IP address.
 """
 _WITHOUT_EFFECT: Final = {
     "DriverOpts": "an option of the driver",
@@ -29,10 +29,11 @@ _WITHOUT_EFFECT: Final = {
 
 
 def asked_network(body: Fields) -> NetworkSpec:
-    """Return what the body of `POST /networks/create` asks for, but for what `network_warnings` is about.
+    """Parse the body of `POST /networks/create`, leaving out the settings that `network_warnings` reports.
 
     Raises:
-        SwarmError: NOT_FOUND, no such driver; INVALID_ARGUMENT, more than one subnet; NOT_SUPPORTED, the rest.
+        SwarmError: NOT_FOUND, unknown driver; INVALID_ARGUMENT, ipvlan or several subnets; NOT_SUPPORTED, an ingress
+            network.
     """
     driver = body.text("Driver")
     if driver == "ipvlan":
@@ -64,7 +65,9 @@ def asked_network(body: Fields) -> NetworkSpec:
 
 
 def _given(body: Fields) -> str:
-    """Return as JSON what is asked for in vain: Ansible makes a network anew that is shown without it."""
+    """Return the requested settings that have no effect, as JSON. Ansible recreates a network that
+    does not show them.
+    """
     ipam, given = body.fields("IPAM"), body.pairs("Options")
     lost = {} if is_local(body) else {name: given[name] for name in without_dockers(given)[1]}
     found = Sparse(
@@ -78,7 +81,7 @@ def _given(body: Fields) -> str:
 
 
 def _options(body: Fields) -> dict[str, str]:
-    """Return the options that count; `encrypted` does whatever it says, as with Docker."""
+    """Return the effective driver options. As in Docker, `encrypted` enables encryption whatever its value."""
     given = body.pairs("Options")
     if is_local(body):
         return given
@@ -86,9 +89,10 @@ def _options(body: Fields) -> dict[str, str]:
 
 
 def is_local(body: Fields) -> bool:
-    """Tell whether a network is to be one of this node alone, as all but overlays are unless asked.
+    """Return whether the requested network is node-local, which is the default for all drivers except overlay.
 
-    `docker stack deploy` does not ask; but its services could join no other network than one of the swarm.
+    A stack's networks are always swarm-scoped: `docker stack deploy` sets no scope, but services can join only swarm
+    networks.
     """
     is_of_swarm = body.text("Scope") == "swarm" or STACK_LABEL in body.pairs("Labels")
     return body.flag("ConfigOnly") or (
@@ -97,7 +101,7 @@ def is_local(body: Fields) -> bool:
 
 
 def network_warnings(body: Fields) -> list[str]:
-    """Return a sentence for each thing that is asked of a network and has no effect."""
+    """Return a warning for each requested network setting that has no effect."""
     found = []
     if not body.flag("EnableIPv4", default=True):
         found.append("IPv4 cannot be disabled: the network has IPv4 addresses")
@@ -121,7 +125,7 @@ def _is_ipv6(row: Fields) -> bool:
 
 
 def attachment_warnings(name: str, endpoint: Fields) -> list[str]:
-    """Return a sentence for each thing that is asked of a container's place on a network and has no effect."""
+    """Return a warning for each requested endpoint setting that has no effect."""
     asked = {what: endpoint.raw(field) for field, what in _WITHOUT_EFFECT.items()}
     ipam = endpoint.fields("IPAMConfig")
     asked |= {"an IPv6 address": ipam.text("IPv6Address"), "a link-local address": ipam.texts("LinkLocalIPs")}
@@ -129,10 +133,10 @@ def attachment_warnings(name: str, endpoint: Fields) -> list[str]:
 
 
 def asked_attachment(target: str, endpoint: Fields, *, is_old: bool = False) -> NetworkAttachment:
-    """Return how a container is to be on a network, by `EndpointSettings`.
+    """Parse `EndpointSettings` into an attachment to the network `target`.
 
     Args:
-        is_old: whether the client speaks a version before `CHOSEN_MACS`.
+        is_old: whether the client's API version is older than `CHOSEN_MACS`.
     """
     return NetworkAttachment(
         target=target,

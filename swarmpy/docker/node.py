@@ -1,4 +1,4 @@
-"""Nodes of a swarm."""
+"""Docker's JSON documents for swarm nodes."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ DRIVERS: Final[Mapping[str, tuple[str, ...]]] = {
     "Log": ("fluentd", "gelf", "journald", "json-file", "local", "loki", "none", "syslog"),
     "Network": ("bridge", "host", "macvlan", "null", "overlay"),
 }
-"""What every node has."""
+"""The log and network drivers that every node has."""
 
 
 def volume_drivers(described: NodeDescription) -> tuple[str, ...]:
-    """Return the names of the drivers whose volumes a node mounts."""
+    """Return the names of the volume drivers available on a node."""
     return (LOCAL, *_named(described, VOLUME_DRIVER_PREFIX))
 
 
@@ -35,7 +35,7 @@ def runtimes(described: NodeDescription) -> tuple[str, ...]:
 
 
 def generic_resources(described: NodeDescription) -> list[Document]:
-    """Return what services may reserve on a node beside processors and memory: by name, or how many there are."""
+    """Return a node's generic resources, such as GPUs, as named or counted entries."""
     named = [text.partition("=") for text in _named(described, RESOURCE_PREFIX)]
     kinds = {kind for kind, _, _ in named}
     counted = (row for row in generic_rows(described.resources) if row["DiscreteResourceSpec"]["Kind"] not in kinds)
@@ -43,7 +43,7 @@ def generic_resources(described: NodeDescription) -> list[Document]:
 
 
 def _named(described: NodeDescription, prefix: str) -> tuple[str, ...]:
-    """Return the names in a node's capabilities of a kind."""
+    """Return the node's capabilities that start with `prefix`, without the prefix."""
     return tuple(one.removeprefix(prefix) for one in described.capabilities if one.startswith(prefix))
 
 
@@ -51,8 +51,8 @@ def node_document(node: Node, member: ConsensusMember | None = None, roots: Sequ
     """Return a node as `node inspect` shows it.
 
     Args:
-        member: what the managers' leader knows of a manager.
-        roots: the cluster's root certificates, to tell which of them the node has.
+        member: for a manager, its Raft status as the leader sees it.
+        roots: the cluster's root certificates, among which the node's are looked up.
     """
     described = node.description
     document = {
@@ -95,14 +95,14 @@ def node_document(node: Node, member: ConsensusMember | None = None, roots: Sequ
 
 
 def _progress(member: ConsensusMember | None) -> Document:
-    """Return how far a manager is; nothing where its leader is not known to know."""
+    """Return a manager's replication lag and last contact, or nothing if the leader has not reported them."""
     if member is None or not member.state:
         return {}
     return {"Lag": member.lag, "LastContact": member.last_contact_s}
 
 
 def with_all_drivers(document: Document) -> Document:
-    """Return a node with the drivers that every one has, too: dashboards offer what they find there."""
+    """Add the built-in log and network drivers to a node's plugin list, from which dashboards offer choices."""
     engine = document["Description"]["Engine"]
     common = [{"Type": kind, "Name": name} for kind, names in DRIVERS.items() for name in names]
     engine["Plugins"] = [*common, *engine["Plugins"]]

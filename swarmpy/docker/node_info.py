@@ -1,4 +1,4 @@
-"""This node as `GET /info` and `GET /version` tell it. Pure."""
+"""The documents returned by `GET /info` and `GET /version`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ API_VERSION: Final = "1.51"
 """The API version of `ENGINE_VERSION`: clients derive the features of one from the other."""
 OLDEST_API_VERSION: Final = "1.24"
 ENGINE_VERSION: Final = "28.5.2"
-"""The engine that clients take us for: a plain version in the range of today's."""
+"""The Docker Engine version reported to clients: a recent release, without a suffix."""
 _GO: Final = "go1.24"
 """Clients print it; nothing here is written in Go."""
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -61,9 +61,9 @@ _LOCKED: Final = "locked"
 
 
 class Machine(NamedTuple):
-    """What the machine says of itself: such as `6.1.0-18-amd64`, `x86_64`, `Debian GNU/Linux 12` and `12`.
+    """Facts about the host, such as `6.1.0-18-amd64`, `x86_64`, `Debian GNU/Linux 12` and `12`.
 
-    `unified` says that it has control groups of version 2 alone, and `lacking` which limits they do not have.
+    `unified` is whether it uses only cgroup v2, and `lacking` names the limits that its cgroups do not support.
     """
 
     kernel: str
@@ -75,7 +75,7 @@ class Machine(NamedTuple):
 
 
 def swarm_word(node: NodeInfo) -> str:
-    """Return a node's place in a swarm: `inactive`, `active/manager`."""
+    """Return a node's swarm status: `inactive`, `locked`, `active/manager` or `active/worker`."""
     if not node.cluster_id:
         return "inactive"
     if node.state == _LOCKED:
@@ -84,7 +84,7 @@ def swarm_word(node: NodeInfo) -> str:
 
 
 def architecture(machine: str) -> str:
-    """Return a machine's kind as Go, and so Docker's versions and images, call it: `amd64` of `x86_64`."""
+    """Convert a kernel architecture name to the Go name that Docker uses: `x86_64` becomes `amd64`."""
     return _ARCHITECTURES.get(machine, machine)
 
 
@@ -124,7 +124,7 @@ def info_document(
     machine: Machine,
     now: float,
 ) -> Document:
-    """Return what the node is; `cluster` and `nodes` are those of its swarm where it is a manager that can tell."""
+    """Return the `GET /info` document. `cluster` and `nodes` are given only on a manager that can read them."""
     described = node.description
     running = sum(one.state.status is ContainerStatus.RUNNING for one in containers)
     paused = sum(one.state.status is ContainerStatus.PAUSED for one in containers)

@@ -1,4 +1,4 @@
-"""Documents that leave out what is empty, and still know it for templates that ask."""
+"""Dict types for documents that omit empty fields from JSON but still expose them to `--format` templates."""
 
 from __future__ import annotations
 
@@ -10,22 +10,23 @@ _NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
 class Named(dict[str, Any]):
-    """Things by names that somebody has chosen, such as labels: one that is not there is no mistake of who asks."""
+    """A mapping with user-chosen keys, such as labels. In a template, a missing key is not an error."""
 
 
 def in_order(pairs: Mapping[str, Any]) -> Named:
-    """Return the pairs in order of their keys: on the wire they have none."""
+    """Return the pairs sorted by key, because maps arrive from RPCs in no particular order."""
     return Named(sorted(pairs.items()))
 
 
 class Present(dict[str, Any]):
-    """An object that says all by being there: it has no fields, and a condition takes it for true."""
+    """An empty object whose presence is the information, such as `Global: {}`. Templates treat it as true."""
 
 
 class Sparse(dict[str, Any]):
-    """A document without those of its optional fields that are empty; `empty` has them.
+    """A document that omits its empty optional fields and keeps them in `empty` for templates.
 
-    So it has what `nulls` says of fields that are null at times, or not there: Docker's clients take that for them.
+    `nulls` gives the zero values of fields that may be null or absent, as Docker's Go clients would decode them. These
+    go into `empty` too.
     """
 
     def __init__(
@@ -38,9 +39,9 @@ class Sparse(dict[str, Any]):
 
 
 def with_zeros(document: Any) -> Any:
-    """Return a document with those of its empty fields that are a switch, a number or a text.
+    """Return a document with its omitted boolean, integer and string fields restored as zero values.
 
-    Clients in Go read the same from both. Others, Ansible among them, compare each field with what they want.
+    Go clients see no difference, but others, such as Ansible, compare each field with the desired value.
     """
     if isinstance(document, list):
         return [with_zeros(item) for item in document]

@@ -1,4 +1,4 @@
-"""What a service has beyond Docker's: clients that know only Docker's fields neither see it nor lose it. Pure."""
+"""Handling of swarmpy's own service fields, so that Docker clients neither trip over them nor erase them on update."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ _TCP, _HTTP = word(Transport.TCP), word(AppProtocol.HTTP)
 
 
 def for_docker(spec: Document) -> Document:
-    """Have a spec's document say nothing but what Docker's clients know, in `Isolation` and of ports; return it.
+    """Rewrite a spec document's `Isolation` and ports into forms that Docker clients understand, and return it.
 
-    They look for an image in each, of which a service of processes has none.
+    It also ensures that `Image` is present, because clients expect it even for process services.
     """
     container = spec["TaskTemplate"]["ContainerSpec"]
     own = container.get("Isolation")
@@ -42,9 +42,9 @@ def for_docker(spec: Document) -> Document:
 
 
 def published(ports: Iterable[Document]) -> list[Document]:
-    """Return those ports that are published, by the protocols that Docker has.
+    """Return only the published ports, with the protocol `http` shown as `tcp`.
 
-    Clients in Java and Rust cannot read a list of services with another word in it.
+    Java and Rust clients fail to decode a service list that contains an unknown protocol or publish mode.
     """
     return [
         {**port, "Protocol": _TCP if port["Protocol"] == _HTTP else port["Protocol"]}
@@ -54,7 +54,7 @@ def published(ports: Iterable[Document]) -> list[Document]:
 
 
 def with_said(asked: ServiceSpec, body: Fields) -> ServiceSpec:
-    """Return the spec that a client asks for, knowing what it has written down though that is as usual."""
+    """Mark the update and rollback configs that the client sent explicitly although they equal the defaults."""
     update, rollback = (
         replace(config, is_said=config == _USUAL and bool(body.fields(name)))
         for name, config in (("UpdateConfig", asked.update), ("RollbackConfig", asked.rollback))
@@ -63,9 +63,9 @@ def with_said(asked: ServiceSpec, body: Fields) -> ServiceSpec:
 
 
 def as_asked(document: Document, spec: ServiceSpec) -> Document:
-    """Leave out of a spec's document the parts that nobody has asked for; return it.
+    """Remove the defaults that the client did not set from a spec document, and return it.
 
-    Docker's engine fills them in only for who asks for that. Terraform and Ansible take them for changes to be undone.
+    Docker fills in defaults only on request. Terraform and Ansible would treat them as drift to revert.
     """
     for name, config in (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback)):
         if config == _USUAL:
@@ -90,14 +90,14 @@ def _filled(document: Document) -> Document:
 
 
 def with_own_fields(asked: ServiceSpec, before: ServiceSpec, body: Fields) -> ServiceSpec:
-    """Return the spec that a client asks for, with what it cannot know of as it was.
+    """Return the requested spec with swarmpy's own fields carried over from `before`.
 
     Args:
-        body: the client's; what it names itself is as it says.
+        body: the request body; fields that it sets explicitly are not carried over.
     """
     named = body.fields("TaskTemplate").fields("ContainerSpec")
     container, former = asked.task.container, before.task.container
-    # A word under `Isolation` is Docker's, about Windows.
+    # A string in `Isolation` is Docker's Windows setting, not our object.
     said = {key for key in _CONTAINER if named.has(key) and not isinstance(named.raw(key), str)}
     kept = {field: getattr(former, field) for key, field in _CONTAINER.items() if key not in said}
     if "isolation" in kept:
@@ -125,7 +125,9 @@ def with_own_fields(asked: ServiceSpec, before: ServiceSpec, body: Fields) -> Se
 
 
 def _with_versions(asked: tuple[FileReference, ...], before: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
-    """Return references with the versions that they had: none is said, and none means the newest."""
+    """Keep the secret or config versions of existing references. Docker clients send none, which
+    would mean the newest.
+    """
     former = {(one.source, one.target): one for one in before}
     return tuple(_with_version(one, former.get((one.source, one.target))) for one in asked)
 
@@ -146,7 +148,7 @@ def _endpoint(asked: EndpointSpec, before: EndpointSpec, body: Fields) -> Endpoi
 
 
 def _with_former(asked: Iterable[PortSpec], former: list[PortSpec]) -> list[PortSpec]:
-    """Return ports with what a client cannot say of them as it was: also of one that has another number now."""
+    """Carry over the port fields that Docker clients cannot express, even if the published port has changed."""
     ports, found = list(asked), dict[int, PortSpec]()
     for key in (_number, _target):
         for place, port in enumerate(ports):

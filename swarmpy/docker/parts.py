@@ -1,4 +1,4 @@
-"""What objects of several kinds have: limits, ports, health checks, what sets a container apart from its node."""
+"""Document fragments shared by several object types: resources, ports, health checks, mounts and isolation."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ def nanos(duration_s: float) -> int:
 
 
 def with_mask(address: str, subnet: str) -> str:
-    """Return an address with its subnet's mask; alone, as `/32`, where the subnet is not known."""
+    """Return an address in CIDR notation with its subnet's prefix length, or `/32` if the subnet is unknown."""
     return f"{address}/{subnet.rpartition('/')[2] or 32}"
 
 
 def resources(resources: Resources, generic: Sequence[Document] | None = None) -> Document:
-    """Return amounts; `generic` is what to say of the generic ones, if it is more than how many there are."""
+    """Return a resources document. `generic` overrides the default list of generic resource counts."""
     return Sparse(
         NanoCPUs=resources.nano_cpus,
         MemoryBytes=resources.memory_bytes,
@@ -38,7 +38,7 @@ def resources(resources: Resources, generic: Sequence[Document] | None = None) -
 
 
 def generic_rows(resources: Resources) -> list[Document]:
-    """Return how many there are of each generic resource."""
+    """Return the generic resources as `DiscreteResourceSpec` entries."""
     amounts = in_order(resources.generic).items()
     return [{"DiscreteResourceSpec": {"Kind": kind, "Value": amount}} for kind, amount in amounts]
 
@@ -58,7 +58,7 @@ def port_document(port: ServicePort) -> Document:
 
 
 def _is_internal(port: ServicePort) -> bool:
-    """Tell whether a port is not published: one that is on every node has been given a number there."""
+    """Return whether a port is unpublished. An allocated ingress port is published exactly if it has a number."""
     if isinstance(port, PortSpec):
         return not port.publish
     return not port.published and port.mode is PublishMode.INGRESS
@@ -71,7 +71,7 @@ CHECK_OPTIONS: Final = {
     "StartInterval": "--start-interval",
     "Retries": "--retries",
 }
-"""What a health check says beside its command, and how a Dockerfile does. All but the last are times."""
+"""Health check fields and their Dockerfile options. All but `Retries` are durations."""
 
 
 def healthcheck_document(check: Healthcheck | None) -> Document | None:
@@ -96,11 +96,11 @@ RECURSIVE: Final = {
     "writable": "ReadOnlyNonRecursive",
     "readonly": "ReadOnlyForceRecursive",
 }
-"""What a mount says of those below its source, and the field of `BindOptions` for it."""
+"""Maps each value of a mount's `recursive` option to its `BindOptions` flag."""
 
 
 def mount_document(mount: Mount) -> Document:
-    """Return a mount as it was asked for. `Options` holds all options by the names that `--mount` has for them."""
+    """Return a mount's document. The extra field `Options` holds all options under their `--mount` names."""
     options = dict(mount.options)
     is_plain = not mount.driver and not mount.driver_options
     driver = None if is_plain else Sparse({"Name": mount.driver or LOCAL}, Options=in_order(mount.driver_options))
@@ -124,7 +124,7 @@ def mount_document(mount: Mount) -> Document:
 
 
 def _tmpfs_options(options: dict[str, str]) -> Document:
-    """Return them with what Engine API's fields cannot say, such as a share of the memory for a size, as a list."""
+    """Return `TmpfsOptions`. Options without a dedicated field, such as a percentage size, go in the `Options` list."""
     size, mode = options.get("size", ""), options.get("mode", "")
     is_share = size.endswith("%")
     rest = {name: value for name, value in options.items() if name != "mode" and (name != "size" or is_share)}
@@ -136,7 +136,7 @@ def _tmpfs_options(options: dict[str, str]) -> Document:
 
 
 def isolation_document(isolation: Isolation) -> Document:
-    """Return what sets a container apart from its node, in the words of the Engine API's HostConfig."""
+    """Return a container's isolation settings as `HostConfig` fields."""
     options = {"seccomp": isolation.seccomp, "apparmor": isolation.apparmor}
     modes = {
         "PidMode": isolation.pid,

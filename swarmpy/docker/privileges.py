@@ -1,6 +1,6 @@
-"""What a service's containers may gain and call, as Docker's clients say it: `ContainerSpec.Privileges`. Pure.
+"""Conversion of a service's `ContainerSpec.Privileges`: no-new-privileges, seccomp and AppArmor.
 
-Docker has less than there is: of AppArmor only the usual profile or none.
+Docker's format is less expressive than ours: AppArmor can only be the default profile or disabled.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _FIELDS: Final = ("no_new_privileges", "seccomp", "apparmor")
 
 
 def privileges_document(isolation: Isolation) -> Document | None:
-    """Return what is not as usual; where there is nothing of it, None."""
+    """Return the `Privileges` document, or None if all its settings are at their defaults."""
     if all(getattr(isolation, name) == getattr(DEFAULT_ISOLATION, name) for name in _FIELDS):
         return None
     profile = isolation.seccomp
@@ -36,10 +36,10 @@ def privileges_document(isolation: Isolation) -> Document | None:
 
 
 def with_privileges(isolation: Isolation, container: Fields) -> Isolation:
-    """Return the isolation with what a `ContainerSpec` says of it.
+    """Return `isolation` with the `Privileges` of a `ContainerSpec` applied.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a mode that there is not, or a profile that is not in base64.
+        SwarmError: INVALID_ARGUMENT, a mode is unknown or a profile is not base64.
     """
     privileges = container.fields("Privileges")
     said: dict[str, Any] = {}
@@ -54,26 +54,26 @@ def with_privileges(isolation: Isolation, container: Fields) -> Isolation:
 
 
 def with_former(former: Isolation, container: Fields) -> Isolation:
-    """Return the isolation that an update leaves a service with.
+    """Return a service's isolation settings after an update.
 
-    Clients older than these fields send `Privileges` back without them, and mean no change by that.
+    Older clients send `Privileges` back without the fields known here, which means no change.
     """
     privileges = container.fields("Privileges")
     if container.has("Privileges") and not any(map(privileges.has, _KNOWN)):
         return former
     usual = {name: getattr(DEFAULT_ISOLATION, name) for name in _FIELDS}
     if container.has("Privileges") and former.apparmor != UNCONFINED:
-        usual["apparmor"] = former.apparmor  # a profile by its name, which Docker's clients do not know
+        usual["apparmor"] = former.apparmor  # keep a named profile, which Docker clients cannot express
     return with_privileges(replace(former, **usual), container)
 
 
 def without_effect(container: Fields) -> list[str]:
-    """Return those of the privileges that are asked for and not in force here."""
+    """Return the names of the requested privileges that have no effect."""
     privileges = container.fields("Privileges")
     found = [name for name, value in privileges.document.items() if value and name.casefold() not in _FOLDED]
     seccomp = privileges.fields("Seccomp")
     if seccomp.text("Profile") and seccomp.text("Mode") != _CUSTOM:
-        found.append("Seccomp.Profile")  # which is for that mode alone
+        found.append("Seccomp.Profile")  # used only in custom mode
     return [f"Privileges.{name}" for name in found]
 
 
@@ -81,7 +81,7 @@ _FOLDED: Final = frozenset(map(str.casefold, _KNOWN))
 
 
 def _seccomp(fields: Fields) -> str:
-    """Return a profile's JSON, `unconfined`, or nothing for the usual profile."""
+    """Return a custom profile's JSON, `unconfined`, or an empty string for the default profile."""
     mode = _mode(fields, "Seccomp", (_DEFAULT, UNCONFINED, _CUSTOM))
     if mode != _CUSTOM:
         return UNCONFINED if mode == UNCONFINED else ""

@@ -1,4 +1,4 @@
-"""Services, and the templates of their tasks."""
+"""Docker's JSON documents for services and their task templates."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def service_document(service: Service, subnets: Mapping[str, str] = _NONE) -> Do
     """Return the service as `service inspect` shows it.
 
     Args:
-        subnets: those of the swarm's networks, by their ids: virtual addresses have their masks.
+        subnets: the subnet of each swarm network by ID, for the prefix lengths of virtual IPs.
     """
     return Sparse(
         {
@@ -103,7 +103,9 @@ def _run(run: Run) -> Document:
 
 
 def _update_status(service: Service) -> Document | None:
-    """Return how far the last change has come. Clients that wait for it would take what is said of an earlier one."""
+    """Return `UpdateStatus`, but only if it belongs to the latest change; an older one would
+    mislead waiting clients.
+    """
     status = service.update_status
     if status.state is UpdateState.NONE or status.started_at != service.updated_at:
         return None
@@ -214,7 +216,7 @@ def _host_line(entry: str) -> str:
 
 
 def _file(reference: FileReference, kind: str) -> Document:
-    """Return a secret or config as a task sees it; `kind` is the word for which it is."""
+    """Return a secret or config reference; `kind` is "Secret" or "Config"."""
     file = {"Name": reference.target or reference.source, "UID": reference.uid, "GID": reference.gid}
     object_id, _, number = reference.payload.rpartition(".")
     return {
@@ -238,7 +240,7 @@ def _restart(policy: RestartPolicy) -> Document:
 
 
 def _mode(spec: ServiceSpec) -> Document:
-    """Return a mode by its name; templates ask for the others to tell which it is."""
+    """Return `Mode`. The other modes read as null in templates, which test them to find the active one."""
     schedule = spec.mode.schedule
     timed = schedule and {
         "Cron": schedule.cron,

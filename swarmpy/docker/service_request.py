@@ -1,6 +1,6 @@
-"""The spec of a service as clients of the Docker Engine API send it -> ours. The other way round is `service`. Pure.
+"""Parsing of service specs in Engine API requests. The `service` module converts the other way.
 
-What `service` shows is read back here without loss: fields that Docker does not have are known by the same names.
+Documents from `service` round-trip without loss, including the fields that Docker does not have.
 """
 
 from __future__ import annotations
@@ -58,10 +58,10 @@ _PROXY_PROTOCOLS: Final[Mapping[int, str]] = {0: "off", 1: "v1", 2: "v2"}
 
 
 def asked_service(body: Fields) -> ServiceSpec:
-    """Return what the body of `POST /services/create` and `update` asks for, adjusted as `leniency` describes.
+    """Parse the body of a service create or update request, adjusted as `leniency` describes.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, and which field it is about.
+        SwarmError: INVALID_ARGUMENT, naming the field.
     """
     return adjusted(_as_sent(body)).spec
 
@@ -84,7 +84,7 @@ def _as_sent(body: Fields) -> ServiceSpec:
 
 
 def service_warnings(body: Fields) -> list[str]:
-    """Return a sentence for each thing that is asked of a service and has no effect."""
+    """Return a warning for each requested service setting that has no effect."""
     template = body.fields("TaskTemplate")
     found = [
         f"an option of the driver on the network {row.text('Target')} has no effect here"
@@ -110,7 +110,7 @@ def service_warnings(body: Fields) -> list[str]:
 
 
 def _task(template: Fields, networks: tuple[Fields, ...]) -> TaskSpec:
-    """Return the template of tasks; `networks` are those that older clients name beside it."""
+    """Parse `TaskTemplate`. `networks` is the top-level `Networks` field that older clients use."""
     resources, driver = template.fields("Resources"), template.fields("LogDriver")
     return TaskSpec(
         runtime=_choice(template, "Runtime", Runtime, Runtime.CONTAINER),
@@ -170,7 +170,7 @@ def _container(spec: Fields) -> ContainerSpec:
 
 
 def _file(row: Fields, kind: str) -> FileReference:
-    """Return a secret or config as a task is to see it; `kind` is the word for which it is."""
+    """Parse a secret or config reference; `kind` is "Secret" or "Config"."""
     file, plain = row.fields("File"), FileReference("")
     source, version = row.text(f"{kind}Name") or row.text(f"{kind}ID"), row.whole(f"{kind}Version")
     target = file.text("Name")
@@ -202,13 +202,13 @@ def _resources(fields: Fields) -> Resources:
 
 
 def _reserved(resources: Fields) -> Resources:
-    """Return what is reserved: memory up to the limit, as no task gets more."""
+    """Parse the reservations, capping reserved memory at the memory limit."""
     found, most = _resources(resources.fields("Reservations")), resources.fields("Limits").whole("MemoryBytes")
     return replace(found, memory_bytes=min(found.memory_bytes, most)) if most > 0 else found
 
 
 def _memory_warnings(resources: Fields) -> list[str]:
-    """Return a sentence where less memory is reserved than is asked for."""
+    """Return a warning if the memory reservation was capped at the limit."""
     asked, reserved = resources.fields("Reservations").whole("MemoryBytes"), _reserved(resources).memory_bytes
     if asked == reserved:
         return []
@@ -231,7 +231,7 @@ def _ignored_resources(resources: Fields) -> list[str]:
 
 
 def _generic(fields: Fields) -> dict[str, int]:
-    """Return amounts by kind; of resources that are named each counts."""
+    """Return the count of generic resources by kind; each named resource counts as one."""
     found: dict[str, int] = {}
     for row in fields.rows("GenericResources"):
         amount, named = row.fields("DiscreteResourceSpec"), row.fields("NamedResourceSpec")
@@ -268,13 +268,13 @@ def _preferences(placement: Fields) -> list[str]:
 
 
 def _platform(row: Fields) -> str:
-    """Return a platform as nodes call theirs; clients write the architecture as images have it, or as kernels do."""
+    """Return a platform as nodes report it. Clients may use either the image's or the kernel's architecture name."""
     arch = row.text("Architecture").lower()
     return "/".join(filter(None, (row.text("OS").lower() or "linux", _ARCHITECTURES.get(arch, arch))))
 
 
 def _mode(fields: Fields) -> ServiceMode:
-    """Return the mode: replicated, with one replica, where none is said."""
+    """Parse the service mode. The default is replicated with one replica."""
     if sum(map(fields.has, ("Replicated", "Global", "ReplicatedJob", "GlobalJob"))) > 1:
         raise invalid("Mode: must specify only one service mode")
     if fields.has("Global"):
@@ -307,7 +307,11 @@ def _schedule(fields: Fields) -> Schedule | None:
 
 
 def _rollout(body: Fields, name: str) -> UpdateConfig:
-    """Return how tasks are replaced: one by one where nothing is said, all at once where only their number is not."""
+    """Parse an update or rollback config.
+
+    Without the config, tasks are replaced one at a time. With a config that omits `Parallelism`, all are replaced at
+    once.
+    """
     plain = UpdateConfig()
     if not body.has(name):
         return plain
@@ -334,7 +338,7 @@ def _endpoint(fields: Fields) -> EndpointSpec:
             target=str(row.whole("TargetPort")),
             published=str(row.whole("PublishedPort")),
             protocol=row.text("Protocol").lower() or "tcp",
-            mode="host" if mode == "host" else "ingress",  # what Docker does not know is ingress to it
+            mode="host" if mode == "host" else "ingress",  # Docker treats unknown modes as ingress
             name=row.text("Name"),
             address=row.text("Address"),
             proxy_protocol=_PROXY_PROTOCOLS.get(row.whole("ProxyProtocol"), "off"),
@@ -352,7 +356,7 @@ def _is_sctp(port: Fields) -> bool:
 
 
 def _choice(fields: Fields, name: str, kind: type[E], default: E) -> E:
-    """Return the member that a word stands for, in any case."""
+    """Parse a field as a member of the enum `kind`, ignoring case."""
     text = fields.text(name).casefold().replace("_", "-")
     known = {word(member): member for member in kind}
     if not text:

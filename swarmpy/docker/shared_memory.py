@@ -1,4 +1,4 @@
-"""How Docker's clients say that containers have their shared memory in common."""
+"""Detection of shared IPC (`/dev/shm`) in a Docker `HostConfig`."""
 
 from __future__ import annotations
 
@@ -12,6 +12,6 @@ SHM: Final = "/dev/shm"
 
 
 def shares_memory(host: Fields) -> bool:
-    """Tell whether a container has its shared memory in common with others, as the first or by `container:`."""
+    """Return whether `IpcMode` is `shareable` or `container:NAME`."""
     mode = host.text("IpcMode")
     return mode == SHAREABLE or mode.startswith(CONTAINER)

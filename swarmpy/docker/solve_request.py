@@ -1,4 +1,4 @@
-"""What a client of BuildKit asks of a build: the attributes of its Dockerfile frontend -> options of buildah. Pure."""
+"""Parsing of a BuildKit solve request's Dockerfile frontend attributes into buildah options."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NONE: Final[Mapping[str, str]] = MappingProxyType({})
 
 
 class Place(NamedTuple):
-    """A directory of a client's: what it calls it, and the session that serves it."""
+    """A directory on the client: its name there, and the session that serves it."""
 
     name: str
     session: str
@@ -32,11 +32,11 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True)
 class Source:
-    """Where the files of a build are.
+    """The input locations of a build.
 
-    `session` serves all that is no directory. `upload` is an archive that has the place of `context` and `dockerfile`.
-    `contexts` are further directories, and `images` images (`docker-image://NAME`), by the names that the Dockerfile
-    has for them.
+    `session` serves everything except directories. `upload` is an archive that replaces `context` and `dockerfile`.
+    `contexts` (directories) and `images` (`docker-image://NAME`) are the additional build contexts, by their names in
+    the Dockerfile.
     """
 
     session: str
@@ -48,7 +48,7 @@ class Source:
 
     @classmethod
     def usual(cls, session: str) -> Source:
-        """Return the directories as clients call them who cannot choose."""
+        """Return a source with the default directory names, `context` and `dockerfile`."""
         return cls(session, Place(_CONTEXT, session), Place(_DOCKERFILE, session))
 
 
@@ -59,16 +59,16 @@ def asked_solve(
     names: str = "",
     inputs: Mapping[str, str] = _NONE,
 ) -> tuple[AskedBuild, Source]:
-    """Return what is to be built, and of what.
+    """Parse a solve request into the build options and the input locations.
 
     Args:
-        session: the client's own.
-        output: what is to come out.
-        names: of the image, with commas between them.
-        inputs: results of other builds (`docker-image://NAME`), by the names that the client has for them.
+        session: the ID of the client's session.
+        output: the exporter type.
+        names: comma-separated image names.
+        inputs: results of other builds (`docker-image://NAME`), by the client's names for them.
 
     Raises:
-        SwarmError: NOT_SUPPORTED, and what.
+        SwarmError: NOT_SUPPORTED, naming the feature.
     """
     if "requestid" in attributes:
         raise _unsupported(
@@ -96,7 +96,7 @@ def asked_solve(
 
 
 def _source(attributes: Mapping[str, str], session: str, upload: str, inputs: Mapping[str, str]) -> Source:
-    """Return where the files are."""
+    """Parse the input locations of a build from the frontend attributes."""
 
     def place(name: str) -> Place:
         return Place(name, attributes.get(f"local-sessionid:{name}", session))
@@ -122,7 +122,7 @@ def _source(attributes: Mapping[str, str], session: str, upload: str, inputs: Ma
 
 
 def _options(attributes: Mapping[str, str]) -> Iterator[str]:
-    if "no-cache" in attributes:  # or of some stages alone, which buildah cannot tell apart
+    if "no-cache" in attributes:  # may list stages, but buildah can only disable the cache for all
         yield "--no-cache"
     yield from (f"--{key}={attributes[key]}" for key in _VALUES if attributes.get(key))
     yield from (f"--label={name}={value}" for name, value in _named(attributes, "label:").items())
@@ -134,7 +134,7 @@ def _options(attributes: Mapping[str, str]) -> Iterator[str]:
 
 
 def _named(attributes: Mapping[str, str], prefix: str) -> dict[str, str]:
-    """Return the attributes with a prefix, by what follows it."""
+    """Return the attributes whose keys start with `prefix`, with the prefix removed."""
     return {key.removeprefix(prefix): value for key, value in attributes.items() if key.startswith(prefix)}
 
 

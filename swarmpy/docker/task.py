@@ -1,4 +1,4 @@
-"""Tasks."""
+"""Docker's JSON documents for swarm tasks."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from swarmpy.model.task import Task
 
 
 def desired_word(task: Task) -> str:
-    """Return what a task is to come to: one of a job is to complete, and has done so once nobody asks more of it."""
+    """Return a task's `DesiredState`. For a job's task it is `complete`, unless the task was told to stop early."""
     asked = task.desired_state > TaskState.RUNNING and not task.is_settled
     return word(TaskState.COMPLETE if task.iteration and not asked else task.desired_state)
 
 
 def task_with_template(task: Task, version: ServiceVersion, networks: Mapping[str, Network]) -> Document:
-    """Return a task as `inspect` shows it, with what it runs, and its container, which has the task's own id."""
+    """Return a task as `inspect` shows it, including its spec and its container, whose ID is the task's."""
     document, template = task_document(task), version.task
     document["Status"]["PortStatus"] = port_status(task, version.ports)
     if template.runtime is Runtime.CONTAINER:
@@ -34,10 +34,10 @@ def task_with_template(task: Task, version: ServiceVersion, networks: Mapping[st
 
 
 def port_status(task: Task, ports: Iterable[ServicePort]) -> Document:
-    """Return which ports of its node lead to a running task alone, each with the number that it has there.
+    """Return `PortStatus`: the host ports that are published for this task alone, if it is running.
 
     Args:
-        ports: its service's, or its version's.
+        ports: the ports of its service or service version.
     """
     found = published_on_node(task.host_ports, ports) if task.state is TaskState.RUNNING else ()
     return Sparse(
@@ -46,7 +46,7 @@ def port_status(task: Task, ports: Iterable[ServicePort]) -> Document:
 
 
 def attachments_document(task: Task, networks: Mapping[str, Network]) -> list[Document]:
-    """Return a task's addresses with their networks, given by id; of one that was just removed little is known."""
+    """Return `NetworksAttachments`. `networks` is keyed by ID; a network missing from it is shown by ID only."""
     return [_attachment(address, networks.get(address.network_id)) for address in task.networks]
 
 
@@ -59,7 +59,7 @@ def _attachment(joined: NetworkAddress, network: Network | None) -> Document:
 
 
 def task_document(task: Task) -> Document:
-    """Return what is known of a task by itself."""
+    """Return the part of a task's document that needs no other object."""
     return Sparse(
         {
             "ID": task.id,
@@ -100,6 +100,6 @@ def task_document(task: Task) -> Document:
 
 
 def _obstacle(task: Task) -> str:
-    """Return what a task waits for that is wanted and does not run: Docker's clients look for it in `Err`."""
+    """Return why a task that should run has not started yet. Docker clients look for this in `Err`."""
     waits = task.is_wanted and task.state < TaskState.RUNNING
     return (task.pending_reason or task.not_ready_reason) if waits else ""

@@ -1,4 +1,4 @@
-"""Times and sizes as Docker writes them."""
+"""Formatting of times as Docker does it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 from swarmpy import units
 
 NEVER: Final = "0001-01-01T00:00:00Z"
-"""Where Docker's JSON has a time of something that has not happened."""
+"""Go's zero time, which Docker's JSON uses for something that has not happened."""
 
 
 def ago(at: float, now: float) -> str:
@@ -22,5 +22,5 @@ def timestamp(at: float) -> str:
 
 
 def moment(at: float) -> str:
-    """Return the wall time `at` where readers of Docker's JSON insist on a time."""
+    """Format a Unix time for a required JSON field, using `NEVER` if it is unknown."""
     return timestamp(at) or NEVER

@@ -1,4 +1,4 @@
-"""What Docker tells of certificates: the trusted root, and whose a node's certificate is. Pure."""
+"""The `TLSInfo` documents of the cluster and its nodes: the trust root and the certificate issuer."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 
 
 def cluster_tls(roots: Sequence[RootCertificate]) -> Document:
-    """Return what the cluster's nodes are to have: certificates of the last of the roots, and trust in the first."""
+    """Return the cluster's `TLSInfo`: the first root is the trust root, and the last one is the issuer."""
     return _document(roots[0] if roots else None, roots[-1] if roots else None)
 
 
 def node_tls(security: NodeSecurity | None, roots: Sequence[RootCertificate]) -> Document:
-    """Return what a node has; what it does not say, or is of a root that is gone, is empty."""
+    """Return a node's `TLSInfo`. Fields are empty if the node has not reported them or their root no longer exists."""
     known = {one.digest: one for one in roots}
     if security is None:
         return _document(None, None)

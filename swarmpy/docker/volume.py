@@ -1,4 +1,4 @@
-"""Volumes of a node."""
+"""Docker's JSON documents for volumes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarmpy.model.volume import LOCAL, LocalVolume
 
 
 def volume_document(one: LocalVolume) -> Document:
-    """Return a volume as Docker shows it: who compares it with `docker volume inspect` finds nothing else."""
+    """Return a volume with exactly the fields of `docker volume inspect`."""
     return {
         "CreatedAt": timestamp(one.created_at),
         "Driver": one.driver or LOCAL,
@@ -22,5 +22,5 @@ def volume_document(one: LocalVolume) -> Document:
 
 
 def volume_with_users(one: LocalVolume) -> Document:
-    """Return a volume as our own `inspect` shows it."""
+    """Return a volume as `swarmpy volume inspect` shows it, with the extra field `UsedBy`."""
     return {**volume_document(one), "UsedBy": list(one.used_by)}
