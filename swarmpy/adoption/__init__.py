@@ -1,1 +1,1 @@
-"""Taking over a Docker Swarm: this swarm gets what its engine says that there is. Nothing changes there."""
+"""Migration from Docker Swarm: recreates its objects in this cluster, without modifying the Docker Swarm."""

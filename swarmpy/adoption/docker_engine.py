@@ -1,4 +1,4 @@
-"""Asks a Docker engine, a manager of its swarm, what the swarm holds."""
+"""Reads the objects of a Docker Swarm from the Engine API of one of its managers."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from swarmpy.errors import Code, SwarmError, invalid
 Document: TypeAlias = Mapping[str, Any]
 _ANSWER_S: Final = 30.0
 _VERSION: Final = "v1.41"
-"""Of the API: what engines since 2020 speak, and the present ones still do."""
+"""The Engine API version to use, supported by Docker releases since 2020."""
 
 
 @dataclass(frozen=True)
 class DockerSwarm:
-    """What a Docker Swarm holds, as its API shows it; `networks` are also those of the engine alone."""
+    """The objects of a Docker Swarm as its API returns them. `networks` includes the engine's local networks."""
 
     networks: Sequence[Document] = ()
     configs: Sequence[Document] = ()
@@ -30,13 +30,13 @@ class DockerSwarm:
 
 
 async def read_swarm(host: str) -> DockerSwarm:
-    """Return what the swarm of an engine holds.
+    """Fetch the objects of the swarm that a Docker engine manages.
 
     Args:
         host: `unix:///PATH` or `tcp://HOST:PORT`.
 
     Raises:
-        SwarmError: the engine cannot be asked, or is no manager of a swarm.
+        SwarmError: the engine is unreachable or is not a swarm manager.
     """
     place = urlsplit(host)
     if place.scheme not in ("unix", "tcp") or not (place.path if place.scheme == "unix" else place.netloc):
@@ -48,7 +48,7 @@ async def read_swarm(host: str) -> DockerSwarm:
         kinds = ("services", "networks", "configs", "secrets", "nodes")
         found = {kind: await _get(session, host, kind) for kind in kinds}
         listed = {network["Id"] for network in found["networks"]}
-        for target in sorted(_targets(found["services"]) - listed):  # the swarm's own word for `host` and its kind
+        for target in sorted(_targets(found["services"]) - listed):  # unlisted swarm-scoped IDs, such as for `host`
             found["networks"].append(await _get(session, host, f"networks/{target}?scope=swarm"))
     return DockerSwarm(**found)
 

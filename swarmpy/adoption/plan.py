@@ -1,4 +1,4 @@
-"""What of a Docker Swarm is made here, and what its user has to do himself. Pure."""
+"""Planning of a migration from Docker Swarm: the objects to create, and the steps left to the user."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from swarmpy.model.spec import NetworkAttachment, ServiceSpec
 from swarmpy.model.states import MountType
 
 _OF_THE_DRIVER: Final = "com.docker.network.driver.overlay."
-"""Begins options that Docker's engine has added itself."""
+"""The prefix of network options that Docker adds by itself."""
 
 
 @dataclass(frozen=True)
 class Present:
-    """The names of what is in this swarm; of nodes their labels."""
+    """The names of the objects that already exist in this cluster; `nodes` maps node names to their labels."""
 
     networks: Set[str] = frozenset()
     configs: Set[str] = frozenset()
@@ -36,11 +36,16 @@ class Present:
 
 @dataclass(frozen=True)
 class Adoption:
-    """`labels` are those that nodes lack, by their names. `waiting` are services that are not made yet.
+    """A migration plan: the networks, configs and services to create, and what remains to be done.
 
-    `secrets` and `volumes` (named ones, whose files are in Docker) are what these wait for. `left` has a sentence for
-    each thing that this swarm cannot have. `absent_nodes` are labelled nodes that are not here yet, `held` the
-    published ports.
+    Attributes:
+        labels: the labels to add, by node name.
+        secrets: secrets that are missing here.
+        volumes: named volumes whose data is still in Docker.
+        waiting: services that are postponed because of those secrets or volumes.
+        left: a message for each object that cannot be migrated.
+        absent_nodes: labelled nodes that have not joined this cluster yet.
+        held: the published ports of the services.
     """
 
     networks: Sequence[NetworkSpec]
@@ -56,10 +61,10 @@ class Adoption:
 
 
 def plan(docker: DockerSwarm, present: Present, *, with_volumes: bool) -> Adoption:
-    """Return what is to be made, without what is here under the same name.
+    """Plan the migration, skipping objects whose names already exist here.
 
     Args:
-        with_volumes: whether services with named volumes may start: without their files they would begin anew.
+        with_volumes: whether to create services that use named volumes, which start empty unless their data was copied.
     """
     left: list[str] = []
     networks = [spec for spec in _networks(docker.networks, left) if spec.name not in present.networks]
@@ -90,7 +95,7 @@ def plan(docker: DockerSwarm, present: Present, *, with_volumes: bool) -> Adopti
 
 
 def _networks(found: Iterable[Document], left: list[str]) -> Iterator[NetworkSpec]:
-    """Yield the networks that the swarm's users have made."""
+    """Yield the user-created swarm networks, and add a message to `left` for each that cannot be migrated."""
     for one in found:
         if one.get("Scope") == "swarm" and one.get("Driver") == "macvlan":
             left.append(
@@ -120,7 +125,7 @@ def _services(found: Iterable[Document], networks: Mapping[str, str], left: list
 
 
 def _named(joined: NetworkAttachment, networks: Mapping[str, str]) -> NetworkAttachment:
-    """Return what a service joins by its name: its id is another one here."""
+    """Return the attachment with the network's name in place of its ID, which differs in this cluster."""
     return msgspec.structs.replace(joined, target=networks.get(joined.target, joined.target))
 
 
@@ -129,7 +134,7 @@ def _secrets(spec: ServiceSpec) -> Set[str]:
 
 
 def _volumes(spec: ServiceSpec) -> Set[str]:
-    """Return the volumes whose files are on Docker's nodes, and not on a server that any node mounts."""
+    """Return a service's named volumes whose data is on the Docker nodes rather than on shared storage."""
     mounts = (mount for mount in spec.task.container.mounts if mount.type is MountType.VOLUME)
     return {mount.source for mount in mounts if mount.source and not mount.driver_options}
 

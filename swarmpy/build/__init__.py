@@ -1,4 +1,4 @@
-"""Images built from Dockerfiles: an installed buildah does the steps; the node gives the bases, and takes the result.
+"""Image builds from Dockerfiles: buildah runs the steps, and the node supplies base images and imports the result.
 
-Owns nothing that lasts: what earlier builds left is in buildah's own storage.
+This package keeps no state; the build cache is in buildah's own storage.
 """

@@ -27,7 +27,7 @@ _EPOCH: Final = "1970-01-01T00:00:00Z"
 
 
 class Bases:
-    """Provides the base images of one build. `directory` takes temporary archives; `refresh` always pulls."""
+    """Provides the base images of one build. `directory` holds temporary archives; `refresh` always pulls."""
 
     def __init__(
         self, client: Client, buildah: Buildah, credentials: Credentials, directory: Path, *, refresh: bool
@@ -41,7 +41,7 @@ class Bases:
         self._refresh = refresh
 
     async def provide(self, name: str, platform: str, alias: str = "") -> None:
-        """Make buildah know a platform's image by its name, or by `alias`."""
+        """Copy an image for `platform` into buildah's storage, under its own name or `alias`."""
         source, found = await self._find(name, platform)
         self.have_triggers |= bool((json.loads(found.config).get("config") or {}).get("OnBuild"))
         config = with_full_history(found.config, len(found.layers))
@@ -59,7 +59,7 @@ class Bases:
         await self._buildah.answer("tag", pulled, known_as)
 
     async def _find(self, name: str, platform: str) -> tuple[str, ImageDetail]:
-        """Return a platform's image, pulled if necessary, and a name that the node has for it."""
+        """Return a local name and the details of an image for `platform`, pulling it if necessary."""
         source = str(parse_reference(name))  # with a tag: `save` of a bare repository writes all its tags
         found = await self._local(source, platform)
         if found is not None and not self._refresh:

@@ -1,4 +1,4 @@
-"""The program that builds: found, run, listened to, and ended when nobody wants its work any more."""
+"""A wrapper that runs buildah, streams its output, and terminates it on cancellation."""
 
 from __future__ import annotations
 
@@ -16,15 +16,16 @@ from swarmpy.model.node import RUNC
 Say = Callable[[bytes], Awaitable[None]]
 _PROGRAM: Final = "buildah"
 _ENDING_S: Final = 10.0
-"""How long it may take to remove the containers of its steps."""
+"""The grace period after SIGTERM, in which buildah removes its build containers."""
 _PIECE_BYTES: Final = 64 * 1024
 
 
 class Buildah:
-    """An installed buildah. What it says while it works goes to `say`, or, without one, to where ours goes."""
+    """Runs the installed buildah. Its output goes to the `say` callback or, without one, to our stdout and stderr."""
 
     def __init__(self, environ: Mapping[str, str], say: Say | None = None) -> None:
-        """
+        """Find buildah in the PATH of `environ`.
+
         Raises:
             SwarmError: FAILED_PRECONDITION, it is not installed.
         """
@@ -34,15 +35,15 @@ class Buildah:
         self._program = program
         self._environ = _without_missing_logins(environ)
         if runc := shutil.which(RUNC, path=environ.get("PATH")):
-            # By itself it takes crun if that is installed, also where crun refuses the machine's control groups.
+            # buildah prefers crun if it is installed, even where crun does not support the machine's cgroups.
             self._environ.setdefault("BUILDAH_RUNTIME", runc)
         self._say = say
 
     async def work(self, *arguments: str) -> None:
-        """Run it, and tell what it says.
+        """Run a buildah command and stream its output.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it fails.
+            SwarmError: FAILED_PRECONDITION, the command fails.
         """
         if self._say is None:
             async with self._running(arguments) as process:
@@ -55,10 +56,10 @@ class Buildah:
             raise precondition(last or f"buildah has failed with status {status}: what it said above says why")
 
     async def answer(self, *arguments: str) -> str:
-        """Return what it writes to standard output.
+        """Run a buildah command and return its standard output.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it fails.
+            SwarmError: FAILED_PRECONDITION, the command fails.
         """
         async with self._running(arguments, PIPE, PIPE) as process:
             out, err = await process.communicate()
@@ -70,7 +71,7 @@ class Buildah:
     async def _running(
         self, arguments: Sequence[str], out: int | None = None, err: int | None = None
     ) -> AsyncIterator[asyncio.subprocess.Process]:
-        """Run it as long as the block lasts."""
+        """Start buildah, and terminate it if it is still running when the block exits."""
         process = await asyncio.create_subprocess_exec(
             self._program, *arguments, env=self._environ, stdout=out, stderr=err
         )
@@ -82,14 +83,14 @@ class Buildah:
 
 
 def _without_missing_logins(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return an environment without a DOCKER_CONFIG that nobody has logged in to: buildah insists on its file."""
+    """Drop DOCKER_CONFIG from the environment if it has no `config.json`, because buildah would fail on that."""
     directory = environ.get("DOCKER_CONFIG")
     is_missing = directory and not Path(directory, "config.json").exists()
     return {name: value for name, value in environ.items() if not (is_missing and name == "DOCKER_CONFIG")}
 
 
 async def _told(process: asyncio.subprocess.Process, say: Say) -> str:
-    """Pass on what a process says until it ends; return its last line."""
+    """Forward a process's output to `say` until EOF; return the last line."""
     last = b""
     while process.stdout is not None and (piece := await process.stdout.read(_PIECE_BYTES)):
         last = piece

@@ -1,4 +1,4 @@
-"""One build: buildah is handed the images that it builds on, and the node imports what comes out."""
+"""Runs one build: supplies base images to buildah, builds, and imports the result into the node."""
 
 from __future__ import annotations
 
@@ -31,17 +31,20 @@ _IGNORE_FILE: Final = "--ignorefile="
 _IGNORE_NAMES: Final = (".containerignore", ".dockerignore")
 _RESULT: Final = "the build's result"
 _CAPABILITIES: Final = ("AUDIT_WRITE", "MKNOD", "NET_RAW")
-"""What steps have in Docker's builds, as its containers do, and in buildah's only if it is asked for."""
+"""Capabilities that Docker's build steps have by default but buildah's do not."""
 
 
 @dataclass(frozen=True)
 class Recipe:
-    """What to build.
+    """The inputs and options of a build.
 
-    `file` is the Dockerfile, empty for the one that buildah finds in the context. `contexts` are further directories
-    and images (`docker-image://NAME`) by the names that it has for them. `arguments` are the values of ARGs, `options`
-    further ones of buildah's. `refresh` has registries asked for newer bases. `output` is where buildah is to leave the
-    files of the result (`type=local,dest=PATH`); empty, where the node imports an image.
+    Attributes:
+        file: the Dockerfile; empty for the default in the context.
+        contexts: additional build contexts by name, as directories or `docker-image://NAME`.
+        arguments: the values of ARGs.
+        refresh: whether to pull newer base images.
+        options: extra buildah arguments.
+        output: where buildah writes the resulting files (`type=local,dest=PATH`); empty to import an image instead.
     """
 
     context: Path
@@ -57,7 +60,7 @@ class Recipe:
 
 @contextlib.contextmanager
 def on_disk() -> Iterator[None]:
-    """Refuse a build whose files cannot be kept, and say why."""
+    """Convert an OSError from storing build files into a FAILED_PRECONDITION error."""
     try:
         yield
     except OSError as error:
@@ -70,13 +73,13 @@ def on_disk() -> Iterator[None]:
 async def build(
     client: Client, buildah: Buildah, recipe: Recipe, credentials: Credentials, drafts: Path | None = None
 ) -> str:
-    """Build an image, and import it under its names; return its id, `sha256:...`, or nothing where files were wanted.
+    """Build an image and import it under its names; return its ID, or an empty string if `recipe.output` is set.
 
     Args:
-        drafts: where archives of images may lie meanwhile; None for where temporary files are.
+        drafts: the directory for temporary image archives; None for the system's temporary directory.
 
     Raises:
-        SwarmError: a step fails, or a base image cannot be had.
+        SwarmError: a step fails, or a base image is unavailable.
     """
     first = str(recipe.names[0]) if recipe.names else ""
     platform = _platform(recipe.platform)
@@ -99,14 +102,14 @@ async def build(
 
 
 def _words(recipe: Recipe, first: str, platform: Platform, id_file: Path, *, may_pull: bool) -> Sequence[str]:
-    """Return what buildah's `build` is asked for: an image called `first`, whose id goes to a file."""
+    """Return the arguments of `buildah build` for an image tagged `first`, whose ID is written to `id_file`."""
     return (
-        # Docker's format, as OCI's has no health checks; with layers, so that the next build uses what did not change.
+        # Docker's format, because OCI's has no health checks; `--layers` enables the build cache.
         *("--format", "docker", "--layers", "--iidfile", str(id_file)),
         *(("--tag", first) if first else ()),
         *(("--file", recipe.file) if recipe.file else ()),
         *(("--platform", str(platform)) if platform != host_platform() else ()),
-        # By itself it would ask registries for newer ones than the node has, and wait for those that do not answer.
+        # By default buildah would check registries for newer base images, and hang on unreachable ones.
         "--pull=missing" if may_pull else "--pull=never",
         "--identity-label=false",
         *(f"--cap-add={name}" for name in _CAPABILITIES),
@@ -119,14 +122,14 @@ def _words(recipe: Recipe, first: str, platform: Platform, id_file: Path, *, may
 
 
 def _with_node(option: str) -> str:
-    """Return an option with this node's address where a host is to have it: not every buildah knows what is meant."""
+    """Replace `host-gateway` in an `--add-host` option with this node's address; not every buildah supports it."""
     if option.startswith("--add-host=") and option.endswith(f":{HOST_GATEWAY}"):
         return f"{option.removesuffix(HOST_GATEWAY)}{primary_address()}"
     return option
 
 
 def _platform(text: str) -> Platform:
-    """Return the platform that a build is for."""
+    """Parse the target platform, which defaults to the host's. Multi-platform builds are rejected."""
     wanted = {parse_platform(each) for each in text.split(",") if each} or {host_platform()}
     if len(wanted) > 1:
         raise invalid(f"cannot build for several platforms at once ({text}): run one build for each")
@@ -140,7 +143,7 @@ def _dockerfile(recipe: Recipe) -> Path | None:
 
 
 async def _provide_bases(recipe: Recipe, platform: Platform, bases: Bases, directory: Path) -> tuple[Recipe, bool]:
-    """Give buildah the images that it needs; return the recipe to use, and whether no other image can be needed."""
+    """Supply the base images to buildah; return the recipe to use, and whether all needed images are known."""
     file = await asyncio.to_thread(_dockerfile, recipe)
     text = "" if file is None else await asyncio.to_thread(file.read_text, "utf-8-sig", "surrogateescape")
     arguments = {**platform_arguments(host_platform(), platform), **recipe.arguments}
@@ -150,7 +153,7 @@ async def _provide_bases(recipe: Recipe, platform: Platform, bases: Bases, direc
         *(ImageUse(place.removeprefix(IMAGE)) for place in recipe.contexts.values() if IMAGE in place),
     )
     wanted = {use: parse_platform(use.platform) if use.platform else platform for use in uses if use.is_resolved}
-    # buildah has one image under a name, so each further platform of an image needs a name of its own.
+    # buildah stores one image per name, so each additional platform of an image needs an alias.
     plain: dict[str, Platform] = {}
     aliases: dict[ImageUse, str] = {}
     provided: set[tuple[str, Platform]] = set()

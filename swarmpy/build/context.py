@@ -1,4 +1,4 @@
-"""The files that an image is built of, which come as an archive -> a new directory."""
+"""Extraction of a build context archive into a new directory."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarmpy.compression import unpacked
 
 
 async def receive(pieces: AsyncIterator[bytes], context: Path) -> None:
-    """Unpack an archive that comes in pieces, packed or not."""
+    """Extract a streamed tar archive, compressed or not, into the new directory `context`."""
     with tempfile.TemporaryFile(dir=context.parent) as draft:
         async for piece in unpacked(pieces):
             await asyncio.to_thread(draft.write, piece)
@@ -22,7 +22,7 @@ async def receive(pieces: AsyncIterator[bytes], context: Path) -> None:
 
 
 def unpack(draft: IO[bytes], context: Path) -> None:
-    """Unpack an archive that has been written to `draft`."""
+    """Extract the tar archive in the file `draft` into the new directory `context`."""
     context.mkdir()
     draft.seek(0)
-    archive.unpack(draft, context, owners=os.geteuid() == 0)  # only root can give files away
+    archive.unpack(draft, context, owners=os.geteuid() == 0)  # only root can chown

@@ -1,4 +1,4 @@
-"""Which images a Dockerfile builds on, and what its steps mount. Pure."""
+"""Dockerfile analysis: the images that it references, and the secrets and SSH agents that its steps mount."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ _PLATFORM_SUFFIXES: Final = ("PLATFORM", "OS", "ARCH", "VARIANT")
 _PREDEFINED: Final = frozenset(prefix + suffix for prefix in ("BUILD", "TARGET") for suffix in _PLATFORM_SUFFIXES)
 _SCRATCH: Final = "scratch"
 IMAGE: Final = "docker-image://"
-"""Begins the place of a further context that is an image."""
+"""The prefix of an additional build context that is an image."""
 
 
 @dataclass(frozen=True, slots=True)
 class ImageUse:
-    """An instruction's reference to an image or a stage. A variable without a known value stays in `name`.
+    """An instruction's reference to an image or a stage. Undefined variables stay unexpanded in `name`.
 
-    Only FROM has the other fields: its `--platform`, the name of its stage, and its lines, counted from 0.
+    Only FROM sets the other fields: its `--platform`, its stage name, and its zero-based line range.
     """
 
     name: str
@@ -55,8 +55,8 @@ def image_uses(
     """Return a Dockerfile's references to images, in order.
 
     Args:
-        arguments: values of `--build-arg`, which come before the defaults of ARG, and `platform_arguments`.
-        contexts: names that stand for something else.
+        arguments: `--build-arg` values, which override ARG defaults, and `platform_arguments`.
+        contexts: the names of additional build contexts, which are not images.
         target: limits the result to what this stage needs; empty is the last stage, None all stages.
     """
     stages = _stages(dockerfile, arguments)
@@ -79,7 +79,7 @@ def image_uses(
 
 
 def platform_arguments(build: Platform, target: Platform) -> dict[str, str]:
-    """Return the predefined arguments, such as TARGETARCH, of a build on one platform for another."""
+    """Return the predefined platform arguments, such as TARGETARCH, for a build and a target platform."""
     return {
         f"{prefix}{suffix}": value
         for prefix, platform in (("BUILD", build), ("TARGET", target))
@@ -90,13 +90,13 @@ def platform_arguments(build: Platform, target: Platform) -> dict[str, str]:
 
 
 def with_explicit_bases(dockerfile: str, arguments: Mapping[str, str], aliases: Mapping[ImageUse, str]) -> str:
-    """Return a Dockerfile whose FROM instructions have no variables and all state their platform, if that matters.
+    """Rewrite FROM instructions with expanded variables and an explicit `--platform`, if platforms are involved.
 
     buildah 1.28 does not define the platform arguments for FROM, and applies one stage's `--platform` to later stages.
 
     Args:
         arguments: as for `image_uses`.
-        aliases: other names for the images of some instructions.
+        aliases: replacement image names for some of the instructions.
     """
     bases = [uses[0] for uses in _stages(dockerfile, arguments)]
     given = {name: value for name, value in arguments.items() if name not in _PREDEFINED}
@@ -122,7 +122,7 @@ def _stages(dockerfile: str, arguments: Mapping[str, str]) -> list[list[ImageUse
     for word, rest, lines in _instructions(dockerfile):
         words = rest.split()
         match word:
-            case "ARG" if not stages:  # those of a stage mean nothing to FROM
+            case "ARG" if not stages:  # ARGs inside a stage do not affect FROM
                 for each in _unquoted(rest):
                     name, _, default = each.partition("=")
                     values[name] = arguments.get(name, _filled_in(default, values))
@@ -139,7 +139,7 @@ def _stages(dockerfile: str, arguments: Mapping[str, str]) -> list[list[ImageUse
 
 
 def mounted(dockerfile: str, kind: str) -> tuple[str, ...]:
-    """Return the names of the secrets, or of the SSH agents (`ssh`), that steps mount, each once."""
+    """Return the distinct IDs of the RUN mounts of type `kind`, which is `secret` or `ssh`."""
     places = ("target", "dst", "destination")
     names = (
         mount.get("id") or next((posixpath.basename(mount[key]) for key in places if key in mount), "default")
@@ -152,7 +152,7 @@ def mounted(dockerfile: str, kind: str) -> tuple[str, ...]:
 
 
 def _instructions(dockerfile: str) -> Iterator[tuple[str, str, range]]:
-    """Yield the word, in capitals, the rest and the lines of each instruction; without comments and here-documents."""
+    """Yield each instruction's uppercase keyword, arguments and line range, skipping comments and here-documents."""
     goes_on = "`" if _BACKTICK.match(dockerfile) else "\\"
     lines = enumerate(dockerfile.split("\n"))
     begun, first = "", 0
@@ -182,12 +182,12 @@ def _mounts(words: Collection[str]) -> Iterator[dict[str, str]]:
 def _unquoted(text: str) -> list[str]:
     try:
         return shlex.split(text)
-    except ValueError:  # a quote without an end, which buildah will name
+    except ValueError:  # an unclosed quote, which buildah will report
         return text.split()
 
 
 def _filled_in(text: str, values: Mapping[str, str]) -> str:
-    """Return a text with the values of its variables; one that has none stays."""
+    """Expand the variables in `text`; undefined ones without a default are left as they are."""
 
     def value(match: re.Match[str]) -> str:
         found = values.get(match[1] or match[2])

@@ -1,6 +1,6 @@
-"""Builds for clients that speak BuildKit's protocol: `docker build` with buildx, `docker compose up --build`.
+"""A BuildKit protocol server, for `docker build` with buildx and `docker compose up --build`.
 
-Such a client opens two connections. By one it asks for a build (`control`); by the other, its session, it serves what
-the build needs: files, secrets, and who it is to registries (`session`). The building itself is that of
-`swarmpy.build`, whose words are told as steps (`steps`). Knows nothing of HTTP, and keeps nothing for later.
+A client opens two connections. On one it requests a build (`control`). On the other, its session, it serves what the
+build needs: files, secrets and registry credentials (`session`). `swarmpy.build` does the build, and its output is
+reported as BuildKit steps (`steps`). This package has no HTTP code and no persistent state.
 """

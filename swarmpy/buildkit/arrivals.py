@@ -1,4 +1,4 @@
-"""What is found by the name that a client gives it, and may be on its way: a client sends all at once."""
+"""A registry whose lookups wait for a name to appear, because clients send related requests concurrently."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Final, Generic, TypeVar
 Thing = TypeVar("Thing")
 
 ARRIVAL_S: Final = 10.0
-"""How long one waits for what is not there yet."""
+"""How long a lookup waits for a name to be registered."""
 
 
 class Change:
-    """Wakes all who wait for the next one."""
+    """A reusable broadcast signal: `tell` wakes all current waiters."""
 
     def __init__(self) -> None:
         self._next = asyncio.Event()
@@ -27,19 +27,19 @@ class Change:
 
 
 class Arrivals(Generic[Thing]):
-    """What is there, by name."""
+    """A registry of objects by name, in which `find` waits for late registrations."""
 
     def __init__(self) -> None:
         self._there: dict[str, Thing] = {}
         self._change = Change()
 
     def put(self, name: str, thing: Thing) -> None:
-        """Have something found; it takes the place of what had its name."""
+        """Register an object, replacing any other with the same name."""
         self._there[name] = thing
         self._change.tell()
 
     def remove(self, name: str, thing: Thing) -> None:
-        """Have something found no more, unless another has taken its place."""
+        """Unregister an object, unless another has replaced it."""
         if self._there.get(name) is thing:
             del self._there[name]
 
@@ -47,7 +47,7 @@ class Arrivals(Generic[Thing]):
         return self._there.get(name)
 
     async def find(self, name: str) -> Thing | None:
-        """Return what has a name; None if it does not come."""
+        """Return the object with this name, waiting up to `ARRIVAL_S` for it; None on timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(ARRIVAL_S):
                 while name not in self._there:

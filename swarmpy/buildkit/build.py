@@ -1,4 +1,4 @@
-"""One build for a client of BuildKit: its files are fetched, buildah builds, and the client hears of each step."""
+"""Runs a build for a BuildKit client: fetches its files, runs buildah, and reports each step."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _GIVING: Final = "exporting to client"
 
 
 class Builder:
-    """What builds for all clients share."""
+    """Runs and cancels the builds of all BuildKit clients."""
 
     def __init__(
         self,
@@ -40,11 +40,12 @@ class Builder:
         now: Callable[[], float],
         program: Callable[[Say], Buildah] | None = None,
     ) -> None:
-        """
+        """Set up the builder.
+
         Args:
-            drafts: where files may lie while an image is built.
-            now: returns wall seconds.
-            program: returns a buildah that tells what it says; None for the machine's.
+            drafts: the directory for temporary build files.
+            now: returns Unix time.
+            program: creates a `Buildah` with the given output callback; None uses the installed one.
         """
         self._client = client
         self._sessions = sessions
@@ -54,19 +55,19 @@ class Builder:
         self._working: dict[str, asyncio.Task[str]] = {}
 
     def cancel(self, ref: str) -> None:
-        """End a build, if it is under way."""
+        """Cancel a build if it is running."""
         if ref in self._working:
             self._working[ref].cancel()
 
     async def build(self, ref: str, asked: AskedBuild, source: Source, tell: Tell) -> str:
-        """Build an image; return its id, `sha256:...`, or nothing where the client gets the files in its place.
+        """Build an image and return its ID, or an empty string if the result is exported to the client as files.
 
         Args:
-            ref: the client's name of the build.
-            tell: called with what becomes of each step.
+            ref: the client's ID for the build.
+            tell: called with each status update.
 
         Raises:
-            SwarmError: a step fails, the client does not serve what it needs, or has cancelled the build.
+            SwarmError: a step fails, the client does not provide an input, or the build is cancelled.
         """
         if ref in self._working:
             raise invalid(f"there is a build {ref!r} already")

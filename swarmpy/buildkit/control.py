@@ -1,7 +1,8 @@
-"""What clients of BuildKit ask of who builds, in either way: all at once, or in turns.
+"""BuildKit's `Control` and `LLBBridge` gRPC services.
 
-The usual one, of buildx and Compose, is in turns: `Control.Solve` begins a build and waits, `LLBBridge.Solve` builds,
-`LLBBridge.Return` ends it with a result or an error. Meanwhile `Control.Status` tells of the steps.
+A client builds either with a single `Control.Solve` or through the gateway, as buildx and Compose do: `Control.Solve`
+opens a build and waits, `LLBBridge.Solve` runs it, and `LLBBridge.Return` ends it with a result or an error. Meanwhile
+`Control.Status` streams the progress.
 """
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
@@ -34,7 +35,7 @@ from swarmpy.rpc.dial import COMMON
 from swarmpy.rpc.server import Boundary, Context, shortened
 
 SESSION: Final = "X-Docker-Expose-Session-Uuid"
-"""The header by which a connection says whose session it is, and so the metadata of a call that is one."""
+"""The HTTP header, and gRPC metadata key, that carries a session's ID."""
 _REF: Final = "buildkit-controlapi-buildid"
 _CAPABILITIES: Final = ("solve.base", "return", "returnmap", "proto.refarray", "reference.output")
 _GATEWAY: Final = "org.mobyproject.buildkit.worker.moby.host-gateway-ip"
@@ -42,7 +43,7 @@ _NO_INPUTS: Final[Mapping[str, str]] = MappingProxyType({})
 
 
 class BuildKit:
-    """Serves all clients: by `sessions` they are found, and each of their other connections gets a server."""
+    """The BuildKit state shared by all clients. `server` creates the gRPC server for one control connection."""
 
     def __init__(self, builder: Builder, sessions: Sessions) -> None:
         self.sessions = sessions
@@ -67,7 +68,7 @@ class _Control(ControlServicer):
     async def Session(  # type: ignore[override]  # it writes its answers itself
         self, pieces: AsyncIterator[BytesMessage], context: Context
     ) -> None:
-        """Have builds ask a client for directories that several of them share: it serves them by this call."""
+        """Open a session tunnelled through this call, by which a client serves directories shared between builds."""
         name = _metadata(context, SESSION.lower())
         await tunnel.ask(tunnel.Within(pieces, context.write), partial(self._sessions.there, name))
 
@@ -82,7 +83,7 @@ class _Control(ControlServicer):
         return pb.InfoResponse(buildkit_version=pb.BuildkitVersion(package="swarmpy", version="v0.0.0"))
 
     async def DiskUsage(self, _request: pb.DiskUsageRequest, _context: Context) -> pb.DiskUsageResponse:
-        """Say that nothing is kept of builds: what they left is buildah's, and maybe other programs'."""
+        """Report no disk usage: the build cache belongs to buildah and may be shared with other programs."""
         return pb.DiskUsageResponse()
 
     async def Prune(self, _request: pb.PruneRequest, _context: Context) -> AsyncIterator[pb.UsageRecord]:
@@ -102,7 +103,7 @@ class _Control(ControlServicer):
                 await _solve(self._builder, build, request.frontend, request.frontend_attrs)
             else:
                 returned = await build.returned
-                if returned.error.code:  # the client was told why, mostly by us
+                if returned.error.code:  # usually our own error, which the client passes back
                     raise precondition(returned.error.message)
         finally:
             self._underway.end(build)
@@ -146,7 +147,7 @@ class _Bridge(LLBBridgeServicer):
         return gateway_pb2.ReturnResponse()
 
     async def _build_of(self, context: Context) -> Build:
-        """Return the build that a call names in its metadata."""
+        """Return the build whose ID is in the call's metadata."""
         return await self._underway.find(_metadata(context, _REF))
 
 
@@ -156,7 +157,7 @@ def _metadata(context: Context, wanted: str) -> str:
 
 @contextlib.asynccontextmanager
 async def _in_plain_words(context: Context) -> AsyncIterator[None]:
-    """Refuse with a sentence alone: before it clients write the name of every status but this one."""
+    """Report errors with status UNKNOWN, the only status whose name clients do not prefix to the message."""
     try:
         yield
     except SwarmError as error:
@@ -175,7 +176,7 @@ async def _solve(
 
 
 def _result(image_id: str, names: str) -> dict[str, str]:
-    """Return what clients look for: of an image that the node has, both digests are its id."""
+    """Return the exporter response for an image. Both digests are set to the image ID."""
     if not image_id:
         return {}
     named = {"image.name": names} if names else {}

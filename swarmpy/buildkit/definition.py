@@ -1,4 +1,4 @@
-"""The result of one build as the input of another: clients hand it on as a definition, and ours names the image."""
+"""Minimal LLB definitions that name an image, by which clients pass one build's result to another build."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarmpy.errors import Code, SwarmError
 
 
 def of_image(name: str) -> Definition:
-    """Return what says: the files of this image."""
+    """Return an LLB definition whose only source is the image `name`."""
     image = Op(source=SourceOp(identifier=f"{IMAGE}{name}")).SerializeToString()
     digest = f"sha256:{hashlib.sha256(image).hexdigest()}"
     result = Op(inputs=[Input(digest=digest)]).SerializeToString()
@@ -18,10 +18,10 @@ def of_image(name: str) -> Definition:
 
 
 def image_of(definition: Definition) -> str:
-    """Return `docker-image://NAME`.
+    """Return the `docker-image://NAME` in a definition created by `of_image`.
 
     Raises:
-        SwarmError: NOT_SUPPORTED, it is something else.
+        SwarmError: NOT_SUPPORTED, it is any other definition.
     """
     steps = [Op.FromString(data) for data in definition.steps]
     places = [step.source.identifier for step in steps if step.HasField("source")]

@@ -1,4 +1,4 @@
-"""What a client serves for its build -> files below one directory, and what buildah does with them."""
+"""Fetches a build's inputs from the client's session into a directory, and turns them into a `Recipe`."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _USUAL_FILE: Final = "Dockerfile"
 
 
 async def fetch(asked: AskedBuild, source: Source, sessions: Sessions, place: Path) -> Recipe:
-    """Have the client send its files; return what to do with them.
+    """Fetch the Dockerfile, contexts and secrets from the client into `place`, and return the build's `Recipe`.
 
     Raises:
-        SwarmError: it does not, or there is no Dockerfile.
+        SwarmError: the client does not send them, or there is no Dockerfile.
     """
     own = await sessions.find(source.session)
     context, recipes = place / "context", place / "dockerfile"
@@ -39,7 +39,7 @@ async def fetch(asked: AskedBuild, source: Source, sessions: Sessions, place: Pa
         await session.directory(source.dockerfile.name, recipes, only=(*names, f"{wanted}{NAME}"))
     file = next((name for name in names if _text(recipes, name) is not None), None)
     if file is None:
-        raise invalid(f"failed to read dockerfile: open {wanted}: no such file or directory")  # words of BuildKit's
+        raise invalid(f"failed to read dockerfile: open {wanted}: no such file or directory")  # BuildKit's wording
     left_out = ""
     if not source.upload:
         left_out = await _directory(sessions, source.context, context, _text(recipes, f"{wanted}{NAME}"))
@@ -63,7 +63,7 @@ async def fetch(asked: AskedBuild, source: Source, sessions: Sessions, place: Pa
 
 @contextlib.asynccontextmanager
 async def agents(recipe: Recipe, own: Session, place: Path) -> AsyncIterator[list[str]]:
-    """Yield options for the SSH agents that a Dockerfile mounts and the client has."""
+    """Forward the client's SSH agents that the Dockerfile mounts, and yield the `--ssh` options for them."""
     dockerfile = await asyncio.to_thread(Path(recipe.file).read_text, errors="replace")
     async with contextlib.AsyncExitStack() as served:
         options = []
@@ -75,16 +75,16 @@ async def agents(recipe: Recipe, own: Session, place: Path) -> AsyncIterator[lis
 
 
 def _names(wanted: str) -> Sequence[str]:
-    """Return the names that a Dockerfile may have where one is wanted."""
+    """Return the file names to try for a Dockerfile; `Dockerfile` may also be lowercase."""
     directory, name = posixpath.split(wanted)
     return (wanted, posixpath.join(directory, name.lower())) if name == _USUAL_FILE else (wanted,)
 
 
 async def _directory(sessions: Sessions, source: Place, target: Path, ignored: str | None = None) -> str:
-    """Have a client send a directory; return the patterns of what has come, and is to be left out.
+    """Fetch a directory from the client; return the ignore patterns that buildah must still apply, if any.
 
     Args:
-        ignored: what to leave out; None for what the directory's own `.dockerignore` says.
+        ignored: the text of an ignore file; None uses the directory's own `.dockerignore`.
     """
     session = await sessions.find(source.session)
     if ignored is None:
@@ -98,13 +98,13 @@ async def _directory(sessions: Sessions, source: Place, target: Path, ignored: s
 
 
 def _text(directory: Path, name: str) -> str | None:
-    """Return the text of a file that a client has sent; None where there is none, or a link leads to one of ours."""
+    """Read a file that the client sent; return None if it is missing or a symlink points outside `directory`."""
     path = (directory / name).resolve()
     return path.read_text(errors="replace") if path.is_file() and path.is_relative_to(directory.resolve()) else None
 
 
 async def _secrets(dockerfile: str, own: Session, place: Path) -> list[str]:
-    """Return options for the secrets that a Dockerfile mounts and the client has."""
+    """Fetch the secrets that the Dockerfile mounts, and return the `--secret` options for those the client has."""
     options = []
     for number, name in enumerate(mounted(dockerfile, "secret")):
         data = await own.secret(name)

@@ -1,4 +1,4 @@
-"""Directories that a client sends by its session, as a tar archive: that is unpacked with care elsewhere."""
+"""Receives a directory over BuildKit's file sync protocol and writes it as a tar archive, for safe extraction."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     Call = grpc.aio.StreamStreamCall[pb.Packet, pb.Packet]
 
 AT_ONCE_BYTES: Final = 4 * 1024 * 1024
-"""Files are asked for together until they are as long as this: to ask for each alone would take a while for each."""
+"""Files are requested in batches of up to this size, to avoid one round trip per file."""
 AT_ONCE_FILES: Final = 256
 _BLOCK_BYTES: Final = tarfile.BLOCKSIZE
 
@@ -28,22 +28,22 @@ DIRECTORY: Final = 1 << 31
 LINK: Final = 1 << 27
 SPECIAL: Final = {1 << 23: stat.S_ISUID, 1 << 22: stat.S_ISGID, 1 << 20: stat.S_ISVTX}
 _TYPES: Final = {DIRECTORY: tarfile.DIRTYPE, LINK: tarfile.SYMTYPE, 1 << 25: tarfile.FIFOTYPE}
-_NEITHER: Final = 1 << 26 | 1 << 24 | 1 << 19  # devices, sockets, and what the client does not know itself
+_NEITHER: Final = 1 << 26 | 1 << 24 | 1 << 19  # Go mode bits of devices, sockets and irregular files
 
 
 async def receive(
     channel: grpc.aio.Channel, name: str, out: IO[bytes], *, only: Sequence[str] = (), exclude: Sequence[str] = ()
 ) -> None:
-    """Write a directory of the client's to `out`.
+    """Fetch a directory from the client and write it to `out` as a tar archive.
 
     Args:
-        name: what the client calls the directory.
-        only: paths of what is wanted, with what they link to; without any it is all.
-        exclude: patterns of what is not.
+        name: the client's name for the directory.
+        only: the paths to fetch, including their symlink targets; empty fetches everything.
+        exclude: patterns of paths to skip.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it sends something else; else it cannot, and says why.
-        grpc.RpcError: the session is over, or has no such directory.
+        SwarmError: the client violates the protocol (INVALID_ARGUMENT) or reports an error.
+        grpc.RpcError: the session has ended or has no such directory.
     """
     metadata = (
         ("dir-name", name),
@@ -64,7 +64,9 @@ async def receive(
 
 
 def _wildcard(path: str) -> str:
-    """Return a pattern of a path, as metadata can have it: they are ASCII."""
+    """Replace the characters of a path that gRPC metadata cannot carry, such as non-ASCII ones,
+    with the wildcard `?`.
+    """
     return "".join(letter if letter.isascii() and letter.isprintable() else "?" for letter in path)
 
 
@@ -74,7 +76,7 @@ async def _entries(call: Call) -> AsyncIterator[pb.Stat]:
 
 
 def _batches(entries: Sequence[pb.Stat]) -> Iterator[range]:
-    """Yield which entries are asked for together, in their order."""
+    """Yield the index ranges of the entries to request together, in order."""
     begin, size_bytes = 0, 0
     for number, entry in enumerate(entries):
         if number > begin and (size_bytes + entry.size > AT_ONCE_BYTES or number - begin == AT_ONCE_FILES):
@@ -86,7 +88,7 @@ def _batches(entries: Sequence[pb.Stat]) -> Iterator[range]:
 
 
 async def _fetch(call: Call, entries: Sequence[pb.Stat], batch: range, out: IO[bytes]) -> None:
-    """Ask for the data of some entries, and write them in their order, as long as they have become."""
+    """Fetch a batch of entries and write them in order, with the sizes that were actually received."""
     wanted = [number for number in batch if _has_data(entries[number])]
     for number in wanted:
         await send(call, pb.Packet(kind=pb.Packet.REQ, id=number))
@@ -110,7 +112,7 @@ async def _fetch(call: Call, entries: Sequence[pb.Stat], batch: range, out: IO[b
 
 
 async def _pass_on(call: Call, entry: pb.Stat, out: IO[bytes]) -> None:
-    """Write a file while it comes: it may be longer than what one would keep in memory."""
+    """Stream one file to the archive without buffering it, then correct the size in its header."""
     begin, head = out.tell(), _header(entry)
     await asyncio.to_thread(out.write, head)
     entry.size = 0
@@ -152,15 +154,15 @@ def _header(entry: pb.Stat) -> bytes:
 
 
 def _has_data(entry: pb.Stat) -> bool:
-    """Tell whether an entry is a file, and not another name of one."""
+    """Return whether an entry is a regular file and not a hard link."""
     return not entry.linkname and not entry.mode & (sum(_TYPES) | _NEITHER)
 
 
 async def packet_of(call: Call) -> pb.Packet:
-    """Return what the client sends next.
+    """Read the client's next packet.
 
     Raises:
-        SwarmError: it cannot go on, and says why.
+        SwarmError: the client reports an error or has disconnected.
         grpc.RpcError: the call has failed.
     """
     packet: Any = await call.read()
@@ -176,7 +178,7 @@ async def send(call: Call, packet: pb.Packet) -> None:
     """Send a packet; raises as `packet_of` does."""
     try:
         await call.write(packet)
-    except asyncio.InvalidStateError:  # the client has ended the call, and may have said why
+    except asyncio.InvalidStateError:  # the client ended the call; read its error, if any
         await _failure(call)
 
 

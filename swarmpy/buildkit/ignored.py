@@ -1,4 +1,4 @@
-"""What a `.dockerignore` leaves out, as the patterns by which clients choose what they send."""
+"""Parsing of `.dockerignore` into the exclude patterns that are sent to BuildKit clients."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _TAKES_BACK: Final = "!"
 
 
 def patterns(text: str) -> tuple[str, ...]:
-    """Return the patterns of a file, those that take something back with `!` before them."""
+    """Return the normalized patterns of an ignore file; negations keep their leading `!`."""
     found = []
     for line in text.removeprefix("\ufeff").split("\n"):
         word = line.strip()
@@ -25,9 +25,9 @@ def patterns(text: str) -> tuple[str, ...]:
 
 
 def tellable(wanted: Sequence[str]) -> tuple[str, ...]:
-    """Return which patterns a client is told: metadata of its protocol are ASCII.
+    """Return the patterns that can be sent to the client, since gRPC metadata must be ASCII.
 
-    More files come then than are wanted, never fewer: none at all are told where one that takes back cannot be.
+    The client may then send too many files, but never too few: if a negation cannot be sent, no patterns are.
     """
     told = tuple(pattern for pattern in wanted if pattern.isascii() and pattern.isprintable())
     return () if any(pattern.startswith(_TAKES_BACK) for pattern in set(wanted) - set(told)) else told

@@ -1,4 +1,4 @@
-"""Results that a client gets in place of an image: an archive, or a directory, sent as clients send theirs."""
+"""Export of build results to the client as an archive or a directory, over BuildKit's file sync protocol."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ _PIECE_BYTES: Final = 256 * 1024
 
 
 async def give(channel: grpc.aio.Channel, result: Path) -> None:
-    """Send a file as it is, or all that is in a directory.
+    """Send a file, or the contents of a directory, to the client.
 
     Raises:
-        SwarmError, grpc.RpcError: the client does not take it.
+        SwarmError, grpc.RpcError: the client does not accept it.
     """
     if await asyncio.to_thread(result.is_dir):
         await _give_directory(channel, result)
@@ -37,7 +37,7 @@ async def give(channel: grpc.aio.Channel, result: Path) -> None:
 
 
 async def _give_directory(channel: grpc.aio.Channel, top: Path) -> None:
-    """Tell of each entry, then send the data of those that the client asks for."""
+    """Send the metadata of every entry, then the data of those that the client requests."""
     call: Any = channel.stream_stream(
         _METHOD, request_serializer=pb.Packet.SerializeToString, response_deserializer=pb.Packet.FromString
     )()
@@ -65,10 +65,10 @@ async def _pieces(path: Path) -> AsyncIterator[bytes]:
 
 
 def _entries(top: bytes, below: bytes, seen: dict[tuple[int, int], bytes]) -> Iterator[pb.Stat]:
-    """Yield directories, links and files in the order of their names, each directory before what is in it.
+    """Yield directories, symlinks and files sorted by name, each directory before its contents.
 
     Args:
-        seen: by which name a file that has several was told.
+        seen: the first path of each inode, for detecting hard links.
     """
     for found in sorted(os.scandir(os.path.join(top, below)), key=lambda entry: entry.name):  # noqa: PTH118 (bytes)
         status = found.stat(follow_symlinks=False)
@@ -87,6 +87,6 @@ def _entries(top: bytes, below: bytes, seen: dict[tuple[int, int], bytes]) -> It
 
 
 def _mode(mode: int) -> int:
-    """Return a mode as Go has it."""
+    """Convert a POSIX file mode to Go's `fs.FileMode`."""
     kind = DIRECTORY if stat.S_ISDIR(mode) else LINK if stat.S_ISLNK(mode) else 0
     return kind | mode & 0o777 | sum(flag for flag, bit in SPECIAL.items() if mode & bit)

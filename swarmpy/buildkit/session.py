@@ -1,4 +1,4 @@
-"""What clients serve while their images are built: files, secrets, credentials, SSH agents; and who is there."""
+"""BuildKit client sessions, which provide files, secrets, registry credentials and SSH agents to builds."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from swarmpy.registry.docker_config import server_key
 from swarmpy.registry.reference import parse_reference
 
 ANSWER_S: Final = 60.0
-"""How long a client may take over one secret or password: a program may ask its user."""
+"""The timeout for one secret or credential request; long, because the client may prompt its user."""
 _NOT_SERVED: Final = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.NOT_FOUND)
 
 
 class Session:
-    """One client, by a channel to what it serves."""
+    """One client's session: a gRPC channel to the services that the client provides."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._channel = channel
@@ -39,30 +39,30 @@ class Session:
     async def directory(
         self, name: str, target: Path, *, only: Sequence[str] = (), exclude: Sequence[str] = ()
     ) -> None:
-        """Put a directory of the client's into a new one; see `file_sync.receive`."""
+        """Fetch a client directory into the new directory `target`; see `file_sync.receive`."""
         with tempfile.TemporaryFile(dir=target.parent) as draft:
             with _told(f"the client does not send its directory {name!r}"):
                 await file_sync.receive(self._channel, name, draft, only=only, exclude=exclude)
             await asyncio.to_thread(unpack, draft, target)
 
     async def upload(self, name: str, target: Path) -> None:
-        """Put what is in an archive, which the client reads from its standard input, into a new directory."""
+        """Fetch the archive that the client reads from its stdin, and extract it into the new directory `target`."""
         call = UploadStub(self._channel).Pull(metadata=(("urlpath", f"/{name}"),))
         with _told("the client does not send its archive"):
             await receive(tunnel.Within(call, call.write).input(), target)
 
     async def take(self, result: Path) -> None:
-        """Have the client put a result where it wants it: an archive, or what is in a directory."""
+        """Send a build result, an archive or a directory, to the client."""
         with _told("the client does not take the result"):
             await results.give(self._channel, result)
 
     @contextlib.asynccontextmanager
     async def agent(self, name: str, path: Path) -> AsyncIterator[bool]:
-        """Have an SSH agent of the client's answer at a socket, as long as the block lasts; tell whether it has one."""
+        """Forward a client's SSH agent to a UNIX socket during the block; yield whether the client has that agent."""
         stub = SSHStub(self._channel)
         try:
             await stub.CheckAgent(ssh_pb2.CheckAgentRequest(id=name), timeout=ANSWER_S)
-        except grpc.aio.AioRpcError:  # it has none, and the step that needs one says so
+        except grpc.aio.AioRpcError:  # no such agent; a step that needs it reports the error
             yield False
             return
 
@@ -77,7 +77,7 @@ class Session:
             yield True
 
     async def secret(self, name: str) -> bytes | None:
-        """Return a secret that the client was given for the build; None where it has none of this name."""
+        """Fetch a build secret from the client; return None if it has none with this name."""
         try:
             request = secrets_pb2.GetSecretRequest(id=name)
             return (await SecretsStub(self._channel).GetSecret(request, timeout=ANSWER_S)).data
@@ -87,7 +87,7 @@ class Session:
             raise invalid(f"the client does not tell its secret {name!r}: {error.details()}") from error
 
     async def credentials(self, image: str) -> RegistryAuth | None:
-        """Return who the client is to the registry of an image; None where it is nobody."""
+        """Fetch the client's credentials for an image's registry; return None if it has none."""
         domain = parse_reference(image).domain
         try:
             request = session_pb2.CredentialsRequest(host=server_key(domain))
@@ -105,7 +105,7 @@ class Session:
 
 @contextlib.contextmanager
 def _told(what: str) -> Iterator[None]:
-    """Say what a client's refusal was about."""
+    """Convert a gRPC error from the client to INVALID_ARGUMENT, prefixed with `what`."""
     try:
         yield
     except grpc.aio.AioRpcError as error:
@@ -113,14 +113,14 @@ def _told(what: str) -> Iterator[None]:
 
 
 class Sessions:
-    """Who is there, by the names that clients give their sessions."""
+    """The open client sessions by ID."""
 
     def __init__(self) -> None:
         self._known: Arrivals[Session] = Arrivals()
 
     @contextlib.contextmanager
     def there(self, name: str, channel: grpc.aio.Channel) -> Iterator[None]:
-        """Have a client found by its name as long as the block lasts."""
+        """Register a session for the duration of the block."""
         session = Session(channel)
         self._known.put(name, session)
         try:
@@ -129,12 +129,12 @@ class Sessions:
             self._known.remove(name, session)
 
     async def find(self, name: str) -> Session:
-        """Return a client's session, which may be on its way.
+        """Return a session, waiting briefly for it to be opened.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it does not come.
+            SwarmError: FAILED_PRECONDITION, it is not opened in time.
         """
-        name = name.rpartition(":")[2]  # before it may stand whose files it has
+        name = name.rpartition(":")[2]  # the ID may have a `prefix:`
         session = await self._known.find(name)
         if session is None:
             raise precondition(f"the client has no session {name!r}, by which it would send its files")

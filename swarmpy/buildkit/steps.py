@@ -1,4 +1,4 @@
-"""What buildah says while it works -> the steps of a build as BuildKit's clients show them."""
+"""Conversion of buildah's output to the build steps (vertices) that BuildKit clients display."""
 
 from __future__ import annotations
 
@@ -19,13 +19,10 @@ _STDOUT: Final = 1
 
 
 class Steps:
-    """The course of one build, told by lines. Times are wall seconds."""
+    """Tracks the steps of one build by parsing buildah's output lines. `now` returns Unix time."""
 
     def __init__(self, ref: str, now: Callable[[], float]) -> None:
-        """
-        Args:
-            ref: the build's name, so that its steps are no other's.
-        """
+        """`ref` is the build's ID, which makes its step digests unique."""
         self._ref = ref
         self._now = now
         self._begun = 0
@@ -33,7 +30,7 @@ class Steps:
         self._rest = ""
 
     def begin(self, name: str) -> pb.StatusResponse:
-        """End the present step, and begin another."""
+        """End the current step and start a new one."""
         ended = self._ended()
         self._begun += 1
         digest = f"sha256:{hex_digest(f'{self._ref} {self._begun}')}"
@@ -41,13 +38,13 @@ class Steps:
         return pb.StatusResponse(vertexes=[*ended, self._step])
 
     def end(self, error: str = "") -> pb.StatusResponse:
-        """End the present step, if there is one."""
+        """End the current step, if there is one."""
         rest, self._rest = self._rest, ""
         logs = self._logs(rest)
         return pb.StatusResponse(vertexes=self._ended(error), logs=logs)
 
     def said(self, text: str) -> Iterator[pb.StatusResponse]:
-        """Yield what a piece of buildah's output means: what one step says in it is told at once."""
+        """Parse a chunk of buildah's output and yield status updates, with each step's log lines batched into one."""
         *lines, self._rest = (self._rest + text).split("\n")
         noted = ""
         for line in lines:
@@ -76,7 +73,7 @@ class Steps:
         return [step]
 
     def _logs(self, text: str) -> list[pb.VertexLog]:
-        """Return what the present step says."""
+        """Return `text` as a log entry of the current step, if there is one."""
         if self._step is None or not text:
             return []
         return [pb.VertexLog(vertex=self._step.digest, timestamp=self._time(), stream=_STDOUT, msg=text.encode())]

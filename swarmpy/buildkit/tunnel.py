@@ -1,6 +1,6 @@
-"""gRPC over a connection that is there already, with either side as the client.
+"""gRPC over an existing connection, with either side as the client.
 
-gRPC takes none such, so it is given a socket that nobody else can reach, and the bytes are carried between the two.
+grpc cannot adopt a connection, so it is given a private UNIX socket and the bytes are relayed between the two.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _PIECE_BYTES: Final = 256 * 1024
 
 
 class Connection(Protocol):
-    """Bytes both ways. `input` ends when the other side sends no more."""
+    """A bidirectional byte stream. `input` ends when the peer stops sending."""
 
     async def write(self, data: bytes) -> None: ...
 
@@ -30,7 +30,7 @@ class Connection(Protocol):
 
 
 class Within:
-    """A connection within a call of gRPC, whose messages are pieces of it."""
+    """A byte stream carried in the messages of a streaming gRPC call."""
 
     def __init__(
         self, messages: AsyncIterable[BytesMessage], write: Callable[[BytesMessage], Awaitable[object]]
@@ -47,7 +47,7 @@ class Within:
 
 
 async def serve(connection: Connection, server: grpc.aio.Server) -> None:
-    """Have a server answer a client until that has gone. The server is stopped then."""
+    """Run `server` for the client on `connection`, and stop it when the client disconnects."""
     with tempfile.TemporaryDirectory(prefix="grpc-") as place:
         path = Path(place, "s")
         server.add_insecure_port(f"unix:{path}")
@@ -61,7 +61,7 @@ async def serve(connection: Connection, server: grpc.aio.Server) -> None:
 async def ask(
     connection: Connection, known: Callable[[grpc.aio.Channel], contextlib.AbstractContextManager[None]]
 ) -> None:
-    """Have a channel to a server at the other end known, until that has gone."""
+    """Open a channel to the server at the other end of `connection`, and keep it registered with `known` until EOF."""
     with tempfile.TemporaryDirectory(prefix="grpc-") as place, socket.socket(socket.AF_UNIX) as listening:
         path = Path(place, "s")
         listening.bind(str(path))
@@ -75,7 +75,7 @@ async def ask(
 
 
 async def carry(connection: Connection, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Pass bytes both ways until one of the sides has ended."""
+    """Relay bytes in both directions until either side closes."""
 
     async def out() -> None:
         while data := await reader.read(_PIECE_BYTES):
@@ -90,7 +90,7 @@ async def carry(connection: Connection, reader: asyncio.StreamReader, writer: as
     try:
         await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        writer.close()  # first: whoever serves a client that has gone is cancelled, maybe while this waits
+        writer.close()  # close first: this task may be cancelled during the wait below
         for way in ways:
             way.cancel()
-        await asyncio.gather(*ways, return_exceptions=True)  # a side that has gone is what ends it
+        await asyncio.gather(*ways, return_exceptions=True)  # errors only mean that a side has disconnected

@@ -1,4 +1,4 @@
-"""Builds under way, and the last ones: by their names all that belongs to one finds together."""
+"""The registry of running and recently finished builds, through which the RPCs of one build find each other."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _MOST_ENDED: Final = 64
 
 
 class Told:
-    """What a build has told and its client has not read.
+    """A bounded queue of a build's status updates that its client has not read yet.
 
-    Who tells more waits for a client that listens; where none does, the oldest is forgotten.
+    When it is full, `put` waits if a client is reading; otherwise the oldest update is dropped.
     """
 
     def __init__(self) -> None:
@@ -38,7 +38,7 @@ class Told:
         self._change.tell()
 
     async def read(self) -> AsyncGenerator[control_pb2.StatusResponse]:
-        """Yield all, until the build has ended."""
+        """Yield status updates until the build has ended."""
         self._listeners += 1
         try:
             while self._waiting or not self.is_over:
@@ -54,7 +54,7 @@ class Told:
 
 
 class Build:
-    """One build: what was asked, what it tells, how its client has ended it, and the image."""
+    """The state of one build: its request, status queue, the client's `Return` request, and the resulting image ID."""
 
     def __init__(self, asked: control_pb2.SolveRequest) -> None:
         self.asked = asked
@@ -64,14 +64,14 @@ class Build:
 
 
 class Underway:
-    """The builds by the names that clients give them, whichever connection they come by."""
+    """The builds by their client-assigned IDs, across all connections."""
 
     def __init__(self) -> None:
         self._builds: Arrivals[Build] = Arrivals()
         self._ended: deque[Build] = deque()
 
     def begin(self, asked: control_pb2.SolveRequest) -> Build:
-        """Have a build found; `end` it."""
+        """Register a new build. The caller must `end` it."""
         former = self._builds.get(asked.ref)
         if former is not None and not former.told.is_over:
             raise invalid(f"there is a build {asked.ref!r} already")
@@ -80,10 +80,10 @@ class Underway:
         return build
 
     async def find(self, ref: str) -> Build:
-        """Return a build, which may be on its way, or over.
+        """Return a running or recently finished build, waiting briefly for it to start.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, it does not begin.
+            SwarmError: FAILED_PRECONDITION, it does not start in time.
         """
         build = await self._builds.find(ref)
         if build is None:
@@ -91,7 +91,7 @@ class Underway:
         return build
 
     def end(self, build: Build) -> None:
-        """Let a build be forgotten once others have ended after it: what asks how it went may come late."""
+        """Mark a build as finished. It is kept until newer ones evict it, because a status request may arrive late."""
         build.told.end()
         self._ended.append(build)
         if len(self._ended) > _MOST_ENDED:

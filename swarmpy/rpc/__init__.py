@@ -1,1 +1,1 @@
-"""gRPC with the project's manners: errors that keep their words, TLS by role, and how a node is dialled."""
+"""Shared gRPC plumbing: error mapping, role-based mutual TLS, and channel creation."""

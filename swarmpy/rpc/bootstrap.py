@@ -1,4 +1,4 @@
-"""The bootstrap protocol's frames: a 4-byte big-endian length, then a protobuf message."""
+"""Framing for the bootstrap (node join) protocol: a 4-byte big-endian length, then a protobuf message."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ async def read_frame(reader: asyncio.StreamReader, message_type: type[M]) -> M:
     """Read one message.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT for what is not such a frame, UNAVAILABLE when the other side closed.
+        SwarmError: INVALID_ARGUMENT for an oversized or malformed frame, UNAVAILABLE if the peer closed the connection.
     """
     try:
         size = int.from_bytes(await reader.readexactly(4), "big")
@@ -32,7 +32,7 @@ async def read_frame(reader: asyncio.StreamReader, message_type: type[M]) -> M:
 
 
 async def write_frame(writer: asyncio.StreamWriter, message: Message) -> None:
-    """Write one message and wait until it is on its way."""
+    """Write one message and drain the writer."""
     data = message.SerializeToString()
     writer.write(len(data).to_bytes(4, "big") + data)
     await writer.drain()

@@ -1,4 +1,4 @@
-"""What a failed call stands for: gRPC's status numbers, our codes, and the metadata between them. Knows no library."""
+"""Mapping between gRPC status codes, error metadata and `SwarmError`. Does not import grpc."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ABOUT_KEY: Final = "swarmpy-about"
 LEADER_KEY: Final = "swarmpy-leader"
 MANAGERS_KEY: Final = "swarmpy-managers"
 STALE_KEY: Final = "swarmpy-stale"
-"""Metadata of a call that takes a manager's state as it is, whatever its value (see `stale`)."""
+"""A metadata key whose presence allows a stale read from a manager's local state (see `stale`)."""
 
 UNKNOWN: Final = 2
 NUMBERS: Final[Mapping[Code, int]] = {
@@ -51,11 +51,11 @@ _UNCONNECTED: Final = {
     "CERTIFICATE_VERIFY_FAILED": "its certificate is not one of this swarm, or a clock is wrong",
     "connect": "no connection",
 }
-"""Words of gRPC's, and what they are for people; the first that is found counts."""
+"""Substrings of gRPC's error details and the messages to show for them; the first match wins."""
 
 
 def error_of(number: int, details: str, metadata: Mapping[str, str]) -> SwarmError:
-    """Return the error that a status with its trailing metadata stands for, whoever raised it."""
+    """Convert a gRPC status and its trailing metadata to a `SwarmError`, whether our server or gRPC produced it."""
     name = metadata.get(CODE_KEY, "")
     if LEADER_KEY in metadata:
         managers = metadata.get(MANAGERS_KEY, "")
@@ -67,14 +67,14 @@ def error_of(number: int, details: str, metadata: Mapping[str, str]) -> SwarmErr
 
 
 def why_unconnected(number: int, details: str) -> str | None:
-    """Return why no connection was made, in a few words; None if the call failed otherwise."""
+    """Return a short reason why connecting failed, or None if the call failed in another way."""
     if number != NUMBERS[Code.UNAVAILABLE]:
         return None
     return next((reason for words, reason in _UNCONNECTED.items() if words in details), None)
 
 
 def _of_grpc(number: int, details: str) -> SwarmError:
-    """Return the error for a failure of gRPC itself, in words for people."""
+    """Return a readable error for a failure of gRPC itself."""
     code = _CODES.get(number, Code.INTERNAL)
     if code is Code.RESOURCE_EXHAUSTED and _TOO_LARGE in details:
         return SwarmError(code, "the request or its answer is too large: send less, or ask for less, at a time")

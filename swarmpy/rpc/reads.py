@@ -1,4 +1,4 @@
-"""The calls by which a worker may look at its cluster, where its managers let it."""
+"""The read-only control API methods that a worker may call, if the managers allow it."""
 
 from __future__ import annotations
 
@@ -8,4 +8,4 @@ CONTROL: Final = "/swarmpy.api.v1.Control/"
 READS: Final = frozenset(
     f"{CONTROL}{verb}" for noun in ("Node", "Service", "Task", "Network") for verb in (f"Get{noun}", f"List{noun}s")
 )
-"""One message each way."""
+"""The full method names; all are unary."""

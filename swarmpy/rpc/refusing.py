@@ -1,4 +1,4 @@
-"""A service that a node cannot serve: every call of it is refused, with the reason."""
+"""A stand-in for a gRPC service that this node cannot provide; it rejects every call with the reason."""
 
 from __future__ import annotations
 
@@ -11,19 +11,22 @@ from swarmpy.errors import precondition
 
 
 class Refusing(grpc.GenericRpcHandler):
-    """Handles `/package.Service/*` without knowing its messages, so that nothing of the service need be loaded."""
+    """Rejects all calls to `/package.Service/*` without decoding them, so the service's modules
+    need not be imported.
+    """
 
     def __init__(self, service: str, reason: str) -> None:
-        """
+        """Set up the handler for one service.
+
         Args:
             service: its full name, `package.Service`.
-            reason: a sentence.
+            reason: the error message.
         """
         self._prefix = f"/{service}/"
         self._reason = reason
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any] | None:
-        """Return a handler of any call, of one message or many: none is read."""
+        """Return a rejecting handler for any method of the service, unary or streaming."""
         if not details.method.startswith(self._prefix):
             return None
         return grpc.stream_stream_rpc_method_handler(self._refuse)

@@ -1,4 +1,4 @@
-"""The RPC boundary: every handler's failure leaves as a status with a sentence, never as a traceback."""
+"""The server-side RPC boundary: converts every handler exception to a gRPC status with a message."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ from swarmpy.rpc.status import STATUS, to_metadata
 
 log = structlog.get_logger()
 
-MAX_SENTENCE_BYTES: Final = 2000  # a status has 8 KiB, in which each of these may take three
+MAX_SENTENCE_BYTES: Final = 2000  # a status may take 8 KiB, and percent-encoding can triple each byte
 
 Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 Authorize = Callable[[str, Context], None]
 
 
 class Boundary(grpc.aio.ServerInterceptor):
-    """Wraps every handler: authorises the call, and translates what it raises.
+    """A server interceptor that authorizes each call and converts exceptions to statuses.
 
     Args:
-        authorize: raises SwarmError where the caller may not call the method; given `/package.Service/Method`.
+        authorize: called with `/package.Service/Method`; raises SwarmError if the caller may not call it.
     """
 
     def __init__(self, authorize: Authorize | None = None) -> None:
         self._authorize = authorize
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
-        """Return the handler of `details.method`, wrapped; None for a method that nobody serves."""
+        """Return the wrapped handler for `details.method`, or None for an unknown method."""
         handler: grpc.RpcMethodHandler[Any, Any] | None = await continuation(details)
         if handler is None:
             return None
@@ -51,7 +51,7 @@ class Boundary(grpc.aio.ServerInterceptor):
         return grpc.unary_unary_rpc_method_handler(self._unary(details.method, handler.unary_unary), *codec)
 
     def _unary(self, method: str, inner: Any) -> Any:
-        """Serve the handlers that give one answer, whatever they are asked with."""
+        """Wrap a handler that returns a single response."""
 
         async def call(request: Any, context: Context) -> Any:
             try:
@@ -64,11 +64,11 @@ class Boundary(grpc.aio.ServerInterceptor):
         return call
 
     def _stream(self, method: str, inner: Any) -> Any:
-        """Serve both kinds of streaming handler: a generator of answers, and a coroutine that writes them itself.
+        """Wrap a streaming handler, which is either a generator or a coroutine that writes its responses.
 
         The wrapper is a generator, because other interceptors, such as OpenTelemetry's, iterate over every streaming
-        handler. It writes the responses and yields none: gRPC does not close a generator when its call is cancelled,
-        so the handler's cleanup would wait for garbage collection.
+        handler. It writes the responses and yields none: gRPC does not close a generator when its call is cancelled, so
+        the handler's cleanup would wait for garbage collection.
         """
 
         async def call(request: Any, context: Context) -> AsyncIterator[None]:
@@ -87,7 +87,7 @@ class Boundary(grpc.aio.ServerInterceptor):
                     async for answer in answers:
                         await context.write(answer)
             except Exception as error:  # noqa: BLE001  # the boundary: everything leaves as a status
-                # Not by `abort`, whose exception would keep the call and its connection until garbage is collected.
+                # Avoid `abort`: its exception keeps the call and its connection alive until garbage collection.
                 code, sentence, metadata = _status(method, error)
                 context.set_code(code)
                 context.set_details(sentence)
@@ -98,7 +98,7 @@ class Boundary(grpc.aio.ServerInterceptor):
 
 @contextlib.asynccontextmanager
 async def serving(server: grpc.aio.Server, grace_s: float) -> AsyncIterator[None]:
-    """Have a server take calls as long as the block lasts; those under way have `grace_s` more."""
+    """Run a server during the block. On exit, calls in flight get `grace_s` to finish."""
     await server.start()
     try:
         yield
@@ -107,7 +107,7 @@ async def serving(server: grpc.aio.Server, grace_s: float) -> AsyncIterator[None
 
 
 def _status(method: str, raised: Exception) -> tuple[grpc.StatusCode, str, Any]:
-    """Return the code, sentence and metadata that a call ends with."""
+    """Convert an exception to a status code, message and trailing metadata."""
     error = first(raised)
     if isinstance(error, grpc.aio.AbortError | grpc.aio.BaseError):
         raise error
@@ -122,11 +122,11 @@ def _status(method: str, raised: Exception) -> tuple[grpc.StatusCode, str, Any]:
         translated = SwarmError(
             Code.INTERNAL, f"{method} failed inside the manager ({type(error).__name__}): see its log"
         )
-    error.__traceback__ = None  # it holds the frames, and these often hold the error
+    error.__traceback__ = None  # break the reference cycle between the error and its frames
     return STATUS[translated.code], shortened(translated.message), to_metadata(translated)
 
 
 def shortened(sentence: str) -> str:
-    """Cut a sentence that would not fit in a status: one too long arrives as another error altogether."""
+    """Truncate a message to fit in a status; an oversized status would reach the client as a different error."""
     data = sentence.encode()
     return sentence if len(data) <= MAX_SENTENCE_BYTES else data[:MAX_SENTENCE_BYTES].decode(errors="ignore") + " ..."

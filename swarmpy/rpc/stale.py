@@ -1,4 +1,4 @@
-"""Reads that take a manager's state as it is: no leader is asked whether it is current, so no quorum is needed."""
+"""Stale reads: a manager responds from its local state without checking with the leader, so no quorum is needed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.rpc.failures import STALE_KEY
 
 
 def stale_interceptors() -> Sequence[grpc.aio.ClientInterceptor]:
-    """Return what marks every call of a channel; to calls that change something it means nothing."""
+    """Return interceptors that mark a channel's calls as stale reads. Writes ignore the mark."""
     return (_StaleUnary(), _StaleStream())
 
 

@@ -1,4 +1,4 @@
-"""SwarmError on the wire: a gRPC status whose details are the sentence, code and retryability in its metadata."""
+"""Encoding of `SwarmError` as a gRPC status: the message in the details, code and retryability in the metadata."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ def to_metadata(error: SwarmError) -> tuple[tuple[str, str], ...]:
 
 
 def to_error(failure: grpc.RpcError) -> SwarmError:
-    """Return the error that a failed call stands for, whoever raised it."""
+    """Convert a failed call to a `SwarmError`, whether our server or gRPC produced the failure."""
     if not isinstance(failure, grpc.Call | grpc.aio.AioRpcError):
         return error_of(UNKNOWN, str(failure), {})
     return error_of(_number(failure), failure.details() or str(failure), _trailing(failure))
 
 
 def why_unconnected(failure: grpc.RpcError) -> str | None:
-    """Return why no connection was made, in a few words; None if it failed otherwise."""
+    """Return a short reason why connecting failed, or None if the call failed in another way."""
     if not isinstance(failure, grpc.Call | grpc.aio.AioRpcError) or CODE_KEY in _trailing(failure):
         return None
     return _why_unconnected(_number(failure), failure.details() or "")

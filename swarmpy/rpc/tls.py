@@ -1,4 +1,4 @@
-"""Credentials of both ends from a node's identity."""
+"""gRPC mutual TLS credentials built from a node's identity."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 import grpc
 
 if TYPE_CHECKING:
-    from swarmpy.security.identity import Identity  # the command line imports this room, and has no identity
+    from swarmpy.security.identity import Identity  # the CLI imports this package but has no identity
 
 
 def client_credentials(identity: Identity) -> grpc.ChannelCredentials:
-    """Return credentials with which this node dials others of its cluster."""
+    """Return the credentials with which this node connects to other nodes of its cluster."""
     return grpc.ssl_channel_credentials(
         root_certificates=identity.root_pem,
         private_key=identity.key_pem,
@@ -21,7 +21,7 @@ def client_credentials(identity: Identity) -> grpc.ChannelCredentials:
 
 
 def server_credentials(identity: Identity) -> grpc.ServerCredentials:
-    """Return credentials that admit only holders of a certificate of this cluster."""
+    """Return server credentials that require a client certificate from this cluster."""
     return grpc.ssl_server_credentials(
         [(identity.key_pem, identity.cert_pem)],
         root_certificates=identity.root_pem,
@@ -30,7 +30,7 @@ def server_credentials(identity: Identity) -> grpc.ServerCredentials:
 
 
 def live_server_credentials(current: Callable[[], Identity]) -> grpc.ServerCredentials:
-    """Return the same for a server that outlives its certificate: `current` is asked at every handshake."""
+    """Return server credentials that pick up renewed certificates by calling `current` at every handshake."""
     shown = current()
 
     def renewed() -> grpc.ServerCertificateConfiguration | None:

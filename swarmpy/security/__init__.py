@@ -1,5 +1,5 @@
-"""Who is who: certificates, join tokens, and the identity that a node keeps on disk.
+"""Node authentication: certificates, join tokens, unlock keys, and the identity that a node stores on disk.
 
-Pure but for `identity`, which reads and writes the node's identity folder. The `x509` module loads the
-cryptography library, which takes memory: long-running processes import it only where certificates are made.
+Only `identity`, `live` and `node_key` do I/O. The `x509` module loads the cryptography library, which takes memory, so
+long-running processes import it only when they create certificates.
 """

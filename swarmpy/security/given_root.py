@@ -1,4 +1,4 @@
-"""A root certificate that a user brings along: whether it can be a cluster's, and if not why."""
+"""Validation of a user-supplied root CA certificate and key."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from swarmpy.security.x509 import Root
 
 
 def check_given_root(cert_pem: str, key_pem: str, *, now_s: float, life_s: float) -> Root:
-    """Return the root that a user gives.
+    """Validate a user-supplied root CA and return it in normalized PEM.
 
     Args:
-        now_s: wall seconds.
-        life_s: how long the nodes' certificates are valid; it must be valid for longer.
+        now_s: Unix time.
+        life_s: the lifetime of node certificates; the root must stay valid for longer.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, nodes could not live with it.
+        SwarmError: INVALID_ARGUMENT, it cannot serve as the cluster's root.
     """
     if not cert_pem or not key_pem:
         raise invalid("a root of your own needs both its certificate (--ca-cert) and its private key (--ca-key)")

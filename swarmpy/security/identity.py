@@ -1,4 +1,4 @@
-"""A node's identity on disk: its key, its certificate, the cluster's root, and where the managers are."""
+"""A node's identity on disk: its key and certificate, the cluster's root CA, and the managers' addresses."""
 
 from __future__ import annotations
 
@@ -21,18 +21,19 @@ from swarmpy.security.tokens import root_digest
 FILE: Final = "identity.msgpack"
 _ANY: Final = ("0.0.0.0", "::")
 BACKDATE_S: Final = 3600.0
-"""A certificate is valid from so long before it was issued, for clocks that run behind."""
+"""Certificates are backdated by this much, to tolerate clocks that run behind."""
 
 
 class Identity(Model, frozen=True):
-    """All that makes this node itself. One file, so that key and certificate always belong together.
+    """A node's credentials and cluster membership, stored in one file so that key and certificate always match.
 
-    `managers` holds `host:port` of the managers' control port, the last list known. `node_addr` is the node's own
-    address that the others here were made for. The certificate's times are beside it, wall seconds, so that looking at
-    them does not take the cryptography library. `cert_pem` may go on with the certificate of its issuer, and `issuer`
-    is the digest of the root that it is of, empty for the trusted one.
-
-    On disk a locked node has `sealed_key` in place of the key, which only its node key opens.
+    Attributes:
+        cert_pem: the node's certificate, possibly followed by that of its issuer.
+        managers: the last known `host:port` of the managers' control ports.
+        node_addr: the node's IP address at the time the other addresses were set.
+        issued_at, expires_at: the certificate's Unix times, copied so that reading them needs no cryptography library.
+        issuer: the digest of the root that issued the certificate; empty for the trusted root.
+        sealed_key: on a locked node, the private key encrypted with the node key; it replaces `key_pem` on disk.
     """
 
     cluster_id: str
@@ -61,30 +62,30 @@ class Identity(Model, frozen=True):
 
     @property
     def is_locked(self) -> bool:
-        """Whether this node's key cannot be used: it is sealed, and the node key was not there."""
+        """Whether the private key is still encrypted, because the node key was not available."""
         return bool(self.sealed_key)
 
     def way_to(self, manager: str) -> str:
-        """Return where this node reaches a manager (host:port): its own where that listens, whatever others call it."""
+        """Return the address to dial for `manager`: the listen address if it is this node's own, else `manager`."""
         if manager != self.advertise_addr or not self.listen_addr:
             return manager
         listen = _address(self.listen_addr)
         return str(Address(self.node_addr, listen.port)) if listen.host in _ANY and self.node_addr else str(listen)
 
     def is_valid_at(self, now_s: float) -> bool:
-        """Tell whether the certificate is valid at a time, in wall seconds."""
+        """Return whether the certificate is valid at the Unix time `now_s`."""
         return self.issued_at - BACKDATE_S <= now_s < self.expires_at
 
 
 def at_address(identity: Identity, node_addr: str) -> Identity:
-    """Return the identity of a node that has the address `node_addr` now; the same object if nothing changes.
+    """Return the identity updated for the node's current address, or the same object if that has not changed.
 
-    Where its manager listens and is reached goes with the node, if that was the node's own address; what was given as
-    something else stays. The certificate names the node and no address, so it stays good.
+    The advertise and listen addresses follow if they used the old node address; other values are kept. The certificate
+    contains no address, so it stays valid.
     """
     if identity.node_addr == node_addr:
         return identity
-    # Whatever was stored before there was such a field: unless it was told otherwise, the manager listens there.
+    # Older files lack `node_addr`; by default the manager listened on that address.
     former = identity.node_addr or (identity.listen_addr and _address(identity.listen_addr).host)
 
     def moved(text: str) -> str:
@@ -106,18 +107,18 @@ def _address(text: str) -> Address:
 
 
 def identity_directory(state_dir: Path) -> Path:
-    """Return the folder below the state directory that holds the identity; the worker owns it."""
+    """Return the directory that holds the identity file; the worker owns it."""
     return state_dir / "worker"
 
 
 def load(state_dir: Path, node_key: bytes = b"") -> Identity | None:
-    """Return this node's identity, or None if it is in no cluster.
+    """Load this node's identity; return None if the node is not in a cluster.
 
     Args:
-        node_key: opens the key of a node that is locked; without it the identity stays locked.
+        node_key: decrypts the private key of a locked node; without it the identity stays locked.
 
     Raises:
-        SwarmError: CORRUPT, the file cannot be read; it is left as it is.
+        SwarmError: CORRUPT, the file cannot be decoded; it is left untouched.
     """
     path = identity_directory(state_dir) / FILE
     try:
@@ -134,16 +135,16 @@ def load(state_dir: Path, node_key: bytes = b"") -> Identity | None:
 
 
 def opened(identity: Identity, node_key: bytes) -> Identity:
-    """Return a locked identity with its key, if this node key opens it; else as it is."""
+    """Return the identity with its private key decrypted, or unchanged if `node_key` cannot decrypt it."""
     key_pem = unseal(node_key, identity.node_id, identity.sealed_key) if identity.sealed_key and node_key else None
     return identity if key_pem is None else msgspec.structs.replace(identity, key_pem=key_pem, sealed_key=b"")
 
 
 def save(state_dir: Path, identity: Identity, node_key: bytes = b"") -> None:
-    """Write the identity, readable by this user only; with a node key its own key is sealed.
+    """Write the identity, readable only by this user. With a `node_key`, the private key is encrypted.
 
     Raises:
-        SwarmError: the disk is full or refuses; the old identity stays.
+        SwarmError: the disk is full or not writable; the old identity remains.
     """
     directory = identity_directory(state_dir)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -154,6 +155,6 @@ def save(state_dir: Path, identity: Identity, node_key: bytes = b"") -> None:
 
 
 def erase(state_dir: Path) -> None:
-    """Forget the cluster: the identity, and what the manager stored if there was one."""
+    """Delete the node's identity and any manager state."""
     (identity_directory(state_dir) / FILE).unlink(missing_ok=True)
     shutil.rmtree(state_dir / "manager", ignore_errors=True)

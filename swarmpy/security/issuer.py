@@ -1,4 +1,4 @@
-"""Which root a cluster's certificates are of now, and what goes with them."""
+"""Selection of the root CA that issues node certificates, including during a root rotation."""
 
 from __future__ import annotations
 
@@ -11,22 +11,27 @@ from swarmpy.security.x509 import Root, issue
 
 @dataclass(frozen=True)
 class Issuer:
-    """`cross_pem` goes behind each certificate, for those who trust the root before this one; may be empty."""
+    """The root CA that currently issues certificates.
+
+    `cross_pem`, if not empty, is a cross-signed certificate that is appended for nodes that still trust the previous
+    root.
+    """
 
     root: Root
     cross_pem: bytes
     digest: str
 
     def certificate(self, csr_pem: bytes, name: NodeName, *, now_s: float, life_s: float) -> bytes:
-        """Return a certificate with what goes behind it; arguments and errors as of `x509.issue`."""
+        """Issue a certificate and append `cross_pem`. See `x509.issue` for arguments and errors."""
         return issue(self.root, csr_pem, name, now_s=now_s, life_s=life_s) + self.cross_pem
 
 
 def issuer_of(root_ca: RootCA, *, takes_chain: bool = True) -> Issuer:
-    """Return what certificates are made with.
+    """Return the current issuer: the new root during a rotation, otherwise the cluster's root.
 
     Args:
-        takes_chain: False for a node of a release that only takes certificates which its own root has signed.
+        takes_chain: False for a node of an older release, which accepts only certificates signed directly by its
+            trusted root.
     """
     one = root_ca.next if root_ca.next is not None and takes_chain else root_ca
     return Issuer(Root(one.cert_pem.encode(), one.key_pem.encode()), one.cross_pem.encode(), one.digest)

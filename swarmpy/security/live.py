@@ -1,4 +1,4 @@
-"""This node's identity as it is on disk now, so that a renewed certificate is taken up without a restart."""
+"""Reloading of the node's identity from disk, so that a renewed certificate takes effect without a restart."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from swarmpy.security.identity import FILE, Identity, identity_directory, load
 
 
 class LiveIdentity:
-    """Reads the identity again when its file has changed. May be asked from any thread.
+    """Reloads the identity when its file changes. Thread-safe.
 
     Args:
-        first: the identity that was read at the start; it stays the answer while the file cannot be read.
-        node_key: returns the node's key, empty while there is none; it may come later than the first sealed file.
+        first: the identity read at start-up, used until the file can be read.
+        node_key: returns the node key, or empty bytes if it is not available; it may arrive after the encrypted file.
     """
 
     def __init__(self, state_dir: Path, first: Identity, node_key: Callable[[], bytes] = bytes) -> None:
@@ -23,7 +23,7 @@ class LiveIdentity:
         self._seen: tuple[object, Identity] = (None, first)
 
     def current(self) -> Identity:
-        """Return the identity; the same object while it has not changed."""
+        """Return the current identity; it is the same object until it changes."""
         stamp, identity = self._seen
         try:
             found = self._path.stat()
@@ -32,7 +32,7 @@ class LiveIdentity:
                 return identity
             renewed = load(self._state_dir, self._node_key())
         except (OSError, SwarmError):
-            return identity  # its owner, the worker, says what is wrong with it; what was read last is good still
+            return identity  # the worker, which owns the file, reports the error; keep the last good identity
         if renewed is None or renewed.node_id != identity.node_id or renewed.is_locked:
             return identity
         if renewed != identity:

@@ -1,7 +1,7 @@
-"""The names in a node's certificate, which say its cluster, its role and its id.
+"""The names in a node's certificate, which encode its cluster, role and node ID.
 
-A dialler overrides the target name with one of these, so that TLS itself checks role and cluster, whatever address
-the other side has at the moment.
+A client overrides the TLS target name with one of these, so that TLS verifies role and cluster regardless of the peer's
+current address.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from swarmpy.model.states import NodeRole, word
 
 @dataclass(frozen=True, slots=True)
 class NodeName:
-    """What a certificate says of its holder."""
+    """The identity of a certificate's holder."""
 
     cluster_id: str
     node_id: str
@@ -22,12 +22,12 @@ class NodeName:
 
 
 def role_name(cluster_id: str, role: NodeRole) -> str:
-    """Return the name that every node of this role and cluster has: `manager.<cluster>.swarmpy`."""
+    """Return the DNS name shared by all nodes of a role in a cluster: `manager.<cluster>.swarmpy`."""
     return f"{word(role)}.{cluster_id}.swarmpy"
 
 
 def node_name(name: NodeName) -> str:
-    """Return the name that one node alone has: `<node>.manager.<cluster>.swarmpy`."""
+    """Return the DNS name unique to one node: `<node>.manager.<cluster>.swarmpy`."""
     return f"{name.node_id}.{role_name(name.cluster_id, name.role)}"
 
 
@@ -36,7 +36,7 @@ def spiffe_uri(name: NodeName) -> str:
 
 
 def parse_uri(uri: str) -> NodeName | None:
-    """Return what a SPIFFE URI of ours says, or None if it is not one of ours."""
+    """Parse a swarmpy SPIFFE URI; return None for any other URI."""
     prefix, suffix = "spiffe://", ".swarmpy"
     domain, _, path = uri.removeprefix(prefix).partition("/")
     role, _, node_id = path.partition("/")
@@ -47,7 +47,7 @@ def parse_uri(uri: str) -> NodeName | None:
 
 
 def from_alternative_names(names: Iterable[bytes | str]) -> NodeName | None:
-    """Return the holder that the subject alternative names of a verified certificate name, if any does."""
+    """Return the node identity in a verified certificate's subject alternative names, or None."""
     for name in names:
         found = parse_uri(name.decode("ascii", "replace") if isinstance(name, bytes) else name)
         if found is not None:

@@ -1,8 +1,8 @@
-"""The key by which a locked node's other keys are sealed on disk: its file, and swarmpyd's memory.
+"""The node key, which encrypts a locked node's other keys on disk.
 
-The file holds it sealed by the cluster's unlock key, so that another unlock key changes this one file only. While the
-node runs, swarmpyd keeps a socket in which the key waits to be read, so that a process that is started anew needs
-nobody to unlock it. The key is in the kernel's memory then, and in no dump of a process that does not use it.
+Its file is encrypted with the cluster's unlock key, so rotating the unlock key rewrites only this file. While the node
+runs, swarmpyd holds a socket with the key in its receive buffer, so a restarted process needs no manual unlock. The key
+is then in kernel memory and does not appear in core dumps of processes that do not use it.
 """
 
 from __future__ import annotations
@@ -26,26 +26,26 @@ _PURPOSE: Final = "node key"
 
 
 class StoredKey(Model, frozen=True):
-    """What is in the file: `unlock_key` is the id of the key that seals `secret`, empty if none does."""
+    """The node key file. `unlock_key` is the ID of the unlock key that encrypts `secret`, or empty for plaintext."""
 
     secret: bytes
     unlock_key: str = ""
 
     def opened(self, unlock_key: str) -> bytes | None:
-        """Return the node key; None if this unlock key is not the one."""
+        """Decrypt and return the node key; return None if the unlock key is wrong."""
         return unseal(unlock_key_bytes(unlock_key), _PURPOSE, self.secret) if self.unlock_key else self.secret
 
 
 def path_of(state_dir: Path) -> Path:
-    """Return where the key is; the worker owns the file."""
+    """Return the path of the node key file; the worker owns it."""
     return state_dir / "worker" / FILE
 
 
 def read(state_dir: Path) -> StoredKey | None:
-    """Return what is stored; None if the node was never locked.
+    """Read the node key file; return None if the node was never locked.
 
     Raises:
-        SwarmError: CORRUPT, the file cannot be read.
+        SwarmError: CORRUPT, the file cannot be decoded.
     """
     path = path_of(state_dir)
     try:
@@ -60,7 +60,7 @@ def read(state_dir: Path) -> StoredKey | None:
 
 
 def write(state_dir: Path, node_key: bytes, unlock_key: str) -> StoredKey:
-    """Store the key, sealed by an unlock key if there is one; return what is in the file."""
+    """Store the node key, encrypted with `unlock_key` unless that is empty; return the stored record."""
     secret = seal(unlock_key_bytes(unlock_key), _PURPOSE, node_key, os.urandom) if unlock_key else node_key
     stored = StoredKey(secret=secret, unlock_key=unlock_key_id(unlock_key))
     path_of(state_dir).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -69,7 +69,7 @@ def write(state_dir: Path, node_key: bytes, unlock_key: str) -> StoredKey:
 
 
 async def find(state_dir: Path, node_id: str) -> bytes:
-    """Return the key of the node, as its file has it or swarmpyd keeps it; empty while the node is locked."""
+    """Return the node key from its file if unencrypted, else from swarmpyd; empty while the node is locked."""
     stored = read(state_dir)
     if stored is not None and not stored.unlock_key:
         return stored.secret
@@ -78,16 +78,16 @@ async def find(state_dir: Path, node_id: str) -> bytes:
         with await supervisor.kept(_name(node_id)) as kept:
             return kept.recv(KEY_BYTES, socket.MSG_PEEK)
     except (SwarmError, BlockingIOError):
-        return b""  # nobody has given it one, or took it back
+        return b""  # swarmpyd never got the key, or it was removed
     finally:
         supervisor.close()
 
 
 async def keep(state_dir: Path, node_id: str, node_key: bytes) -> None:
-    """Have swarmpyd keep the key in memory; one that does already goes on.
+    """Store the key in swarmpyd's memory, unless it already holds one for this node.
 
     Raises:
-        SwarmError: UNAVAILABLE, it does not answer.
+        SwarmError: UNAVAILABLE, swarmpyd does not respond.
     """
     supervisor = AsyncSupervisorClient(socket_path(state_dir))
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -100,13 +100,13 @@ async def keep(state_dir: Path, node_id: str, node_key: bytes) -> None:
 
 
 async def forget(state_dir: Path, node_id: str) -> None:
-    """Take the key out of swarmpyd's memory, as the node has left its cluster."""
+    """Remove the key from swarmpyd's memory after the node has left its cluster."""
     supervisor = AsyncSupervisorClient(socket_path(state_dir))
     try:
         with await supervisor.kept(_name(node_id)) as kept:
             kept.recv(KEY_BYTES)
     except (SwarmError, BlockingIOError):
-        return  # it has none
+        return  # no key is stored
     finally:
         supervisor.close()
 

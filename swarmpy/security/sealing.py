@@ -1,4 +1,4 @@
-"""Seals a few bytes with a key, for one purpose: AES-256-GCM with a random nonce before what it gives."""
+"""Authenticated encryption of small values: AES-256-GCM, with a random nonce prepended to the ciphertext."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ _NONCE_BYTES: Final = 12
 
 
 def seal(key: bytes, purpose: str, data: bytes, random_bytes: RandomBytes) -> bytes:
-    """Return sealed data, to be opened with the same key and for the same purpose only."""
-    # Loaded here only: a worker needs the library on locked nodes alone.
+    """Encrypt `data`. `purpose` is the associated data, so decryption requires the same key and purpose."""
+    # Imported lazily: a worker needs the library only on a locked node.
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
     nonce = random_bytes(_NONCE_BYTES)
@@ -20,7 +20,7 @@ def seal(key: bytes, purpose: str, data: bytes, random_bytes: RandomBytes) -> by
 
 
 def unseal(key: bytes, purpose: str, sealed: bytes) -> bytes | None:
-    """Return what was sealed; None if it was so with another key, or for another purpose."""
+    """Decrypt the result of `seal`; return None if the key or purpose is wrong or the data is corrupt."""
     from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 

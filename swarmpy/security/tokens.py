@@ -1,6 +1,6 @@
 """Join tokens: `SWMTKN-1-<digest of the root certificate>-<secret>`.
 
-The digest lets a joiner check that it talks to the right cluster before it says the secret.
+The digest lets a joining node verify the cluster before it sends the secret.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class JoinToken:
 
 def root_digest(root_pem: bytes) -> str:
     """Return the digest of a root certificate: SHA-256 of its PEM text, 50 characters of base 36."""
-    text = root_pem.strip().decode(errors="replace")  # PEM is ASCII; what is none must only have another digest
+    text = root_pem.strip().decode(errors="replace")  # non-ASCII input only needs to get a different digest
     return base36(int(hex_digest(text), 16), DIGEST_LENGTH)
 
 
@@ -59,5 +59,5 @@ def parse_token(text: str) -> JoinToken:
 
 
 def same_token(ours: str, theirs: str) -> bool:
-    """Compare two tokens in a time that does not depend on where they differ."""
+    """Compare two tokens in constant time."""
     return hmac.compare_digest(ours.encode(), theirs.encode())

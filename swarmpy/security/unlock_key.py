@@ -1,4 +1,4 @@
-"""Unlock keys, `SWMKEY-1-<32 random bytes, base64>`: what opens the keys that a locked manager has on disk."""
+"""Unlock keys, `SWMKEY-1-<32 random bytes, base64>`, which decrypt the keys that a locked manager stores on disk."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ _PREFIX: Final = "SWMKEY-1-"
 
 
 def new_unlock_key(random_bytes: RandomBytes) -> str:
-    """Return a new key, as people keep it."""
+    """Generate an unlock key in its text form."""
     return _PREFIX + base64.b64encode(random_bytes(KEY_BYTES)).decode().rstrip("=")
 
 
 def unlock_key_bytes(text: str) -> bytes:
-    """Return the key's bytes.
+    """Decode an unlock key from its text form.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, the text does not have a key's form; it is not repeated.
+        SwarmError: INVALID_ARGUMENT, the key is malformed; the message does not quote it.
     """
     try:
         key = base64.b64decode(text.strip().removeprefix(_PREFIX) + "=", validate=True)
@@ -38,5 +38,5 @@ def unlock_key_bytes(text: str) -> bytes:
 
 
 def unlock_key_id(text: str) -> str:
-    """Return what names a key without giving it away; empty for no key."""
+    """Return a non-secret ID for an unlock key, or an empty string for no key."""
     return hex_digest(unlock_key_bytes(text).hex())[:16] if text else ""

@@ -1,6 +1,6 @@
-"""X.509: the cluster's root, the nodes' keys, signing requests and certificates. EC P-256, but for roots of users.
+"""X.509 operations: the cluster's root CA, node keys, signing requests and certificates.
 
-Pure but for the random source of the cryptography library: times are arguments, nothing is read or written.
+Keys are EC P-256, except for user-supplied roots. There is no I/O, and times are passed as arguments.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ def new_key_pem() -> bytes:
 
 
 def new_root(cluster_id: str, *, now_s: float, label: str = "") -> Root:
-    """Return a new self-signed root for a cluster, valid for 20 years from `now_s` (wall seconds).
+    """Return a new self-signed root for a cluster, valid for 20 years from `now_s` (Unix time).
 
     Args:
-        label: tells it from the cluster's other roots: who looks for a certificate's issuer goes by the name.
+        label: makes the subject differ from the cluster's other roots, because issuers are looked up by name.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _subject(f"swarmpy-ca.{cluster_id}{label and f'.{label}'}", cluster_id)
@@ -53,7 +53,7 @@ def new_root(cluster_id: str, *, now_s: float, label: str = "") -> Root:
 
 
 def cross_sign(root: Root, cert_pem: bytes, *, now_s: float) -> bytes:
-    """Return what lets nodes that trust `root` take certificates of another root, whose own is `cert_pem`."""
+    """Cross-sign the new root `cert_pem` with `root`, so that nodes that trust `root` accept certificates it issues."""
     old, new = x509.load_pem_x509_certificate(root.cert_pem), x509.load_pem_x509_certificate(cert_pem)
     ends_s = min(old.not_valid_after_utc.timestamp(), new.not_valid_after_utc.timestamp())
     public = new.public_key()
@@ -71,10 +71,10 @@ def names_of(cert_pem: bytes) -> tuple[bytes, bytes]:
 
 
 def cluster_of_root(root_pem: bytes) -> str:
-    """Return the id of the cluster whose root this is.
+    """Return the cluster ID in a root certificate.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, not a root of a swarmpy cluster.
+        SwarmError: INVALID_ARGUMENT, it is not the root of a swarmpy cluster.
     """
     try:
         root = x509.load_pem_x509_certificate(root_pem)
@@ -87,20 +87,21 @@ def cluster_of_root(root_pem: bytes) -> str:
 
 
 def new_csr_pem(key_pem: bytes) -> bytes:
-    """Return a signing request for this key. It names nobody: the issuer decides who the holder is."""
+    """Return a signing request for this key. Its subject is empty, because the issuer assigns the identity."""
     builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
     csr = builder.sign(_load_key(key_pem), hashes.SHA256())
     return csr.public_bytes(serialization.Encoding.PEM)
 
 
 def issue(root: Root, csr_pem: bytes, name: NodeName, *, now_s: float, life_s: float) -> bytes:
-    """Return a certificate, PEM, for the holder `name` of the key in `csr_pem`.
+    """Issue a PEM certificate to `name` for the key in `csr_pem`.
 
     Args:
-        now_s: wall seconds; the certificate is valid from an hour before, for clocks that run behind.
-        life_s: validity from now on, seconds; it ends with the root's at the latest.
+        now_s: Unix time; the certificate is backdated by an hour to tolerate clock skew.
+        life_s: the lifetime in seconds, capped at the root's expiry.
+
     Raises:
-        SwarmError: INVALID_ARGUMENT, the request is malformed or does not prove that its key is held.
+        SwarmError: INVALID_ARGUMENT, the request is malformed or its signature is invalid.
     """
     if len(csr_pem) > MAX_CSR_BYTES:
         raise invalid("the signing request is too large")
@@ -131,16 +132,16 @@ def issue(root: Root, csr_pem: bytes, name: NodeName, *, now_s: float, life_s: f
 
 
 def validity(cert_pem: bytes) -> tuple[float, float]:
-    """Return `(issued at, valid until)` of a certificate that `issue` made, wall seconds."""
+    """Return `(issued at, valid until)` as Unix times, for a certificate created by `issue`."""
     cert = x509.load_pem_x509_certificate(cert_pem)
     return cert.not_valid_before_utc.timestamp() + BACKDATE_S, cert.not_valid_after_utc.timestamp()
 
 
 def check_issued(cert_pem: bytes, root_pem: bytes, key_pem: bytes) -> None:
-    """Check that a certificate is for our key, and signed by our root or by an issuer behind it that the root signed.
+    """Check that a certificate matches our key and is signed by our root, directly or through an appended issuer.
 
     Raises:
-        SwarmError: CORRUPT, it is not.
+        SwarmError: CORRUPT, the check fails.
     """
     try:
         cert, *others = x509.load_pem_x509_certificates(cert_pem)
@@ -177,7 +178,7 @@ def _certificate(
 
 
 def _authority(builder: x509.CertificateBuilder, *, path_length: int) -> x509.CertificateBuilder:
-    """Make it a certificate authority, with so many others below it."""
+    """Add the CA extensions, allowing `path_length` levels of intermediate CAs."""
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
     return builder.add_extension(_key_usage(signs_certificates=True), critical=True)
 
@@ -212,7 +213,7 @@ def _load_key(key_pem: bytes) -> ec.EllipticCurvePrivateKey:
 
 
 def load_root_key(key_pem: bytes) -> RootKey:
-    """Return the key of a root that is stored."""
+    """Load the private key of a stored root."""
     key = serialization.load_pem_private_key(key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey), "a root is made or checked by us"
     return key

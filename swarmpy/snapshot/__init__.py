@@ -1,6 +1,6 @@
-"""Snapshot files that people keep: the whole state of a cluster, portable between releases and machines.
+"""Snapshot files for backups: the whole state of a cluster, portable between releases and machines.
 
-Owns the format of the file, how it is written so that it is whole or not there, and how a damaged one is told from a
-sound one. The state inside is opaque here; `swarmpy.manager.store` makes and reads it. Reads and writes the one file
-that it is given. The file holds the cluster's root key and join tokens, so it is made for its owner only.
+This package owns the file format, atomic writing and corruption detection. The state inside is opaque here;
+`swarmpy.manager.store` produces and reads it. A snapshot contains the cluster's root key and join tokens, so the file
+is readable only by its owner.
 """

@@ -1,4 +1,4 @@
-"""Writing a snapshot file so that it is whole or not there: under another name, proved, then renamed."""
+"""Atomic writing of snapshot files: write to a temporary name, verify, then rename."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 class Draft:
-    """A snapshot that is being written. Use it by `with`: without `finish` nothing is left, and `path` is as it was.
+    """A context manager that writes a snapshot. Unless `finish` is called, the data is discarded and `path` is
+    unchanged.
 
     Raises:
-        SwarmError: RESOURCE_EXHAUSTED, the disk is full; FAILED_PRECONDITION, the place cannot be written.
+        SwarmError: RESOURCE_EXHAUSTED, the disk is full; FAILED_PRECONDITION, the path is not writable.
     """
 
     def __init__(self, path: Path) -> None:
@@ -31,7 +32,7 @@ class Draft:
 
     def __enter__(self) -> Self:
         try:
-            # Renaming over a device or a directory would take it away, or fail at the very end.
+            # The final rename would destroy a device node, or fail on a directory after all the work.
             if not stat.S_ISREG(self.path.stat().st_mode):
                 raise precondition(f"{self.path} is there and is not a file: choose another name")
         except FileNotFoundError:
@@ -54,7 +55,7 @@ class Draft:
             self._scratch.unlink(missing_ok=True)
 
     def write(self, data: bytes) -> None:
-        """Append some of the file's bytes; may block for the disk."""
+        """Append data to the file. This may block on disk I/O."""
         view = memoryview(data)
         try:
             while view:
@@ -63,7 +64,7 @@ class Draft:
             raise self._refused(error) from error
 
     def finish(self) -> Verified:
-        """Prove what was written, make it durable, and give it its name. CORRUPT: it is no sound snapshot."""
+        """Sync and verify the file, then rename it into place. Raises CORRUPT if it is not a valid snapshot."""
         try:
             os.fsync(self._fd)
             with SnapshotFile(self._scratch) as file:

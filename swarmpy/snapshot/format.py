@@ -1,11 +1,11 @@
-"""The bytes of a snapshot file; pure.
+"""The binary format of a snapshot file. Field sizes are in bytes:
 
     magic 8 | version 2 | 0 2 | crc 4                       the same in every version
     pieces: kind 1 | 0 3 | payload bytes 4 | crc 4 | payload
 
-The first piece is the header (MessagePack), the last one the end: SHA-256 of all bytes before it, number of chunks,
-their bytes. Between them are the chunks of the state, opaque. Numbers are little-endian. Each piece's crc says where
-a damaged file is damaged; the SHA-256 says that the whole is what was written.
+The first piece is the header (MessagePack). The last is the trailer: the SHA-256 of all preceding bytes, the number of
+chunks and their total size. In between are the opaque chunks of the state. Numbers are little-endian. The CRC of each
+piece locates corruption, and the SHA-256 verifies the file as a whole.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ MAGIC: Final = b"SWARMBAK"
 
 
 class Kind(enum.IntEnum):
-    """What a piece is. The value is in the file."""
+    """The type of a piece; the value is stored in the file."""
 
     HEADER = 1
     CHUNK = 2
@@ -38,15 +38,16 @@ class Kind(enum.IntEnum):
 
 
 class Header(Model, frozen=True):
-    """What the file is of.
+    """The metadata of a snapshot.
 
     Attributes:
-        cluster: the row, with the root's key and the join tokens.
-        revision: of the store.
-        index, term: of the last log entry in the state, and the term in which it was saved.
-        created_at: wall seconds.
-        objects: rows by table.
-        release: the swarmpy that wrote it.
+        cluster: the cluster object, including the root key and join tokens.
+        revision: the store's revision.
+        index: the index of the last Raft log entry in the state.
+        term: the Raft term in which the snapshot was saved.
+        created_at: Unix time.
+        objects: the number of rows in each table.
+        release: the swarmpy version that wrote it.
     """
 
     cluster: Cluster
@@ -59,26 +60,26 @@ class Header(Model, frozen=True):
 
 
 class Encoder:
-    """Makes the bytes of one file: `begin`, `chunk` for each, `end`."""
+    """Encodes one snapshot file: call `begin`, then `chunk` for each chunk, then `end`."""
 
     def __init__(self) -> None:
         self._digest = hashlib.sha256()
         self._chunks = self._chunk_bytes = 0
 
     def begin(self, header: Header) -> bytes:
-        """Return the file's first bytes."""
+        """Encode the file's preamble and header."""
         start = START.pack(MAGIC, VERSION, start_crc(VERSION))
         return self._counted(start + _piece(Kind.HEADER, msgspec.msgpack.encode(header)))
 
     def chunk(self, data: bytes) -> bytes:
-        """Return the bytes of a chunk of at most `MAX_PIECE_BYTES`."""
+        """Encode a chunk of at most `MAX_PIECE_BYTES`."""
         assert len(data) <= MAX_PIECE_BYTES, "the store makes chunks of a few hundred kilobytes"
         self._chunks += 1
         self._chunk_bytes += len(data)
         return self._counted(_piece(Kind.CHUNK, data))
 
     def end(self) -> bytes:
-        """Return the last bytes."""
+        """Encode the trailer."""
         return _piece(Kind.END, END.pack(self._digest.digest(), self._chunks, self._chunk_bytes))
 
     def _counted(self, data: bytes) -> bytes:
@@ -87,7 +88,7 @@ class Encoder:
 
 
 def start_crc(version: int) -> int:
-    """Return the checksum of a file's first bytes."""
+    """Return the CRC of the preamble (magic and version)."""
     return zlib.crc32(START.pack(MAGIC, version, 0)[:-4])
 
 

@@ -1,4 +1,4 @@
-"""Reading a snapshot file: every byte is proved before it is believed, and damage is named with its place."""
+"""Reading of snapshot files. Data is checksummed before use, and corruption is reported with its offset."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _OTHER: Final = "use another copy of it, or another snapshot"
 
 @dataclass(frozen=True)
 class Verified:
-    """A sound file: what it is of, how large it is, and the SHA-256 that it ends with, in hex."""
+    """A verified snapshot file: its header, its size, and the SHA-256 from its trailer in hex."""
 
     header: Header
     size_bytes: int
@@ -38,11 +38,11 @@ class Verified:
 
 
 class SnapshotFile:
-    """An open snapshot file whose header was read. Use it by `with`.
+    """An open snapshot file whose header has been read. Use it as a context manager.
 
     Raises:
-        SwarmError: NOT_FOUND, FAILED_PRECONDITION: it cannot be read, is no snapshot, or a newer release's;
-            CORRUPT: it is damaged or cut off.
+        SwarmError: NOT_FOUND or FAILED_PRECONDITION, it is unreadable, not a snapshot, or from a newer release;
+            CORRUPT, it is damaged or truncated.
     """
 
     def __init__(self, path: Path) -> None:
@@ -70,7 +70,7 @@ class SnapshotFile:
         self._file.close()
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the chunks of the state, once; only behind the last one is the file proved to be whole."""
+        """Yield the chunks of the state, once. The file as a whole is verified only after the last chunk."""
         count = size_bytes = 0
         while True:
             place, before = self._offset, self._digest.digest()
@@ -84,7 +84,7 @@ class SnapshotFile:
             yield payload
 
     def verify(self) -> Verified:
-        """Read the rest, and return what was found."""
+        """Read and verify the rest of the file."""
         for _ in self.chunks():
             pass
         return Verified(self.header, self._offset, self._sha256)

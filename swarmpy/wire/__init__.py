@@ -1,1 +1,1 @@
-"""The model on the wire: structs to protobuf messages and back. Nothing else knows both."""
+"""Conversion between model structs and protobuf messages. No other package knows both."""

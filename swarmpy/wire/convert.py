@@ -1,8 +1,7 @@
-"""Generic conversion between a struct of the model and the protobuf message of the same name.
+"""Generic conversion between a model struct and the protobuf message of the same name.
 
-Fields agree by name (a test compares all of them), so both ways go through plain data, dictionaries of fields, which
-msgspec and protobuf each read and write natively; no conversion is written by hand. Both ways cost only the fields
-that differ from their defaults.
+Field names match (a test checks this), so both directions go through plain dictionaries, which msgspec and protobuf
+handle natively. No conversion is written by hand, and only non-default fields cost time.
 """
 
 from __future__ import annotations
@@ -31,10 +30,10 @@ _TOO_LARGE: Final = re.compile(r"out of range: (-?\d+)")
 
 
 def to_proto(struct: Model) -> Message:
-    """Return the message of the struct's own name, its fields set where they differ from the default.
+    """Convert a struct to the protobuf message of the same name, setting only non-default fields.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, a number is larger than its field can be.
+        SwarmError: INVALID_ARGUMENT, a number is out of range for its field.
     """
     try:
         return _message_type(type(struct))(**msgspec.to_builtins(struct, builtin_types=(bytes,)))
@@ -45,29 +44,29 @@ def to_proto(struct: Model) -> Message:
 
 
 def fill(message: Message, struct: Model) -> None:
-    """Set in `message` what `struct` holds beyond its defaults."""
+    """Merge the non-default fields of `struct` into `message`."""
     message.MergeFrom(to_proto(struct))
 
 
 def from_proto(message: Message, struct_type: type[S]) -> S:
-    """Return the struct that `message` stands for; absent fields take the struct's defaults.
+    """Convert a protobuf message to a struct; absent fields take the struct's defaults.
 
-    A field that this version does not know was dropped by protobuf; a number outside an enumeration
-    raises ValueError, which the RPC boundary reports as an invalid argument.
+    Unknown fields are dropped. An unknown enum value raises ValueError, which the RPC boundary reports as an invalid
+    argument.
     """
     return msgspec.convert(_reader(struct_type)(message), struct_type)
 
 
 def pack(struct: Model) -> bytes:
-    """Return a struct as the store has it, which costs a tenth of a message."""
+    """Encode a struct as MessagePack, the store's format, at a tenth of the cost of a protobuf message."""
     return msgspec.msgpack.encode(struct)
 
 
 def unpack(data: bytes, struct_type: type[S]) -> S:
-    """Return the struct that was packed; fields that this version does not know are left out.
+    """Decode a struct encoded by `pack`, ignoring unknown fields.
 
     Raises:
-        ValueError: it is none of this type.
+        ValueError: the data is not a valid struct of this type.
     """
     struct: S = _decoder(struct_type).decode(data)
     return struct
@@ -81,7 +80,7 @@ def _decoder(struct_type: type[S]) -> msgspec.msgpack.Decoder[S]:
 def _message_type(struct_type: type[Model]) -> type[Message]:
     found = getattr(types_pb2, struct_type.__name__, None)
     if found is None:
-        from swarmpy.api.v1 import containers_pb2, images_pb2, volumes_pb2  # for who talks about one node only
+        from swarmpy.api.v1 import containers_pb2, images_pb2, volumes_pb2  # lazy: only for node-local APIs
 
         found = next(
             message
@@ -93,13 +92,13 @@ def _message_type(struct_type: type[Model]) -> type[Message]:
 
 @cache
 def _reader(struct_type: type[Model]) -> Reader:
-    """Return what gives a message's fields as plain data; those without a default are always there.
+    """Return a function that converts a message to a dictionary of fields.
 
-    The wire leaves zeros out, so an absent field that has no default was zero.
+    protobuf omits zero values, so absent fields that the struct requires are filled in with zeros.
     """
     wires = typing.cast("dict[str, FieldDescriptor]", _message_type(struct_type).DESCRIPTOR.fields_by_name)
     zeros: Fields = {}
-    # By the descriptor itself, as protobuf makes it anew for each field unless somebody keeps it.
+    # Keyed by descriptor, which also keeps it alive; otherwise protobuf would recreate it on every access.
     parts: dict[FieldDescriptor, tuple[str, Part | None]] = {}
     for field in msgspec.structs.fields(struct_type):
         wire = wires[field.name]
@@ -118,7 +117,7 @@ def _reader(struct_type: type[Model]) -> Reader:
 
 
 def _part(wire: FieldDescriptor, hint: Any) -> Part | None:
-    """Return what makes plain data of a field's value; None for a scalar, which is plain data."""
+    """Return a function that converts a field's value to plain data, or None for a scalar, which needs none."""
     if wire.message_type is None:
         return _copy if wire.is_repeated else None
     if typing.get_origin(hint) is dict:
