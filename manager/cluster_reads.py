@@ -14,7 +14,7 @@ from swarmpy.model.states import NodeRole
 from swarmpy.rpc.reads import READS
 
 
-class Blanking(grpc.aio.ServerInterceptor):
+class RedactionInterceptor(grpc.aio.ServerInterceptor):
     """Interceptor that redacts responses to workers. It runs after authorization and before the handler."""
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:

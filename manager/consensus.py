@@ -12,7 +12,7 @@ from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.model.node import ManagerStatus
 
 
-class Lead:
+class LeaderTracker:
     """Tracks the current leader and its address. Changes arrive in order with the applied log entries.
 
     Args:

@@ -47,12 +47,12 @@ from swarmpy.manager.ca.bootstrap import BootstrapServer, admit_node
 from swarmpy.manager.ca.rotations import Rotations
 from swarmpy.manager.ca.servicer import CAServicer
 from swarmpy.manager.channels import Channels
-from swarmpy.manager.cluster_reads import Blanking
+from swarmpy.manager.cluster_reads import RedactionInterceptor
 from swarmpy.manager.compaction import Compaction
-from swarmpy.manager.consensus import Lead
+from swarmpy.manager.consensus import LeaderTracker
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
-from swarmpy.manager.dispatcher.names import NameDesk
+from swarmpy.manager.dispatcher.names import DnsQueryRelay
 from swarmpy.manager.dispatcher.service_images import ServiceImagesServicer
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
 from swarmpy.manager.initial_state import InitialState
@@ -92,7 +92,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.seed import SEED_FILE
 from swarmpy.node_file import read_node_file
 from swarmpy.rpc.dial import SERVER, server_options
-from swarmpy.rpc.server import Boundary, serving
+from swarmpy.rpc.server import BoundaryInterceptor, serving
 from swarmpy.rpc.tls import live_server_credentials
 from swarmpy.security.identity import Identity
 from swarmpy.security.live import LiveIdentity
@@ -186,7 +186,7 @@ class Manager:
         self._applied_bytes = 0
         self._lag = LoopLag()
         self._channels = Channels(self._live.current)
-        self._lead = Lead(self._store, self._raft.read_barrier, self._raft.status, self._address)
+        self._lead = LeaderTracker(self._store, self._raft.read_barrier, self._raft.status, self._address)
         self._events = EventHistory(self._store, clock, self._lead.read_barrier)
         self._calls = LeaderCalls(self._lead, self._channels.to, clock)
         self._dispatcher = Dispatcher(self._store, clock, lambda: self._lead.leader_addr, lambda: self._lead.addresses)
@@ -311,7 +311,7 @@ class Manager:
         """Serve the control API on a Unix socket protected by file permissions."""
         path = self._settings.control_socket
         path.unlink(missing_ok=True)
-        server = grpc.aio.server(interceptors=(Boundary(), self._relay()), options=SERVER)
+        server = grpc.aio.server(interceptors=(BoundaryInterceptor(), self._relay()), options=SERVER)
         self._add_control(server)
         events_pb2_grpc.add_EventHistoryServicer_to_server(self._events, server)
         # Managers with expired certificates cannot reach each other, so each renews its own from its local store.
@@ -331,7 +331,7 @@ class Manager:
         reads = read_node_file(self._settings.state_dir).cluster_reads
         admission = Admission(self._store, identity.cluster_id, lambda: self._lead.is_leader, workers_read=reads)
         options = server_options(self._settings.open_files)
-        interceptors = (Boundary(admission.authorize), Blanking(), self._relay())
+        interceptors = (BoundaryInterceptor(admission.authorize), RedactionInterceptor(), self._relay())
         server = grpc.aio.server(interceptors=interceptors, options=options)
         self._add_control(server)
         dispatcher = DispatcherServicer(
@@ -376,7 +376,7 @@ class Manager:
             self._report,
             self._why_needed,
             self._placer,
-            NameDesk(self._dispatcher, self._store, self._random_bytes).ask,
+            DnsQueryRelay(self._dispatcher, self._store, self._random_bytes).ask,
         )
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self._health), server)

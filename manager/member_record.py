@@ -32,7 +32,7 @@ LOG: Final = "raft"
 FOUNDER: Final = 1
 
 
-class Known(Model, frozen=True):
+class InitialPeer(Model, frozen=True):
     """Another manager as it was when this one joined. Identifies the peer until the node rows have been replicated."""
 
     node_id: str
@@ -44,7 +44,7 @@ class MemberRecord(Model, frozen=True):
 
     member_id: int = 0
     request_id: str = ""
-    members: dict[int, Known] = msgspec.field(default_factory=dict)
+    members: dict[int, InitialPeer] = msgspec.field(default_factory=dict)
 
     @property
     def peers(self) -> Mapping[int, Peer]:
@@ -77,7 +77,7 @@ async def find_or_join(
     if place.member_id:
         return place, sealer
     answer = await ask_to_join(identity, own_addr, place.request_id, clock, feature_level=feature_level)
-    members = {m.member_id: Known(node_id=m.node_id, addr=m.addr) for m in answer.members}
+    members = {m.member_id: InitialPeer(node_id=m.node_id, addr=m.addr) for m in answer.members}
     members.pop(answer.member_id, None)
     place = MemberRecord(member_id=answer.member_id, request_id=place.request_id, members=members)
     _save(directory / FILE, place)

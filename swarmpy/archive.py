@@ -93,7 +93,7 @@ def _add(
         archive.addfile(info)
         return
     info.size = status.st_size
-    archive.addfile(info, _Exactly(data, info.size))
+    archive.addfile(info, _FixedSizeReader(data, info.size))
 
 
 def describe(path: Path, name: str, status: os.stat_result) -> tarfile.TarInfo:
@@ -114,7 +114,7 @@ def describe(path: Path, name: str, status: os.stat_result) -> tarfile.TarInfo:
     return info
 
 
-class _Exactly:
+class _FixedSizeReader:
     """A reader that yields exactly the declared size: it truncates a file that grows and zero-pads one that shrinks."""
 
     def __init__(self, file: IO[bytes], size: int) -> None:
@@ -129,7 +129,7 @@ class _Exactly:
         return data
 
 
-class ForeignTar(tarfile.TarFile):
+class UntrustedTar(tarfile.TarFile):
     """A tar reader for untrusted archives that limits header size; plain tarfile loads headers of any size.
 
     `header_bytes` counts the header bytes read so far. Reading raises SwarmError (INVALID_ARGUMENT) if the headers of
@@ -199,7 +199,7 @@ def unpack(
     """
     unpacking = _Unpacking(target, rename, owners=owners, links=links, replace=replace)
     try:
-        with ForeignTar.open(fileobj=source, mode="r|") as archive:
+        with UntrustedTar.open(fileobj=source, mode="r|") as archive:
             for info in archive:
                 info.uid, info.gid = owner or (info.uid, info.gid)
                 unpacking.put(archive, info)

@@ -38,7 +38,7 @@ class SystemClock:
         await asyncio.sleep(delay_s)
 
 
-class WallWatcher:
+class ClockJumpDetector:
     """Detects jumps of the wall clock, which happen when it is set or the machine is suspended."""
 
     def __init__(self, clock: Clock) -> None:

@@ -18,7 +18,7 @@ from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import TaskState
 
 
-class OnNetwork(Model, frozen=True):
+class TaskNetworkAttachment(Model, frozen=True):
     """A task's attachment to a network, with its address on that network.
 
     `own` marks a node-local network, which the managers do not know about.
@@ -54,7 +54,7 @@ class Assignment(Model, frozen=True):
     desired_reason: str = ""
     withdrawn_at: int = 0
     row_state: TaskState = TaskState.ASSIGNED
-    networks: tuple[OnNetwork, ...] = ()
+    networks: tuple[TaskNetworkAttachment, ...] = ()
     local: bool = False
     run: int = 0
     bindings: tuple[PortBinding, ...] = ()
@@ -127,7 +127,7 @@ class Batch:
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class AssignmentReferences:
     """The service versions and networks that tasks refer to by ID, plus this node's ID."""
 
     versions: Mapping[str, ServiceVersion] = field(default_factory=dict)
@@ -143,7 +143,7 @@ class Changes:
     removed: tuple[str, ...] = ()
 
 
-def resolve(batch: Batch, known: Known) -> tuple[tuple[Assignment, ...], Known]:
+def resolve(batch: Batch, known: AssignmentReferences) -> tuple[tuple[Assignment, ...], AssignmentReferences]:
     """Resolve the batch's tasks to assignments, and return them with the updated versions and networks.
 
     Unknown networks are omitted, because a task that is stopping or kept as history can outlive its network. A task
@@ -157,15 +157,15 @@ def resolve(batch: Batch, known: Known) -> tuple[tuple[Assignment, ...], Known]:
     versions.update((v.id, v) for v in batch.versions)
     networks = {} if batch.complete else dict(known.networks)
     networks.update((n.id, n) for n in batch.networks)
-    tasks = tuple(_assignment(row, Known(versions, networks, known.node_id)) for row in batch.tasks)
+    tasks = tuple(_assignment(row, AssignmentReferences(versions, networks, known.node_id)) for row in batch.tasks)
     for removed in batch.removed_versions:
         versions.pop(removed, None)
     for removed in batch.removed_networks:
         networks.pop(removed, None)
-    return tasks, Known(versions, networks, known.node_id)
+    return tasks, AssignmentReferences(versions, networks, known.node_id)
 
 
-def _assignment(row: AssignedRow, known: Known) -> Assignment:
+def _assignment(row: AssignedRow, known: AssignmentReferences) -> Assignment:
     wanted = version_id(row.service_id, row.spec_version)
     version = known.versions.get(wanted)
     if version is None:
@@ -184,7 +184,7 @@ def _assignment(row: AssignedRow, known: Known) -> Assignment:
         desired_reason=row.desired_reason,
         withdrawn_at=row.withdrawn_at,
         row_state=row.state,
-        networks=tuple(OnNetwork(network, address) for network, address in joined if network is not None),
+        networks=tuple(TaskNetworkAttachment(network, address) for network, address in joined if network is not None),
         stdin=version.task.container.open_stdin,
         node_id=known.node_id,
         port_history=row.port_history,

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 
 
-class BriefTurns:
+class ExpiringSemaphore:
     """A semaphore with `most` slots, each released automatically after `brief_s` seconds.
 
     A slow operation keeps running but lets the next one start. One that hangs, on an unreachable file server or an

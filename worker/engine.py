@@ -54,7 +54,7 @@ from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.network.esp.ability import why_unencrypted
 from swarmpy.worker.network.link.ability import why_unsupported
 from swarmpy.worker.network.link.names import COMMON_PREFIX
-from swarmpy.worker.own_process import OwnProcesses
+from swarmpy.worker.own_process import ForkServerClient
 from swarmpy.worker.payload.files import TaskFiles, from_managers
 from swarmpy.worker.payload.store import PayloadStore
 from swarmpy.worker.session.endpoints import KernelTables
@@ -105,7 +105,7 @@ class Engine:
         self._published_on = published_on(place.state_dir, place.data_addr)
         self.timers = Timers(clock)
         self.events = Events(clock)
-        self._processes = OwnProcesses()
+        self._processes = ForkServerClient()
         self.logs = LogStore(place.state_dir / "tasks", clock, None, LogDrivers(clock, rng), self._processes)
         self.cgroups = _cgroups(place, clock)
         self._runtime = read_runtime(place.state_dir)
@@ -306,10 +306,10 @@ class Engine:
 
     def _make_api(self) -> ContainerApi | None:
         """Return the API for standalone containers, or None if this node cannot run containers."""
-        from swarmpy.worker.containers.record import Records
+        from swarmpy.worker.containers.record import ContainerRecordStore
 
         place = self._place
-        records = Records(place.state_dir / "worker" / "containers")
+        records = ContainerRecordStore(place.state_dir / "worker" / "containers")
         self.runner.is_kept = records.holds  # even if containerd is temporarily unavailable
         if self.containers is None or self.networks is None:
             return None

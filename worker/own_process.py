@@ -25,7 +25,7 @@ MOST_UNREAD_BYTES: Final = 64 * 1024
 _T = TypeVar("_T")
 
 
-class OwnProcesses:
+class ForkServerClient:
     """Runs functions in child processes of a fork server, which is started on demand and stopped when idle."""
 
     def __init__(self, idle_s: float = IDLE_S) -> None:

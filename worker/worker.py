@@ -23,8 +23,8 @@ from swarmpy.model.node import Capability
 from swarmpy.node_file import read_node_file
 from swarmpy.process import raise_open_files_limit
 from swarmpy.rpc.dial import SERVER
-from swarmpy.rpc.refusing import Refusing
-from swarmpy.rpc.server import Boundary, serving
+from swarmpy.rpc.refusing import UnavailableServiceHandler
+from swarmpy.rpc.server import BoundaryInterceptor, serving
 from swarmpy.security.identity import Identity
 from swarmpy.worker.engine import Engine
 from swarmpy.worker.local import LocalNodeServicer
@@ -107,7 +107,9 @@ class Worker:
                 " `swarmpy node ps` shows what services run here"
             )
             refused = ("Containers", "Images", "LocalNetworks", "Volumes")
-            server.add_generic_rpc_handlers(tuple(Refusing(f"swarmpy.api.v1.{name}", reason) for name in refused))
+            server.add_generic_rpc_handlers(
+                tuple(UnavailableServiceHandler(f"swarmpy.api.v1.{name}", reason) for name in refused)
+            )
             return
         from swarmpy.api.v1 import containers_pb2_grpc, images_pb2_grpc, local_networks_pb2_grpc, volumes_pb2_grpc
         from swarmpy.worker.containers.local.api import NetworkApi
@@ -135,7 +137,7 @@ class Worker:
     async def _serve_local(self) -> AsyncIterator[None]:
         path = self._place.node_socket
         path.unlink(missing_ok=True)
-        server = grpc.aio.server(interceptors=(Boundary(),), options=SERVER)
+        server = grpc.aio.server(interceptors=(BoundaryInterceptor(),), options=SERVER)
         node_pb2_grpc.add_LocalNodeServicer_to_server(
             LocalNodeServicer(
                 self._place,

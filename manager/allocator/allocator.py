@@ -7,7 +7,7 @@ from collections import OrderedDict
 import structlog
 
 from swarmpy.clock import Clock
-from swarmpy.manager.allocator.steps import MAX_CHANGES, Steps
+from swarmpy.manager.allocator.steps import MAX_CHANGES, AllocationTransactions
 from swarmpy.manager.allocator.waiting import Kind
 from swarmpy.manager.store.commit import Change, Commit
 from swarmpy.manager.store.store import Store
@@ -28,7 +28,7 @@ class Allocator:
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store = store
         self._clock = clock
-        self._steps = Steps(clock)
+        self._steps = AllocationTransactions(clock)
         self._without_subnet: dict[str, None] = {}
         self._networks: dict[str, None] = {}
         self._services: dict[str, None] = {}
@@ -54,7 +54,7 @@ class Allocator:
                     log.warning("allocator_fell_behind", reason=error.message)
 
     def _start_over(self, view: View) -> None:
-        self._steps = Steps(self._clock)
+        self._steps = AllocationTransactions(self._clock)
         addresses, now_s = self._steps.addresses, self._clock.monotonic()
         networks, services = list(view.all(NETWORKS)), list(view.all(SERVICES))
         for network in networks:

@@ -12,7 +12,7 @@ from typing import Final
 
 from swarmpy.manager import pending_reasons
 from swarmpy.manager.allocator.addresses import REUSE_AFTER_S, AddressPool
-from swarmpy.manager.allocator.subnets import Taken
+from swarmpy.manager.allocator.subnets import ReservedRanges
 from swarmpy.model.network import Network, NetworkAddress
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
@@ -30,7 +30,7 @@ ANY: Final[Chosen] = MappingProxyType({})
 
 
 @dataclass(frozen=True)
-class Lack:
+class AddressShortage:
     """A failed address allocation: the network, an error message, and the requested address, if any."""
 
     network_id: str
@@ -118,8 +118,8 @@ class NetworkPools:
         served, self._served = self._served, []
         return served
 
-    def take(self, network_ids: Sequence[str], now_s: float, chosen: Chosen = ANY) -> Addresses | Lack:
-        """Allocate an address on each network. On failure, allocate nothing and return a `Lack`."""
+    def take(self, network_ids: Sequence[str], now_s: float, chosen: Chosen = ANY) -> Addresses | AddressShortage:
+        """Allocate an address on each network. On failure, allocate nothing and return an `AddressShortage`."""
         taken: list[NetworkAddress] = []
         for network_id in network_ids:
             pool = self._pools.get(network_id)
@@ -130,21 +130,21 @@ class NetworkPools:
             if address is None:
                 for one in taken:
                     self._pools[one.network_id].give_back(one.address)
-                return Lack(network_id, self._why(network_id, wish), wish)
+                return AddressShortage(network_id, self._why(network_id, wish), wish)
             taken.append(NetworkAddress(network_id=network_id, address=address))
         return tuple(taken)
 
     def change(
         self, had: Addresses, network_ids: Sequence[str], now_s: float, chosen: Chosen = ANY
-    ) -> Addresses | Lack:
+    ) -> Addresses | AddressShortage:
         """Replace `had` with one address on each of the given networks, keeping those that still apply.
 
-        On failure, change nothing and return a `Lack`.
+        On failure, change nothing and return an `AddressShortage`.
         """
         fits = (one for one in had if chosen.get(one.network_id, one.address) == one.address)
         kept = {one.network_id: one for one in fits if one.network_id in network_ids}
         new = self.take([n for n in network_ids if n not in kept], now_s, chosen)
-        if isinstance(new, Lack):
+        if isinstance(new, AddressShortage):
             return new
         self.release(tuple(one for one in had if one.network_id not in kept), now_s)
         kept.update((one.network_id, one) for one in new)
@@ -175,7 +175,7 @@ class NetworkPools:
             any_rested = True
         return any_rested
 
-    def taken(self, networks: Sequence[Network], nodes: Iterable[Node], bits: int) -> Taken:
+    def taken(self, networks: Sequence[Network], nodes: Iterable[Node], bits: int) -> ReservedRanges:
         """Return the address ranges that a new subnet must avoid.
 
         Args:
@@ -188,7 +188,7 @@ class NetworkPools:
             reached.update(node.description.subnets)
         near = {found for address in addresses if (found := around(address, bits)) is not None}
         left = (*(one.address for one in self._strays), *(str(subnet) for _, subnet in self._left))
-        return Taken(networks, (*near, *spans(left)), spans(reached))
+        return ReservedRanges(networks, (*near, *spans(left)), spans(reached))
 
     def _why(self, network_id: str, chosen: str) -> str:
         pool = self._pools.get(network_id)

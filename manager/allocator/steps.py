@@ -13,10 +13,10 @@ from typing import Final
 import msgspec
 
 from swarmpy.clock import Clock
-from swarmpy.manager.allocator.networks import SINCE_EVER, Lack, NetworkPools
+from swarmpy.manager.allocator.networks import SINCE_EVER, AddressShortage, NetworkPools
 from swarmpy.manager.allocator.plan import Pools, allocate
 from swarmpy.manager.allocator.subnets import allocated
-from swarmpy.manager.allocator.waiting import Kind, Waiting
+from swarmpy.manager.allocator.waiting import AddressWaitQueues, Kind
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import View
@@ -33,14 +33,14 @@ Step = Callable[[Transaction], list[str]]
 """A transaction function that returns the ids of the rows still to be processed."""
 
 
-class Steps:
+class AllocationTransactions:
     """The allocator's pools, and factories for the transactions that allocate from them."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.pools = Pools()
         self.addresses = NetworkPools()
-        self.waiting = Waiting()
+        self.waiting = AddressWaitQueues()
 
     def networks(self, network_ids: Sequence[str]) -> Step:
         """Return a transaction that gives networks a subnet, a gateway and a VXLAN id (VNI)."""
@@ -82,7 +82,7 @@ class Steps:
                 given = allocate(service, self.pools)
                 vips = self.addresses.change(service.endpoint.vips, wanted, self._clock.monotonic())
                 problem = given.problem
-                if isinstance(vips, Lack):
+                if isinstance(vips, AddressShortage):
                     self.waiting.add(vips.network_id, service_id, Kind.SERVICE)
                     problem = problem or _reason(tx, vips)
                     vips = service.endpoint.vips
@@ -113,7 +113,7 @@ class Steps:
                     continue
                 chosen = {one.target: one.address for one in row.networks if one.address}
                 given = self.addresses.change(row.addresses, wanted, self._clock.monotonic(), chosen)
-                if isinstance(given, Lack):
+                if isinstance(given, AddressShortage):
                     if given.chosen:
                         lacks = NetworkAddress(network_id=given.network_id, address=given.chosen)
                         self.addresses.wait(lacks, container_id)
@@ -134,7 +134,7 @@ class Steps:
 
         def change(tx: Transaction) -> list[str]:
             budget = _Budget(tx, self.addresses)
-            offers: dict[str, _Offer | None] = {}
+            offers: dict[str, _VersionAllocation | None] = {}
             for task_id in task_ids:
                 task = tx.get(TASKS, task_id)
                 if task is None or task.state is not TaskState.NEW:
@@ -146,7 +146,7 @@ class Steps:
                 lack = offer.problem
                 if offer.is_open:
                     given = self.addresses.take(offer.networks, self._clock.monotonic()) if offer.networks else ()
-                    if not isinstance(given, Lack):
+                    if not isinstance(given, AddressShortage):
                         ready = msgspec.structs.replace(
                             task, state=TaskState.PENDING, pending_reason="", networks=given
                         )
@@ -162,17 +162,17 @@ class Steps:
 
         return change
 
-    def _offer(self, view: View, task: Task) -> _Offer | None:
+    def _offer(self, view: View, task: Task) -> _VersionAllocation | None:
         service = view.get(SERVICES, task.service_id)
         if service is None:
             return None
         version = view.get(SERVICE_VERSIONS, task.service_version_id)
         networks = targets(version.task.networks) if version is not None else ()
-        return _Offer(self.addresses.is_allocated(service), service.allocation_problem, networks)
+        return _VersionAllocation(self.addresses.is_allocated(service), service.allocation_problem, networks)
 
 
 @dataclass(frozen=True)
-class _Offer:
+class _VersionAllocation:
     """Allocation inputs shared by all tasks of a service version.
 
     `is_open` means that the service is fully allocated.
@@ -217,7 +217,7 @@ class _Budget:
         return self._left
 
 
-def _reason(view: View, lack: Lack) -> str:
+def _reason(view: View, lack: AddressShortage) -> str:
     """Return the message for a failed allocation, preferring the network's own problem, such as having no subnet."""
     network = view.get(NETWORKS, lack.network_id)
     return f"network {network.name}: {network.problem}" if network is not None and network.problem else lack.reason

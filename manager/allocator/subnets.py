@@ -22,7 +22,7 @@ VNIS: Final = 2**23
 
 
 @dataclass(frozen=True)
-class Taken:
+class ReservedRanges:
     """The address ranges that a new subnet must avoid.
 
     `networks` lists all existing networks. `ranges` holds recently released subnets, the ranges around nodes, and
@@ -34,7 +34,7 @@ class Taken:
     reached: Collection[Span] = ()
 
 
-def allocated(network: Network, taken: Taken, pools: Sequence[str], mask: int) -> Network:
+def allocated(network: Network, taken: ReservedRanges, pools: Sequence[str], mask: int) -> Network:
     """Return the network with its subnet, gateway and VNI set, or with `problem` explaining why it has none.
 
     Args:
@@ -86,5 +86,5 @@ def pick_vni(network_id: str, networks: Iterable[Network]) -> int:
     return next(vni for n in range(VNIS) if (vni := FIRST_VNI + (first + n) % VNIS) not in used)
 
 
-def _used(taken: Taken) -> list[Span]:
+def _used(taken: ReservedRanges) -> list[Span]:
     return [*taken.ranges, *spans(network.subnet or network.spec.subnet for network in taken.networks)]

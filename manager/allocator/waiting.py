@@ -19,7 +19,7 @@ Waiter = tuple[str, Kind]
 """A waiting row's id and kind."""
 
 
-class Waiting:
+class AddressWaitQueues:
     """Wait queues by network.
 
     Only as many waiters are woken as there are free addresses, to avoid a thundering herd.

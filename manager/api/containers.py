@@ -32,7 +32,7 @@ _NO_ADDRESS: Final = "the managers gave the container no address in time: try ag
 
 
 @dataclass(frozen=True)
-class Kept:
+class AttachmentSyncResult:
     """The result of syncing a node's list of attached containers; see `KeepAttachedResponse`."""
 
     revision: int
@@ -100,7 +100,7 @@ class Containers:
         networks = (view.get(NETWORKS, one.target) for one in row.networks)
         return row, tuple(network_row(network) for network in networks if network is not None)
 
-    async def keep(self, node_id: str, said: Iterable[ContainerAttachment], revision: int) -> Kept:
+    async def keep(self, node_id: str, said: Iterable[ContainerAttachment], revision: int) -> AttachmentSyncResult:
         """Sync a node's attachments with its report: delete those that it omits and update the rest.
 
         Args:
@@ -122,7 +122,7 @@ class Containers:
             return len(older) < len(rows) or len(changes) > MAX_CHANGES, tuple(sorted(unknown))
 
         again, unknown = await self._store.update(change)
-        return Kept(self._store.revision, again, unknown)
+        return AttachmentSyncResult(self._store.revision, again, unknown)
 
     def _row(self, wanted: ContainerAttachment) -> ContainerAttachment:
         row = self._store.view().get(ATTACHMENTS, wanted.id)

@@ -36,7 +36,7 @@ T = TypeVar("T", bound=Config | Secret)
 
 
 @dataclass(frozen=True)
-class Updated(Generic[T]):
+class DataUpdateResult(Generic[T]):
     """An update's result: the config or secret without its data, the updated services' ids, and warnings."""
 
     row: T
@@ -58,7 +58,7 @@ class DataVersions(Generic[T]):
 
     async def update(
         self, ref: str, version: int, spec: ConfigSpec | SecretSpec, options: pb.DataUpdate, request_id: str
-    ) -> Updated[T]:
+    ) -> DataUpdateResult[T]:
         """Update labels and data.
 
         Changed data creates a new version and rolls it out to services; identical data does not.
@@ -85,7 +85,7 @@ class DataVersions(Generic[T]):
         check_level(view, f"versions of {noun}s", features.FILES)
         number = row.number + (not _holds(view, row, spec))
         if options.dry_run:
-            return Updated(without_data(msgspec.structs.replace(row, number=number)))
+            return DataUpdateResult(without_data(msgspec.structs.replace(row, number=number)))
         if number != row.number:
             await self._keep(row)
         now_s = self._clock.now()
@@ -104,7 +104,7 @@ class DataVersions(Generic[T]):
         is_new = await self._store.update(change, request_id=request_id)
         row = find_named(self._store.view(), self._table, row.id)
         if not is_new and not options.again:
-            return Updated(without_data(row))
+            return DataUpdateResult(without_data(row))
         return await self._followed(row, frozenset(options.excluded), request_id)
 
     async def _keep(self, row: T) -> None:
@@ -116,7 +116,7 @@ class DataVersions(Generic[T]):
 
         await self._store.update(change)
 
-    async def _followed(self, row: T, excepted: frozenset[str], request_id: str) -> Updated[T]:
+    async def _followed(self, row: T, excepted: frozenset[str], request_id: str) -> DataUpdateResult[T]:
         """Update the services that use a config or secret to its current version."""
         users = [s for s in self._store.view().all(SERVICES) if needs_any_of(s.spec.task, row.id)]
         follow, warnings = [], []
@@ -134,7 +134,7 @@ class DataVersions(Generic[T]):
                 if error.retryable:
                     raise
                 warnings.append(f"service {service.name} keeps the version that it has: {error.message}")
-        return Updated(without_data(row), tuple(follow), tuple(warnings))
+        return DataUpdateResult(without_data(row), tuple(follow), tuple(warnings))
 
 
 def _holds(view: View, row: Config | Secret, spec: ConfigSpec | SecretSpec) -> bool:

@@ -12,7 +12,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.cluster import require_levels, the_cluster
-from swarmpy.manager.api.paging import NamesFilter, Rows, named_by, read_page
+from swarmpy.manager.api.paging import NamesFilter, ResultPage, named_by, read_page
 from swarmpy.manager.api.payloads import needs_any_of, sealed
 from swarmpy.manager.api.resolve import find_named
 from swarmpy.manager.api.users import named, users_of
@@ -72,7 +72,7 @@ class NamedData(Generic[T]):
         """Return an object as it is stored."""
         return find_named(self._store.view(), self._table, ref)
 
-    def list(self, wanted: NamesFilter, page: Any) -> Rows[T]:
+    def list(self, wanted: NamesFilter, page: Any) -> ResultPage[T]:
         """Return one page of the objects that pass the filter, as they are stored."""
         return read_page(self._store.view(), self._table, page, named_by(wanted))
 

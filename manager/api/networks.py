@@ -12,7 +12,7 @@ from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondi
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.cluster import require_levels, the_cluster
 from swarmpy.manager.api.containers import on_network
-from swarmpy.manager.api.paging import Rows, named_by, read_page
+from swarmpy.manager.api.paging import ResultPage, named_by, read_page
 from swarmpy.manager.api.resolve import find_network
 from swarmpy.manager.api.users import named, users_of
 from swarmpy.manager.store.store import Store
@@ -64,7 +64,7 @@ class Networks:
         network = find_network(view, ref)
         return network, on_network(view, network.id)
 
-    def list(self, wanted: pb.NetworkFilter, page: pb.Page) -> Rows[Network]:
+    def list(self, wanted: pb.NetworkFilter, page: pb.Page) -> ResultPage[Network]:
         """Return one page of the networks that pass the filter."""
         is_named, drivers = named_by(wanted), set(wanted.drivers)
 

@@ -8,7 +8,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import InvalidSpecError, precondition
 from swarmpy.manager.api.containers import MAX_CHANGES, forget_node
-from swarmpy.manager.api.paging import Rows, named_by, read_page
+from swarmpy.manager.api.paging import ResultPage, named_by, read_page
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.sequence import check_in_sequence
 from swarmpy.manager.store.store import Store
@@ -34,7 +34,7 @@ class Nodes:
     def get(self, ref: str) -> Node:
         return find_node(self._store.view(), ref)
 
-    def list(self, wanted: pb.NodeFilter, page: pb.Page) -> Rows[Node]:
+    def list(self, wanted: pb.NodeFilter, page: pb.Page) -> ResultPage[Node]:
         """Return one page of the nodes that pass the filter."""
         is_named, roles, availabilities = named_by(wanted), set(wanted.roles), set(wanted.availabilities)
 

@@ -30,7 +30,7 @@ NamesFilter = pb.ConfigFilter | pb.SecretFilter | pb.NetworkFilter | pb.NodeFilt
 
 
 @dataclass(frozen=True)
-class Rows(Generic[T]):
+class ResultPage(Generic[T]):
     """One page of rows, possibly empty. `next_page` is empty on the last page."""
 
     rows: list[T]
@@ -38,7 +38,7 @@ class Rows(Generic[T]):
     revision: int
 
 
-def read_page(view: View, table: Table[T], page: pb.Page, wanted: Callable[[T], bool]) -> Rows[T]:
+def read_page(view: View, table: Table[T], page: pb.Page, wanted: Callable[[T], bool]) -> ResultPage[T]:
     """Return the rows after `page.token` that are `wanted`, at most `page.limit` of them."""
     limit = limit_of(page)
     rows: list[T] = []
@@ -51,14 +51,14 @@ def read_page(view: View, table: Table[T], page: pb.Page, wanted: Callable[[T], 
             if wanted(row):
                 rows.append(row)
                 if len(rows) == limit:
-                    return Rows(rows, row.id, view.revision)
+                    return ResultPage(rows, row.id, view.revision)
         if len(found) < limit:
-            return Rows(rows, "", view.revision)
+            return ResultPage(rows, "", view.revision)
         token = found[-1].id
-    return Rows(rows, token, view.revision)
+    return ResultPage(rows, token, view.revision)
 
 
-async def fill_page(response: R, entries: Any, found: Rows[T], write: Callable[[Any, Any], None] = fill) -> R:
+async def fill_page(response: R, entries: Any, found: ResultPage[T], write: Callable[[Any, Any], None] = fill) -> R:
     """Add rows to a response until it reaches `PAGE_BYTES`; the next page starts after the last row added.
 
     Yields to the event loop periodically.

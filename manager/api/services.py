@@ -14,7 +14,7 @@ from swarmpy.manager.api.attachments import check_level, with_network_ids
 from swarmpy.manager.api.cluster import require_levels, the_cluster
 from swarmpy.manager.api.credentials import check_credentials, inherited, renew
 from swarmpy.manager.api.jobs import with_run
-from swarmpy.manager.api.paging import Rows, named_by, read_page
+from swarmpy.manager.api.paging import ResultPage, named_by, read_page
 from swarmpy.manager.api.payloads import with_newest, with_payloads
 from swarmpy.manager.api.ports import check_ports
 from swarmpy.manager.api.resolve import find_service
@@ -169,7 +169,7 @@ class Services:
     def get(self, ref: str) -> Service:
         return find_service(self._store.view(), ref)
 
-    def list(self, wanted: pb.ServiceFilter, page: pb.Page) -> Rows[Service]:
+    def list(self, wanted: pb.ServiceFilter, page: pb.Page) -> ResultPage[Service]:
         """Return one page of the services that pass the filter."""
         is_named, modes = named_by(wanted), set(wanted.modes)
 

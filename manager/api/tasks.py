@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.manager.api.paging import MAX_LOOKED_AT, Rows, has_prefix, limit_of, read_page
+from swarmpy.manager.api.paging import MAX_LOOKED_AT, ResultPage, has_prefix, limit_of, read_page
 from swarmpy.manager.api.resolve import find_task
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
@@ -28,7 +28,7 @@ class Tasks:
         version = view.get(SERVICE_VERSIONS, task.service_version_id)
         return task, msgspec.structs.replace(version, pull_auth=None) if version is not None else None
 
-    def list(self, wanted: pb.TaskFilter, page: pb.Page) -> Rows[Task]:
+    def list(self, wanted: pb.TaskFilter, page: pb.Page) -> ResultPage[Task]:
         """Return one page of the tasks that pass the filter. Filters by service or node use an index."""
         ids, services, nodes = tuple(wanted.ids), set(wanted.service_ids), set(wanted.node_ids)
         states, slots = set(wanted.desired_states), set(wanted.slots)
@@ -51,8 +51,10 @@ class Tasks:
         return read_page(view, TASKS, page, is_wanted)
 
 
-def _indexed(tasks: Iterable[Task], page: pb.Page, is_wanted: Callable[[Task], bool], revision: int) -> Rows[Task]:
+def _indexed(
+    tasks: Iterable[Task], page: pb.Page, is_wanted: Callable[[Task], bool], revision: int
+) -> ResultPage[Task]:
     limit = limit_of(page)
     rows = sorted((t for t in tasks if t.id > page.token and is_wanted(t)), key=lambda t: t.id)
     more = len(rows) > limit
-    return Rows(rows[:limit], rows[limit - 1].id if more else "", revision)
+    return ResultPage(rows[:limit], rows[limit - 1].id if more else "", revision)

@@ -23,7 +23,7 @@ from swarmpy.security.x509 import validity
 
 
 @dataclass(frozen=True)
-class Issued:
+class IssuedNodeCertificate:
     """An issued PEM certificate and its node, with the root to trust and the digest of the issuing root."""
 
     name: NodeName
@@ -54,7 +54,7 @@ class Authority:
         availability: Availability,
         request_id: str,
         takes_chain: bool = True,
-    ) -> Issued:
+    ) -> IssuedNodeCertificate:
         """Create a node for the holder of `token` and return its certificate.
 
         Args:
@@ -88,7 +88,7 @@ class Authority:
         node_id = await self._store.update(change, request_id=request_id)
         return self._issue(cluster, csr_pem, NodeName(cluster.id, node_id, role), takes_chain)
 
-    def renew(self, holder: NodeName, csr_pem: bytes, *, takes_chain: bool = True) -> Issued:
+    def renew(self, holder: NodeName, csr_pem: bytes, *, takes_chain: bool = True) -> IssuedNodeCertificate:
         """Issue a new certificate to a node. Raises NODE_REMOVED if it is no longer in the cluster."""
         node = self._store.view().get(NODES, holder.node_id)
         cluster = self._cluster()
@@ -96,11 +96,11 @@ class Authority:
             raise node_removed()
         return self._issue(cluster, csr_pem, NodeName(cluster.id, node.id, node.role), takes_chain)
 
-    def _issue(self, cluster: Cluster, csr_pem: bytes, name: NodeName, takes_chain: bool) -> Issued:
+    def _issue(self, cluster: Cluster, csr_pem: bytes, name: NodeName, takes_chain: bool) -> IssuedNodeCertificate:
         issuer = issuer_of(cluster.root_ca, takes_chain=takes_chain)
         life_s = cluster.spec.node_cert_expiry_s
         cert_pem = issuer.certificate(csr_pem, name, now_s=self._clock.now(), life_s=life_s)
-        return Issued(name, cert_pem, cluster.root_ca.cert_pem.encode(), issuer.digest)
+        return IssuedNodeCertificate(name, cert_pem, cluster.root_ca.cert_pem.encode(), issuer.digest)
 
     def _cluster(self) -> Cluster:
         for cluster in self._store.view().all(CLUSTERS):
@@ -119,6 +119,6 @@ class Authority:
         )
 
 
-def _security(cluster: Cluster, issued: Issued) -> NodeSecurity:
+def _security(cluster: Cluster, issued: IssuedNodeCertificate) -> NodeSecurity:
     """Return the certificate status of a newly admitted node, matching what the node will report itself."""
     return NodeSecurity(issuer=issued.issuer, trusted=cluster.root_ca.digest, expires_at=validity(issued.cert_pem)[1])

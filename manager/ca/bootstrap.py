@@ -19,7 +19,7 @@ from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.manager.ca.authority import Authority, Issued
+from swarmpy.manager.ca.authority import Authority, IssuedNodeCertificate
 from swarmpy.manager.ca.ratelimit import RateLimit
 from swarmpy.model.states import Availability
 from swarmpy.old_asyncio import abort
@@ -188,7 +188,7 @@ def _refusal(error: SwarmError) -> pb.BootstrapResponse:
     return pb.BootstrapResponse(error=pb.BootstrapError(code=error.code.value, message=error.message))
 
 
-def to_response(issued: Issued) -> pb.IssueCertificateResponse:
+def to_response(issued: IssuedNodeCertificate) -> pb.IssueCertificateResponse:
     """Convert an issued certificate to its protobuf response."""
     return pb.IssueCertificateResponse(
         certificate_pem=issued.cert_pem,

@@ -26,7 +26,7 @@ MESSAGE_BYTES: Final = 1024 * 1024
 """Limit on template bytes per message, and roughly on the bytes built at a time. A larger template is sent alone."""
 
 
-class Assigning:
+class AssignmentTracker:
     """Tracks which tasks, service versions and networks one worker has been sent, and which are out of date."""
 
     def __init__(self, node_id: str, templates: Templates, message_bytes: int = MESSAGE_BYTES) -> None:

@@ -18,7 +18,7 @@ from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.heartbeats import MISSED_BEATS, MISSED_BEATS_AFTER_TAKEOVER, Heartbeats, period_for
 from swarmpy.manager.dispatcher.orphans import Orphans
 from swarmpy.manager.dispatcher.pacing import Pacing, is_urgent
-from swarmpy.manager.dispatcher.roll_call import RollCall
+from swarmpy.manager.dispatcher.roll_call import ReconnectTracker
 from swarmpy.manager.dispatcher.session import WorkerSession, keys_of, place_of
 from swarmpy.manager.dispatcher.statuses import StatusWriter
 from swarmpy.manager.dispatcher.templates import Templates
@@ -65,7 +65,7 @@ class Dispatcher:
         self.endpoints = EndpointSet(store.view())
         self.watermark = Watermark()
         self.templates = Templates()
-        self.roll_call = RollCall(clock)
+        self.roll_call = ReconnectTracker(clock)
         self.claims = ClaimRecorder(store)
         self._heartbeats = Heartbeats()
         self._pacing = Pacing(clock)

@@ -17,7 +17,7 @@ from swarmpy.model.task import Task
 WITHIN_S: Final = 8.0
 
 
-class NameDesk:
+class DnsQueryRelay:
     """Passes DNS queries on to the nodes of tasks."""
 
     def __init__(self, dispatcher: Dispatcher, store: Store, random_bytes: RandomBytes) -> None:

@@ -19,7 +19,7 @@ QUIET_S: Final = 1.0
 _LOOK_S: Final = 0.1
 
 
-class RollCall:
+class ReconnectTracker:
     """Tracks the nodes that were up when this manager became leader and have not reconnected yet."""
 
     def __init__(self, clock: Clock) -> None:

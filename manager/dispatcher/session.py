@@ -14,7 +14,7 @@ from typing import Final, cast
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.dispatcher.assignments import Assigning
+from swarmpy.manager.dispatcher.assignments import AssignmentTracker
 from swarmpy.manager.dispatcher.drain import Watermark
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.templates import Templates
@@ -66,7 +66,7 @@ class WorkerSession:
         self.boot_id = boot_id
         self.heard_at_s = 0.0
         self.ended: SwarmError | None = None
-        self._assigning = Assigning(node_id, templates or Templates())
+        self._assigning = AssignmentTracker(node_id, templates or Templates())
         self._holds_tasks = False
         self._endpoints_sent = endpoints_revision
         self._managers_sent = managers

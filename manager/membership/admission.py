@@ -28,7 +28,7 @@ SPARED_WITHIN_S: Final = 5.0
 
 
 @dataclass(frozen=True)
-class Placed:
+class ManagerJoinResult:
     """The result of a join: the new member's id, and all members as (member id, node id, `host:port`)."""
 
     member_id: int
@@ -46,7 +46,7 @@ class Placement:
     def __init__(self, store: Store, group: Group, clock: Clock, lock: asyncio.Lock) -> None:
         self._store, self._group, self._clock, self._lock = store, group, clock, lock
 
-    async def join(self, node_id: str, addr: str, feature_level: int, request_id: str) -> Placed:
+    async def join(self, node_id: str, addr: str, feature_level: int, request_id: str) -> ManagerJoinResult:
         """Add a node's manager as a Raft learner. Repeating a request returns the same member.
 
         A node that already has a member id has lost its log. It gets a new id, since the old member may have voted.
@@ -78,7 +78,7 @@ class Placement:
         members = tuple(
             (node.manager.raft_id, node.id, node.manager.addr) for node in view.all(NODES) if node.manager is not None
         )
-        return Placed(member_id, members, next(iter(view.all(CLUSTERS))).feature_level)
+        return ManagerJoinResult(member_id, members, next(iter(view.all(CLUSTERS))).feature_level)
 
     async def leave(self, node_id: str, request_id: str) -> None:
         """Demote a leaving manager, and wait until it is out of the Raft group or is its only member.

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 import structlog
 
-from swarmpy.clock import Clock, WallWatcher, look_by_s
+from swarmpy.clock import Clock, ClockJumpDetector, look_by_s
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.giving_way import GiveWay, to_nobody
 from swarmpy.manager.network_needs import network_needs
@@ -19,7 +19,7 @@ from swarmpy.manager.orchestrator.apply import Decision, apply
 from swarmpy.manager.orchestrator.backlog import WHOLE, Backlog, matters_to_tasks, may_take_over
 from swarmpy.manager.orchestrator.modes import wish_at
 from swarmpy.manager.orchestrator.places import age_order, tasks_at
-from swarmpy.manager.orchestrator.planner import Look, give_up, look_at, look_at_all
+from swarmpy.manager.orchestrator.planner import SlotResult, give_up, look_at, look_at_all
 from swarmpy.manager.orchestrator.progress import NOTHING, Progress, Step, progress_of
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.store.commit import Change, Commit
@@ -72,7 +72,7 @@ class Orchestrator:
         self._backlog = Backlog()
         self._progress = {}
         self._since = self._clock.now()
-        wall = WallWatcher(self._clock)
+        wall = ClockJumpDetector(self._clock)
         await self._take_stock()
         while not wall.was_set():
             if self._backlog:
@@ -145,7 +145,7 @@ class Orchestrator:
         if groups or step.status is not None or step.ended:
             await self._write(Decision(service, tuple(groups), step.status, step.ended), watch)
 
-    def _look_at(self, context: ServiceContext, progress: Progress | None, place: Place) -> Look:
+    def _look_at(self, context: ServiceContext, progress: Progress | None, place: Place) -> SlotResult:
         tasks = self._tasks(context.service.id, place)
         return look_at(context, progress, place, tasks, wish_at(context, place, tasks))
 

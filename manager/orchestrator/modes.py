@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import count, islice
 from typing import Final
 
-from swarmpy.manager.orchestrator.service_context import Fate, ServiceContext
+from swarmpy.manager.orchestrator.service_context import ServiceContext, TaskDisposition
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.model.constraints import spread_key, value_of
 from swarmpy.model.job import Run
@@ -66,11 +66,11 @@ def _surplus(context: ServiceContext, slots: Slots, used: Sequence[Place]) -> li
     idle, leaving = [], []
     for place in used:
         running = [task for task in slots[place] if task.is_wanted and task.state is TaskState.RUNNING]
-        runs = [task for task in running if context.fate(task) is not Fate.LOST]
+        runs = [task for task in running if context.fate(task) is not TaskDisposition.LOST]
         node = context.node(runs[-1].node_id) if runs else None
         if node is None:
             idle.append(place)
-        elif context.fate(runs[-1]) is not Fate.STAYS:
+        elif context.fate(runs[-1]) is not TaskDisposition.STAYS:
             leaving.append(place)
         else:
             groups[place] = (*(value_of(key, node) or "" for key in labels), "" if volumes else node.id)

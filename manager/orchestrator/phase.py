@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.manager.orchestrator.restart import calls_for_restart, ended_by_itself, served_s
-from swarmpy.manager.orchestrator.service_context import Fate, ServiceContext
+from swarmpy.manager.orchestrator.service_context import ServiceContext, TaskDisposition
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.manager.update_policy import policy
 from swarmpy.model.retries import is_retried
@@ -39,7 +39,7 @@ class Phase(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class SlotUpdateStatus:
     """A slot's update phase, the task responsible for it, and when it began (wall clock; 0 if unknown)."""
 
     phase: Phase
@@ -48,7 +48,7 @@ class Standing:
     note: str = ""
 
 
-STEADY: Final = Standing(Phase.STEADY)
+STEADY: Final = SlotUpdateStatus(Phase.STEADY)
 
 PREPARING_S: Final = 3600.0
 """Extra time for a new task that is being prepared and reports no problem.
@@ -57,31 +57,31 @@ Images may be large, and the node times out stalled pulls itself.
 """
 
 
-def standing(context: ServiceContext, tasks: Sequence[Task]) -> Standing | None:
+def standing(context: ServiceContext, tasks: Sequence[Task]) -> SlotUpdateStatus | None:
     """Return the update status of a slot, given its tasks oldest first; None for a free slot."""
     if is_free(tasks):
         return None
     failed = _failure(context, tasks)
     if failed is not None:
-        return Standing(Phase.FAILED, failed.id, failed.status_at, failed.error or failed.message)
-    holders = [task for task in tasks if task.is_wanted and context.fate(task) is not Fate.LOST]
+        return SlotUpdateStatus(Phase.FAILED, failed.id, failed.status_at, failed.error or failed.message)
+    holders = [task for task in tasks if task.is_wanted and context.fate(task) is not TaskDisposition.LOST]
     head = holders[-1] if holders else tasks[-1]
     if context.is_outdated(head):
         # Replacing a task that has not started disrupts nothing, unless an older task is still serving in the slot.
         runs = any(task.state >= TaskState.STARTING for task in holders) or not holders
-        return Standing(Phase.OUTDATED if runs else Phase.IDLE, head.id)
+        return SlotUpdateStatus(Phase.OUTDATED if runs else Phase.IDLE, head.id)
     before = _replaced(context, tasks, head)
     if not before:
         return STEADY
     had_node = any(task.node_id for task in before)
     if len(holders) == 1 and not head.node_id and not _gave_up_node(context, tasks):
-        return Standing(Phase.WAITING, head.id, context.created_at(head), head.pending_reason)
+        return SlotUpdateStatus(Phase.WAITING, head.id, context.created_at(head), head.pending_reason)
     if head.is_endpoint:
         if len(holders) == 1:
-            return Standing(Phase.DONE, head.id, head.ready_since)
-        return Standing(Phase.SWITCHING, head.id, context.proven_at(head))
+            return SlotUpdateStatus(Phase.DONE, head.id, head.ready_since)
+        return SlotUpdateStatus(Phase.SWITCHING, head.id, context.proven_at(head))
     if not holders:
-        return Standing(Phase.DONE, head.id, head.status_at)
+        return SlotUpdateStatus(Phase.DONE, head.id, head.status_at)
     since = context.created_at(head) if had_node else max(context.created_at(head), min(head.status_at, context.now))
     if head.state >= TaskState.READY:
         since = max(since, min(head.status_at, context.now))
@@ -90,7 +90,7 @@ def standing(context: ServiceContext, tasks: Sequence[Task]) -> Standing | None:
     if len(holders) == 1:
         # No older task is serving, so the predecessors had to stop first. Allow for their stop grace period.
         since += context.stop_s(task for task in tasks if task.desired_reason)
-    return Standing(Phase.SWITCHING, head.id, since, head.not_ready_reason or head.pending_reason)
+    return SlotUpdateStatus(Phase.SWITCHING, head.id, since, head.not_ready_reason or head.pending_reason)
 
 
 def _gave_up_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:

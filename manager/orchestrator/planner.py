@@ -17,7 +17,7 @@ from swarmpy.model.wishes import Want, Wish
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class SlotResult:
     """One slot's reconcile result: actions, whether to follow its tasks, and when to recheck (wall clock)."""
 
     place: Place
@@ -26,7 +26,7 @@ class Look:
     wake_at: float | None = None
 
 
-def look_at_all(context: ServiceContext, slots: Slots, progress: Progress) -> Iterator[Look]:
+def look_at_all(context: ServiceContext, slots: Slots, progress: Progress) -> Iterator[SlotResult]:
     """Yield a plan for each existing or desired slot of a service."""
     for place, wish in wishes(context, slots).items():
         yield look_at(context, progress, place, slots.get(place, ()), wish)
@@ -34,21 +34,21 @@ def look_at_all(context: ServiceContext, slots: Slots, progress: Progress) -> It
 
 def look_at(
     context: ServiceContext, progress: Progress | None, place: Place, tasks: Sequence[Task], wish: Wish
-) -> Look:
+) -> SlotResult:
     """Plan one slot, given its tasks oldest first, and report its state to `progress`."""
     if wish.want is not Want.HELD:
         if progress is not None:
             progress.note(context, place, tasks, None)
         groups = tuple(give_up(place, tasks, wish))
         stops = wish.want is Want.EMPTY and (bool(groups) or any(map(context.blocks, tasks)))
-        return Look(place, groups, waits=stops)
+        return SlotResult(place, groups, waits=stops)
     if is_free(tasks):
         first = fill(context, place, tasks)
-        return Look(place, (first.group(place, tasks),), first.waits)
+        return SlotResult(place, (first.group(place, tasks),), first.waits)
     plan = plan_slot(context, tasks)
     if progress is not None:
         progress.note(context, place, tasks, plan)
-    return Look(place, (plan.group(place, tasks),) if plan.actions else (), plan.waits, plan.wake_at)
+    return SlotResult(place, (plan.group(place, tasks),) if plan.actions else (), plan.waits, plan.wake_at)
 
 
 def give_up(place: Place, tasks: Sequence[Task], wish: Wish) -> Iterator[PlaceActions]:

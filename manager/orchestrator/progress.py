@@ -8,10 +8,10 @@ from typing import Final, Protocol
 
 from swarmpy.manager.orchestrator.actions import PlaceActions
 from swarmpy.manager.orchestrator.modes import is_replaced, open_runs
-from swarmpy.manager.orchestrator.phase import Phase, Standing, standing
+from swarmpy.manager.orchestrator.phase import Phase, SlotUpdateStatus, standing
 from swarmpy.manager.orchestrator.rollout import Rollout
-from swarmpy.manager.orchestrator.runs import Stage, Tally, stage_of
-from swarmpy.manager.orchestrator.service_context import Fate, ServiceContext
+from swarmpy.manager.orchestrator.runs import JobSlotCounts, Stage, stage_of
+from swarmpy.manager.orchestrator.service_context import ServiceContext, TaskDisposition
 from swarmpy.manager.orchestrator.slot import SlotPlan, fill, is_free
 from swarmpy.manager.orchestrator.updater import plan_update, switch_slot
 from swarmpy.model.job import Run
@@ -57,10 +57,10 @@ def progress_of(service: Service, earlier: Progress | None) -> Progress:
     An update reuses its earlier tracker. A job starts a new count, because tasks that it planned may never have been
     written.
     """
-    return Runs() if service.spec.mode.kind.is_job else earlier or Update()
+    return JobProgressTracker() if service.spec.mode.kind.is_job else earlier or UpdateProgressTracker()
 
 
-class Update:
+class UpdateProgressTracker:
     """Progress of the rolling update to the current spec."""
 
     def __init__(self) -> None:
@@ -74,7 +74,7 @@ class Update:
         is_empty = not any(task.is_wanted for task in tasks)  # so its next task has yet to prove itself
         unproven = (Phase.IDLE, Phase.OUTDATED, *([Phase.DONE] if is_empty else []))
         if plan.starts and stands is not None and stands.phase in unproven:
-            stands = Standing(Phase.SWITCHING, since=context.now)
+            stands = SlotUpdateStatus(Phase.SWITCHING, since=context.now)
         self.rollout.put(place, stands, context.now)
 
     def next(self, context: ServiceContext, tasks_at: TasksAt) -> Step:
@@ -86,15 +86,15 @@ class Update:
         for place in places:
             tasks = tasks_at(place)
             if not is_free(tasks):
-                self.rollout.put(place, Standing(Phase.SWITCHING, since=context.now), context.now)
+                self.rollout.put(place, SlotUpdateStatus(Phase.SWITCHING, since=context.now), context.now)
                 yield switch_slot(context, tasks).group(place, tasks)
 
 
-class Runs:
+class JobProgressTracker:
     """Progress of a job's unfinished runs."""
 
     def __init__(self) -> None:
-        self.tally = Tally()
+        self.tally = JobSlotCounts()
 
     def note(self, context: ServiceContext, place: Place, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
         if plan is not None:
@@ -102,7 +102,9 @@ class Runs:
             return
         run = context.service.run(place.iteration)
         replaced = run is not None and is_replaced(context.service, run)
-        may_run = replaced and any(task.occupies_node and context.fate(task) is not Fate.LOST for task in tasks)
+        may_run = replaced and any(
+            task.occupies_node and context.fate(task) is not TaskDisposition.LOST for task in tasks
+        )
         self.tally.put(place, Stage.STOPPING if may_run else None)
 
     def next(self, context: ServiceContext, tasks_at: TasksAt) -> Step:

@@ -10,7 +10,7 @@ import math
 from collections.abc import Set
 from typing import Final
 
-from swarmpy.manager.orchestrator.phase import Phase, Standing
+from swarmpy.manager.orchestrator.phase import Phase, SlotUpdateStatus
 from swarmpy.model.place import Place
 
 _SETTLED: Final = frozenset({Phase.DONE, Phase.FAILED})
@@ -26,7 +26,7 @@ class Rollout:
     """
 
     def __init__(self) -> None:
-        self._standings: dict[Place, Standing] = {}
+        self._standings: dict[Place, SlotUpdateStatus] = {}
         self._slots: dict[Phase, set[Place]] = {phase: set() for phase in Phase}
         self.settled_at: dict[Place, float] = {}
         self._began_at = math.inf
@@ -34,7 +34,7 @@ class Rollout:
     def slots(self, phase: Phase) -> Set[Place]:
         return self._slots[phase]
 
-    def of(self, place: Place) -> Standing:
+    def of(self, place: Place) -> SlotUpdateStatus:
         return self._standings[place]
 
     @property
@@ -49,7 +49,7 @@ class Rollout:
         """
         return max(self._standings[place].since, self._began_at)
 
-    def put(self, place: Place, now_standing: Standing | None, now: float) -> None:
+    def put(self, place: Place, now_standing: SlotUpdateStatus | None, now: float) -> None:
         """Record a slot's current phase; None removes the slot."""
         self._began_at = min(self._began_at, now)
         before = self._standings.pop(place, None)

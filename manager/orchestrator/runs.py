@@ -34,7 +34,7 @@ class Stage(enum.Enum):
     STOPPING = 3
 
 
-class Tally:
+class JobSlotCounts:
     """The slots of a job's runs by stage, with the first failure reason of each run."""
 
     def __init__(self) -> None:

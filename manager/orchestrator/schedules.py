@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import structlog
 
-from swarmpy.clock import Clock, WallWatcher, look_by_s
+from swarmpy.clock import Clock, ClockJumpDetector, look_by_s
 from swarmpy.manager.orchestrator.due_runs import fired
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
@@ -41,7 +41,7 @@ class Schedules:
 
         Checks every job first, since a clock that was far ahead may have set its next time.
         """
-        wall = WallWatcher(self._clock)
+        wall = ClockJumpDetector(self._clock)
         self._next_at = {}
         for service in self._store.view().all(SERVICES):
             self._note(service.id, service)

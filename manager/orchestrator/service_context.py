@@ -20,7 +20,7 @@ from swarmpy.model.task import Task
 from swarmpy.model.wishes import is_going, misfit
 
 
-class Fate(enum.Enum):
+class TaskDisposition(enum.Enum):
     """The effect of a node's state on a task. LOST: the node is down or removed. LEAVING: the node is being drained."""
 
     STAYS = 0
@@ -66,13 +66,13 @@ class ServiceContext:
         status = self.service.update_status
         return status.state in PAUSED and status.started_at == self.service.updated_at
 
-    def fate(self, task: Task) -> Fate:
+    def fate(self, task: Task) -> TaskDisposition:
         if not task.node_id:
-            return Fate.STAYS
+            return TaskDisposition.STAYS
         node = self.node(task.node_id)
         if node is None or (node.state is NodeState.DOWN and self._can_go_elsewhere):
-            return Fate.LOST
-        return Fate.LEAVING if node.spec.availability is Availability.DRAIN else Fate.STAYS
+            return TaskDisposition.LOST
+        return TaskDisposition.LEAVING if node.spec.availability is Availability.DRAIN else TaskDisposition.STAYS
 
     @cached_property
     def _can_go_elsewhere(self) -> bool:
@@ -203,7 +203,11 @@ class ServiceContext:
 
     def blocks(self, task: Task) -> bool:
         """Return whether a task was asked to stop but may still be running."""
-        return task.desired_state > TaskState.RUNNING and task.occupies_node and self.fate(task) is not Fate.LOST
+        return (
+            task.desired_state > TaskState.RUNNING
+            and task.occupies_node
+            and self.fate(task) is not TaskDisposition.LOST
+        )
 
     def stop_s(self, tasks: Iterable[Task]) -> float:
         """Return the longest drain timeout plus stop grace period among the tasks, in seconds; 0 if there are none."""

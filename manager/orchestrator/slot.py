@@ -15,7 +15,7 @@ import msgspec
 
 from swarmpy.manager.orchestrator.actions import Action, PlaceActions, ReleaseTask, StartTask, StopTask
 from swarmpy.manager.orchestrator.restart import ended_by_itself, held_until, restart
-from swarmpy.manager.orchestrator.service_context import Fate, ServiceContext
+from swarmpy.manager.orchestrator.service_context import ServiceContext, TaskDisposition
 from swarmpy.manager.pending_reasons import ends_with_older
 from swarmpy.manager.update_policy import policy
 from swarmpy.model.endpoints import HELD_PORT
@@ -94,7 +94,7 @@ def plan_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     for task in tasks:
         if not task.is_wanted:
             continue
-        if context.fate(task) is Fate.LOST:
+        if context.fate(task) is TaskDisposition.LOST:
             plan.stop(task, context.why(task))
         else:
             holders.append(task)
@@ -117,10 +117,12 @@ def _hand_over(context: ServiceContext, holders: list[Task], plan: SlotPlan) -> 
     *older, head = holders
     if head.is_endpoint and (context.now >= context.proven_at(head) or not any(task.is_endpoint for task in older)):
         for task in older:
-            leaving = context.fate(task) is Fate.LEAVING
+            leaving = context.fate(task) is TaskDisposition.LEAVING
             plan.stop(task, context.why(task) if leaving else f"task {head.id} took its place")
         return [head]
-    returned = [t for t in older if t.is_endpoint and context.fate(t) is Fate.STAYS and not context.is_outdated(t)]
+    returned = [
+        t for t in older if t.is_endpoint and context.fate(t) is TaskDisposition.STAYS and not context.is_outdated(t)
+    ]
     if returned:
         keep = returned[-1]
         for task in holders:
@@ -129,7 +131,7 @@ def _hand_over(context: ServiceContext, holders: list[Task], plan: SlotPlan) -> 
         return [keep]
     kept = []
     for task in older:
-        leaving = context.fate(task) is Fate.LEAVING
+        leaving = context.fate(task) is TaskDisposition.LEAVING
         if task.state < TaskState.RUNNING:
             plan.stop(task, f"task {head.id} takes its place")
         elif head.is_endpoint:
@@ -154,7 +156,9 @@ def _must_stop_first(context: ServiceContext, older: Sequence[Task]) -> bool:
     if any(map(context.is_exclusive, older)):
         return True
     stop_first = policy(context.service).order is UpdateOrder.STOP_FIRST
-    return stop_first and any(context.is_outdated(task) and context.fate(task) is Fate.STAYS for task in older)
+    return stop_first and any(
+        context.is_outdated(task) and context.fate(task) is TaskDisposition.STAYS for task in older
+    )
 
 
 def _is_blocked_by(head: Task, task: Task) -> bool:
@@ -184,7 +188,7 @@ def _give_up_leaving(context: ServiceContext, tasks: Sequence[Task], holders: li
 
     A successor whose node is drained before it has taken over is itself replaced, while its predecessor keeps serving.
     """
-    if not holders or context.fate(holders[-1]) is not Fate.LEAVING:
+    if not holders or context.fate(holders[-1]) is not TaskDisposition.LEAVING:
         return
     head, youngest = holders[-1], tasks[-1]
     once = context.service.spec.restart.condition is RestartCondition.NONE
@@ -205,12 +209,12 @@ def _successor(
     youngest = tasks[-1]
     head = holders[-1] if holders else None
     if head is youngest:
-        leaving = context.fate(head) is Fate.LEAVING
+        leaving = context.fate(head) is TaskDisposition.LEAVING
         return replacement(context, tasks, waits=context.is_exclusive(head)) if leaving else None
     if head is None and is_retried(youngest, context.service) and not context.is_outdated(youngest):
         return replace(replacement(context, tasks, waits=True), restarts=0, attempts=0, attempts_since=0.0)
     outdated = head is not None and context.is_outdated(head)
-    leaving = head is not None and context.fate(head) is Fate.LEAVING
+    leaving = head is not None and context.fate(head) is TaskDisposition.LEAVING
     if ended_by_itself(youngest):
         return _restarted(context, tasks, head, plan, needed=head is None or outdated or leaving)
     needed = (head is None or leaving) and youngest.desired_state is not TaskState.REMOVE
@@ -241,7 +245,7 @@ def _restarted(
     plan.stop(youngest, "")
     decision = restart(youngest, context.service.spec.restart, context.now) if needed else None
     if decision is None:
-        if head is not None and context.fate(head) is Fate.LEAVING:
+        if head is not None and context.fate(head) is TaskDisposition.LEAVING:
             plan.stop(head, context.why(head))
         elif head is not None and youngest.state is TaskState.COMPLETE and not context.is_outdated(youngest):
             plan.stop(head, f"task {youngest.id} took its place and completed")
@@ -270,7 +274,8 @@ def replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: bool) 
     same = number == youngest.spec_version
     hold_until = held_until(youngest, context.service.spec.restart, context.now) if same else 0.0
     blocked = waits and any(
-        (task.is_wanted and task.occupies_node and context.fate(task) is not Fate.LOST) or context.blocks(task)
+        (task.is_wanted and task.occupies_node and context.fate(task) is not TaskDisposition.LOST)
+        or context.blocks(task)
         for task in tasks
     )
     return StartTask(

@@ -17,7 +17,7 @@ import msgspec
 
 from swarmpy.manager.orchestrator.phase import Phase
 from swarmpy.manager.orchestrator.rollout import Rollout
-from swarmpy.manager.orchestrator.service_context import Fate, ServiceContext
+from swarmpy.manager.orchestrator.service_context import ServiceContext, TaskDisposition
 from swarmpy.manager.orchestrator.slot import SlotPlan, replacement
 from swarmpy.manager.update_policy import PAUSED, UNDER_WAY, is_rollback, policy
 from swarmpy.model.place import Place
@@ -164,7 +164,7 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     start-first: the old task serves until the new one has proved itself.
     """
     plan = SlotPlan(waits=True)
-    holders = [task for task in tasks if task.is_wanted and context.fate(task) is not Fate.LOST]
+    holders = [task for task in tasks if task.is_wanted and context.fate(task) is not TaskDisposition.LOST]
     # Prefer a task that is serving: the newest running one may never become ready, and may be what this update fixes.
     running = [task for task in reversed(holders) if task.state is TaskState.RUNNING]
     kept = max(running, key=lambda task: task.is_endpoint, default=None)

@@ -36,7 +36,7 @@ class _Change(NamedTuple):
     waiter: Waiter
 
 
-class Changes:
+class PendingConfChanges:
     """The pending membership changes proposed on this member. A change completes once no automatic joint stage remains.
 
     Args:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 
-class Chance(Protocol):
+class RandomRangeSource(Protocol):
     """The part of `random.Random` that a core uses."""
 
     def randrange(self, start: int, stop: int, /) -> int:

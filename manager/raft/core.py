@@ -15,12 +15,12 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft import confchange, election
 from swarmpy.manager.raft.candidate import Candidate
 from swarmpy.manager.raft.confchange import Configuration
-from swarmpy.manager.raft.config import Chance, CoreConfig
+from swarmpy.manager.raft.config import CoreConfig, RandomRangeSource
 from swarmpy.manager.raft.entries import EntryLog
 from swarmpy.manager.raft.follower import Follower
 from swarmpy.manager.raft.leader import Leader
 from swarmpy.manager.raft.member import Member, Move
-from swarmpy.manager.raft.output import Output
+from swarmpy.manager.raft.output import ReadyBuilder
 from swarmpy.manager.raft.types import (
     NOBODY,
     ConfChange,
@@ -63,11 +63,11 @@ class RaftCore:
         log: EntryLog,
         applied: int,
         config: CoreConfig,
-        rng: Chance,
+        rng: RandomRangeSource,
     ) -> None:
         self._member = Member(member_id, hard_state, conf, log, applied, config, rng)
         self._role: Behaviour = Follower(self._member)
-        self._output = Output(self._member, hard_state)
+        self._output = ReadyBuilder(self._member, hard_state)
 
     @property
     def member_id(self) -> int:

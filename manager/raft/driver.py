@@ -22,7 +22,7 @@ from swarmpy.manager.chunks import in_turns
 from swarmpy.manager.raft import files
 from swarmpy.manager.raft.api import Peer, StateMachine
 from swarmpy.manager.raft.engine import Engine
-from swarmpy.manager.raft.gate import Gate
+from swarmpy.manager.raft.gate import InboundPeerHandler
 from swarmpy.manager.raft.log import storage
 from swarmpy.manager.raft.log.crypt import Sealer
 from swarmpy.manager.raft.log.disk import Disk, OsDisk
@@ -30,10 +30,19 @@ from swarmpy.manager.raft.log.faults import LogFailedError
 from swarmpy.manager.raft.log.snapshot_file import SnapshotReader
 from swarmpy.manager.raft.node import RaftNode
 from swarmpy.manager.raft.outlet import Delivery, Waiter
-from swarmpy.manager.raft.pending import Barriers, Future, Pending
+from swarmpy.manager.raft.pending import Barriers, Future, InflightRaftRequests
 from swarmpy.manager.raft.progress import timed
 from swarmpy.manager.raft.settings import DriverConfig, NodeConfig
-from swarmpy.manager.raft.thread_messages import Ask, Ended, Handed, Order, Outbound, Proposal, Stop, Wiring
+from swarmpy.manager.raft.thread_messages import (
+    NodeAction,
+    NodeCall,
+    Outbound,
+    Proposal,
+    RaftThreadExit,
+    StateMachineDelivery,
+    Stop,
+    TransportAction,
+)
 from swarmpy.manager.raft.thread_queue import ThreadQueue
 from swarmpy.manager.raft.transport.links import Network
 from swarmpy.manager.raft.transport.switchboard import Answer
@@ -97,7 +106,7 @@ class RaftThread:
         self._dir, self._metadata, self._machine, self._network = directory, metadata, machine, network
         self._config, self._clock, self._disk = config or DriverConfig(), clock or SystemClock(), disk or OsDisk()
         self._rng, self._sealer = rng or random.Random(), sealer
-        self._pending = Pending(most=self._config.max_pending, most_bytes=self._config.max_pending_bytes)
+        self._pending = InflightRaftRequests(most=self._config.max_pending, most_bytes=self._config.max_pending_bytes)
         self._barriers = Barriers(self._ask_barrier)
         self._refusal: SwarmError | None = precondition("the log is not started: wait for start()")
         self._peers: Mapping[int, Peer] = {}
@@ -152,7 +161,7 @@ class RaftThread:
             tick_s=self._config.present_tick_s,
             max_frame_bytes=self._config.max_frame_bytes,
         )
-        self.gate = Gate(
+        self.gate = InboundPeerHandler(
             self._metadata,
             self._engine,
             self._node,
@@ -224,7 +233,7 @@ class RaftThread:
         self._peers = dict(peers)
         if self._started and not self._ended.done():
             self.gate.peers = self._peers
-            self._engine.inbox.post(Wiring(lambda streams: streams.set_peers(self.gate.peers)))
+            self._engine.inbox.post(TransportAction(lambda streams: streams.set_peers(self.gate.peers)))
 
     async def snapshot(self, index: int, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> SnapshotMark:
         """See `ReplicatedLog.snapshot`. The file is written on the file I/O thread."""
@@ -268,21 +277,21 @@ class RaftThread:
     def _ask_barrier(self) -> Future:
         self._check()
         waiter = self._pending.new()
-        self._engine.inbox.post(Ask(lambda node: node.read(waiter)))
+        self._engine.inbox.post(NodeAction(lambda node: node.read(waiter)))
         return waiter
 
     async def _ask(self, action: Callable[[RaftNode, Waiter], None]) -> Any:
         """Run an action on the Raft thread and wait until the node resolves the action's waiter."""
         self._check()
         waiter = self._pending.new()
-        self._engine.inbox.post(Ask(lambda node: action(node, waiter)))
+        self._engine.inbox.post(NodeAction(lambda node: action(node, waiter)))
         return await waiter
 
     async def _order(self, action: Callable[[RaftNode], T]) -> T:
         """Run an action on the Raft thread and return its result."""
         self._check()
         waiter = self._pending.new()
-        self._engine.inbox.post(Order(action, waiter))
+        self._engine.inbox.post(NodeCall(action, waiter))
         result: T = await waiter
         return result
 
@@ -293,11 +302,11 @@ class RaftThread:
         if self._restoring is not None:
             return
         item = self._to_main.pop()
-        if isinstance(item, Handed) and item.reader is not None:
+        if isinstance(item, StateMachineDelivery) and item.reader is not None:
             self._take_over(item.delivery, item.reader)
-        elif isinstance(item, Handed):
+        elif isinstance(item, StateMachineDelivery):
             self._deliver(item.delivery)
-        elif isinstance(item, Ended):
+        elif isinstance(item, RaftThreadExit):
             self._end(item)
         if len(self._to_main) > LONG_BACKLOG and self._engine.has_work:
             # Pause briefly: a busy loop releases the GIL only for moments, which starves the Raft thread.
@@ -361,7 +370,7 @@ class RaftThread:
         async with aclosing(files.read(self._files, reader)) as chunks:
             await self._machine.restore(reader.mark, chunks)
 
-    def _end(self, ended: Ended) -> None:
+    def _end(self, ended: RaftThreadExit) -> None:
         if isinstance(ended.error, SwarmError):
             self._fail(ended.error)
         elif ended.error is not None:

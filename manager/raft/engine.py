@@ -22,21 +22,21 @@ from swarmpy.manager.raft.log.faults import LogFailedError
 from swarmpy.manager.raft.node import RaftNode
 from swarmpy.manager.raft.outlet import Delivery, Waiter
 from swarmpy.manager.raft.thread_messages import (
-    Arrived,
-    Ask,
-    Ended,
-    Handed,
-    Heard,
+    InboundBatch,
     Item,
-    Order,
+    NodeAction,
+    NodeCall,
     Outbound,
+    PeerResponses,
     Proposal,
+    RaftThreadExit,
+    StateMachineDelivery,
     Stop,
-    Wiring,
+    TransportAction,
 )
 from swarmpy.manager.raft.thread_queue import ThreadQueue
 from swarmpy.manager.raft.transport.links import Network
-from swarmpy.manager.raft.transport.switchboard import Answer, Switchboard
+from swarmpy.manager.raft.transport.switchboard import Answer, PeerRouter
 from swarmpy.manager.raft.types import NOBODY, EntryKind, Message, Metadata
 
 _log: Final = structlog.get_logger()
@@ -70,7 +70,7 @@ class Engine:
         self._clock, self._rng, self._tick_s, self._max_frame_bytes = clock, rng, tick_s, max_frame_bytes
         self._loop = asyncio.new_event_loop()
         self.inbox: Final[ThreadQueue[Item]] = ThreadQueue(self._loop, self._receive)
-        self._streams = Switchboard(
+        self._streams = PeerRouter(
             metadata, network, self, answers, spawn=self._spawn, file_thread=file_thread, clock=clock, rng=rng
         )
         self._done: asyncio.Future[None] = self._loop.create_future()
@@ -90,7 +90,7 @@ class Engine:
         closing = _failure_of(self._node.close)
         error = failure or closing
         try:
-            self._to_main.post(Ended(error))
+            self._to_main.post(RaftThreadExit(error))
         except RuntimeError:
             _log.error("raft thread ended after the main loop", error=str(error) if error else None)
 
@@ -121,7 +121,7 @@ class Engine:
     async def _tick(self) -> None:
         while True:
             await self._clock.sleep(self._tick_s())
-            self.inbox.put(Ask(RaftNode.tick))
+            self.inbox.put(NodeAction(RaftNode.tick))
             self.status = self._node.status()
             self.ticks += 1
 
@@ -142,7 +142,7 @@ class Engine:
         """Record that all entries up to `index` are applied. Called on the main loop."""
         self._applied = index
         if self._node.is_behind:  # checked after setting the index; the Raft thread uses the opposite order
-            self.inbox.post(Ask(lambda node: None))
+            self.inbox.post(NodeAction(lambda node: None))
 
     def _start(self) -> None:
         self._node.start(self)
@@ -183,23 +183,23 @@ class Engine:
             self._node.propose(proposals)
         self._pump()
 
-    def _take(self, item: Ask | Order | Arrived | Heard | Wiring) -> int:
+    def _take(self, item: NodeAction | NodeCall | InboundBatch | PeerResponses | TransportAction) -> int:
         """Process one inbox item and return the size of its data, in bytes."""
-        if isinstance(item, Arrived):
+        if isinstance(item, InboundBatch):
             self._node.step(self._streams.take(item.inbound, item.data))
             return len(item.data)
-        if isinstance(item, Heard):
+        if isinstance(item, PeerResponses):
             self._node.step(item.messages)
             return len(item.messages) * MESSAGE_BYTES
-        if isinstance(item, Ask):
+        if isinstance(item, NodeAction):
             item.action(self._node)
-        elif isinstance(item, Wiring):
+        elif isinstance(item, TransportAction):
             item.action(self._streams)
         else:
             self._obey(item)
         return 0
 
-    def _obey(self, order: Order) -> None:
+    def _obey(self, order: NodeCall) -> None:
         """Run an action and deliver its result or error to its waiter. A `LogFailedError` ends the thread instead."""
         self._learn_applied()
         try:
@@ -261,25 +261,27 @@ class Engine:
         has_changed = any(entry.kind is EntryKind.CONF_CHANGE for entry in delivery.entries)
         if has_changed or delivery.leadership is not None or not delivery.entries:
             self.status = self._node.status()
-        self._to_main.post(Handed(delivery, self._node.snapshot_reader() if delivery.restore is not None else None))
+        self._to_main.post(
+            StateMachineDelivery(delivery, self._node.snapshot_reader() if delivery.restore is not None else None)
+        )
 
     # Transport callbacks
 
     def arrived(self, messages: Sequence[Message]) -> None:
         """See `Listener.arrived`."""
-        self.inbox.put(Heard(messages))
+        self.inbox.put(PeerResponses(messages))
 
     def dropped(self, member_id: int) -> None:
         """See `Listener.dropped`."""
-        self.inbox.put(Ask(lambda node: node.unreachable(member_id)))
+        self.inbox.put(NodeAction(lambda node: node.unreachable(member_id)))
 
     def snapshot_sent(self, member_id: int, *, ok: bool) -> None:
         """See `Events.snapshot_sent`."""
-        self.inbox.put(Ask(lambda node: node.snapshot_sent(member_id, ok=ok)))
+        self.inbox.put(NodeAction(lambda node: node.snapshot_sent(member_id, ok=ok)))
 
     def found(self, member_id: int) -> None:
         """See `Listener.found`. If there is no leader, this peer may complete a quorum, so start an early election."""
-        self.inbox.put(Ask(self._look_for_leader))
+        self.inbox.put(NodeAction(self._look_for_leader))
 
     def _look_for_leader(self, node: RaftNode) -> None:
         if node.leader_id == NOBODY and (rank := node.rank(NOBODY)) is not None:
@@ -287,7 +289,7 @@ class Engine:
 
     def lost(self, member_id: int) -> None:
         """See `Listener.lost`. If the peer was the leader, start an election without waiting for the timeout."""
-        self.inbox.put(Ask(lambda node: self._lose(node, member_id)))
+        self.inbox.put(NodeAction(lambda node: self._lose(node, member_id)))
 
     def _lose(self, node: RaftNode, member_id: int) -> None:
         node.unreachable(member_id)
@@ -309,7 +311,7 @@ class Engine:
             await self._clock.sleep(pause_s + self._rng.uniform(0, JITTER_S))
             if self._node.leader_id != NOBODY:
                 return
-            self.inbox.put(Ask(RaftNode.campaign))
+            self.inbox.put(NodeAction(RaftNode.campaign))
 
 
 def _failure_of(step: Callable[[], None]) -> Exception | None:

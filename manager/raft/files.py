@@ -14,7 +14,7 @@ from swarmpy.manager.raft.log.snapshot_file import SnapshotReader, SnapshotWrite
 T = TypeVar("T")
 
 
-class Sink:
+class AsyncSnapshotWriter:
     """An async writer of a snapshot file.
 
     Args:
@@ -37,7 +37,7 @@ class Sink:
 @asynccontextmanager
 async def writing(
     files: Executor, begin: Callable[[], SnapshotWriter], check: Callable[[], None]
-) -> AsyncIterator[Sink]:
+) -> AsyncIterator[AsyncSnapshotWriter]:
     """Create a snapshot file, which is removed on exit unless it was finished."""
     begun: list[SnapshotWriter] = []  # filled on the file thread, even if the caller is cancelled
 
@@ -47,7 +47,7 @@ async def writing(
 
     try:
         await run(files, lambda: begun.append(begin()))
-        yield Sink(begun[0], files, check)
+        yield AsyncSnapshotWriter(begun[0], files, check)
     finally:
         await asyncio.shield(run(files, give_up))
 

@@ -14,14 +14,14 @@ from swarmpy.manager.raft.api import Peer
 from swarmpy.manager.raft.engine import Engine
 from swarmpy.manager.raft.log.faults import LogFailedError
 from swarmpy.manager.raft.node import RaftNode
-from swarmpy.manager.raft.thread_messages import Arrived, Ask, Wiring
+from swarmpy.manager.raft.thread_messages import InboundBatch, NodeAction, TransportAction
 from swarmpy.manager.raft.transport.hello import check_caller
-from swarmpy.manager.raft.transport.inbound import Inbound
+from swarmpy.manager.raft.transport.inbound import InboundPeerStream
 from swarmpy.manager.raft.types import Message, Metadata, SnapshotMark
 from swarmpy.security.names import NodeName
 
 
-class Gate:
+class InboundPeerHandler:
     """Implements `transport.servicer.Member` for a running Raft member.
 
     Args:
@@ -61,20 +61,20 @@ class Gate:
         """See `Member.places`. A member's advertised address takes precedence over the configured one."""
         return {member_id: self._heard.get(member_id, peer.addr) for member_id, peer in self.peers.items()}
 
-    def opened(self, inbound: Inbound) -> None:
+    def opened(self, inbound: InboundPeerStream) -> None:
         """See `Member.opened`."""
         self._check()
-        self._engine.inbox.post(Wiring(lambda streams: streams.opened(inbound)))
+        self._engine.inbox.post(TransportAction(lambda streams: streams.opened(inbound)))
 
-    def arrived(self, inbound: Inbound, data: bytes) -> None:
+    def arrived(self, inbound: InboundPeerStream, data: bytes) -> None:
         """See `Member.arrived`."""
         self._check()
-        self._engine.inbox.post(Arrived(inbound, data))
+        self._engine.inbox.post(InboundBatch(inbound, data))
 
-    def closed(self, inbound: Inbound) -> None:
+    def closed(self, inbound: InboundPeerStream) -> None:
         """See `Member.closed`."""
         if not self._engine.is_closed:
-            self._engine.inbox.post(Wiring(lambda streams: streams.closed(inbound)))
+            self._engine.inbox.post(TransportAction(lambda streams: streams.closed(inbound)))
 
     async def close(self) -> None:
         """Abort any incoming snapshot and wait until its file is released. `check` must already be raising."""
@@ -84,7 +84,7 @@ class Gate:
             pass
 
     @asynccontextmanager
-    async def receiving(self, message: Message) -> AsyncIterator[files.Sink | None]:
+    async def receiving(self, message: Message) -> AsyncIterator[files.AsyncSnapshotWriter | None]:
         """See `Member.receiving`. Snapshots are large, so only one is received at a time."""
         self._check()
         mark = message.snapshot
@@ -100,7 +100,7 @@ class Gate:
         await self._order(lambda node: node.snapshot_received(message, stored=needed))
 
     @asynccontextmanager
-    async def _storing(self, mark: SnapshotMark) -> AsyncIterator[files.Sink]:
+    async def _storing(self, mark: SnapshotMark) -> AsyncIterator[files.AsyncSnapshotWriter]:
         """Create the file of an incoming snapshot. `close` can abort it until it is stored."""
         try:
             async with (
@@ -110,7 +110,7 @@ class Gate:
                 yield sink
         except BaseException as error:
             if not self._engine.is_closed:  # the file may have been finished despite the error
-                self._engine.inbox.post(Ask(lambda node: node.snapshot_given_up(mark)))
+                self._engine.inbox.post(NodeAction(lambda node: node.snapshot_given_up(mark)))
             if isinstance(error, LogFailedError):
                 self._fail(error)
             if isinstance(error, TimeoutError):

@@ -10,7 +10,7 @@ from swarmpy.manager.raft.outlet import Settled, Waiter
 from swarmpy.manager.raft.types import PeerStatus
 
 
-class _Asked(NamedTuple):
+class _TransferRequest(NamedTuple):
     waiter: Waiter
     to: int
     until_tick: int
@@ -25,10 +25,10 @@ class LeadershipTransfer:
 
     def __init__(self, patience_ticks: int) -> None:
         self._patience_ticks, self._ticks = patience_ticks, 0
-        self._asked: list[_Asked] = []
+        self._asked: list[_TransferRequest] = []
 
     def add(self, to: int, waiter: Waiter) -> None:
-        self._asked.append(_Asked(waiter, to, self._ticks + self._patience_ticks))
+        self._asked.append(_TransferRequest(waiter, to, self._ticks + self._patience_ticks))
 
     @property
     def is_asked(self) -> bool:

@@ -11,7 +11,7 @@ from collections import Counter
 from typing import Final
 
 from swarmpy.manager.raft.confchange import Configuration
-from swarmpy.manager.raft.config import Chance, CoreConfig
+from swarmpy.manager.raft.config import CoreConfig, RandomRangeSource
 from swarmpy.manager.raft.entries import EntryLog
 from swarmpy.manager.raft.quorum import VoteResult
 from swarmpy.manager.raft.types import (
@@ -57,7 +57,7 @@ class Member:
         log: EntryLog,
         applied: int,
         config: CoreConfig,
-        rng: Chance,
+        rng: RandomRangeSource,
     ) -> None:
         self.id: Final = member_id
         self.config: Final = config

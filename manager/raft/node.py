@@ -1,7 +1,7 @@
 """`RaftNode`, which combines the core and the storage. It has no threads or clock, so the simulator can run it too.
 
 Inputs only change the core. `run()`, or `prepare()` and `carry_out()` in turn, then process the core's `Ready`. Waiters
-are resolved through `Outlet.deliver`, after the entries that must be applied first.
+are resolved through `RaftOutput.deliver`, after the entries that must be applied first.
 
 A new commit index alone does not justify an fsync. It is written with the next frame, or in its own frame once the log
 has been idle for a tick. That frame also follows the last acknowledged one, so damage to that one is not mistaken for a
@@ -25,7 +25,7 @@ from swarmpy.manager.raft.log.crypt import Sealer
 from swarmpy.manager.raft.log.disk import Disk
 from swarmpy.manager.raft.log.snapshot_file import SnapshotReader, SnapshotWriter
 from swarmpy.manager.raft.log.storage import Storage
-from swarmpy.manager.raft.outlet import Delivery, Outlet, Settled, Waiter
+from swarmpy.manager.raft.outlet import Delivery, RaftOutput, Settled, Waiter
 from swarmpy.manager.raft.settings import NodeConfig
 from swarmpy.manager.raft.snapshots import Snapshots
 from swarmpy.manager.raft.types import (
@@ -43,7 +43,7 @@ from swarmpy.manager.raft.types import (
     SnapshotMark,
     Status,
 )
-from swarmpy.manager.raft.waiting import Waiting
+from swarmpy.manager.raft.waiting import RaftWaiters
 
 __all__ = ["NodeConfig", "RaftNode"]
 
@@ -61,7 +61,7 @@ class RaftNode:
         self._room = DiskSpace(storage, config.most_log_bytes)
         self._backlog = Backlog(config.backlog_bytes, storage.mark.index)
         self._snapshots = Snapshots(core, storage, config)
-        self._waiting = Waiting(core.member_id, patience_ticks=patience, first_read=rng.getrandbits(64))
+        self._waiting = RaftWaiters(core.member_id, patience_ticks=patience, first_read=rng.getrandbits(64))
         self._hard = core.hard_state
         self._delivered = storage.mark.index
         self._wrote_since_tick = False
@@ -150,7 +150,7 @@ class RaftNode:
 
     # Events
 
-    def start(self, outlet: Outlet) -> None:
+    def start(self, outlet: RaftOutput) -> None:
         """Start the node, sending all output to `outlet`. A sole voter campaigns immediately if there is disk space."""
         self._outlet = outlet
         if self._core.conf == ConfState(voters=(self.member_id,)) and self._room.for_control():
@@ -200,7 +200,7 @@ class RaftNode:
         self._snapshots.forget(mark)
 
     def snapshot_sent(self, to: int, *, ok: bool) -> None:
-        """Report the result of `Outlet.send_snapshot`."""
+        """Report the result of `RaftOutput.send_snapshot`."""
         self._core.report_snapshot(to, ok)
 
     def unreachable(self, member_id: int) -> None:

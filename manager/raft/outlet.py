@@ -37,7 +37,7 @@ class Delivery:
         return self.restore.index if self.restore is not None else 0
 
 
-class Outlet(Protocol):
+class RaftOutput(Protocol):
     """The receiver of a `RaftNode`'s output. Methods must not block or synchronously feed it input."""
 
     def send(self, messages: Sequence[Message]) -> None:

@@ -20,7 +20,7 @@ _AHEAD: Final = frozenset(
 )
 
 
-class Output:
+class ReadyBuilder:
     """Builds a member's `Ready`s, one at a time. Methods take `leader`, the `Leader` role or None.
 
     Args:

@@ -12,7 +12,7 @@ from swarmpy.manager.raft.outlet import Waiter
 Future: TypeAlias = "asyncio.Future[Any]"
 
 
-class Pending:
+class InflightRaftRequests:
     """The futures of in-flight requests to the Raft thread, each with its size in bytes.
 
     Args:

@@ -18,7 +18,7 @@ _CONTEXT: Final = struct.Struct(">Q")
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class ReadIndexRequest:
     """A read index request: the requesting member, and the context to return to it."""
 
     asker: int
@@ -29,7 +29,7 @@ class Question:
 class _Round:
     number: int
     index: int
-    questions: tuple[Question, ...]
+    questions: tuple[ReadIndexRequest, ...]
 
 
 class ReadRounds:
@@ -42,7 +42,7 @@ class ReadRounds:
 
     def __init__(self, member_id: int, max_questions: int) -> None:
         self._member_id, self._max_questions = member_id, max_questions
-        self._waiting: list[Question] = []
+        self._waiting: list[ReadIndexRequest] = []
         self._rounds: deque[_Round] = deque()
         self._asked = 0
         self._answered: dict[int, int] = {}
@@ -62,7 +62,7 @@ class ReadRounds:
         """Queue a request for the next round. Return False if too many are pending."""
         if self._asked >= self._max_questions:
             return False
-        self._waiting.append(Question(asker, context))
+        self._waiting.append(ReadIndexRequest(asker, context))
         self._asked += 1
         return True
 
@@ -80,7 +80,7 @@ class ReadRounds:
             if number <= self._last:
                 self._answered[sender] = max(number, self._answered.get(sender, 0))
 
-    def proven(self, voters: Joint) -> Iterator[tuple[int, Question]]:
+    def proven(self, voters: Joint) -> Iterator[tuple[int, ReadIndexRequest]]:
         """Remove and yield the requests that a majority of `voters` has confirmed, each with its read index."""
         if not self._rounds:
             return

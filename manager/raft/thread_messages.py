@@ -9,8 +9,8 @@ from typing import TypeAlias
 from swarmpy.manager.raft.log.snapshot_file import SnapshotReader
 from swarmpy.manager.raft.node import RaftNode
 from swarmpy.manager.raft.outlet import Delivery, Waiter
-from swarmpy.manager.raft.transport.inbound import Inbound
-from swarmpy.manager.raft.transport.switchboard import Switchboard
+from swarmpy.manager.raft.transport.inbound import InboundPeerStream
+from swarmpy.manager.raft.transport.switchboard import PeerRouter
 from swarmpy.manager.raft.types import Message
 
 
@@ -23,14 +23,14 @@ class Proposal:
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class NodeAction:
     """An action to run on the node, with no direct result. The node resolves any waiter involved by itself."""
 
     action: Callable[[RaftNode], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class NodeCall:
     """An action to run on the node between frames; `waiter` gets its return value."""
 
     action: Callable[[RaftNode], object]
@@ -38,25 +38,25 @@ class Order:
 
 
 @dataclass(frozen=True, slots=True)
-class Arrived:
+class InboundBatch:
     """An encoded batch of messages from an inbound peer stream."""
 
-    inbound: Inbound
+    inbound: InboundPeerStream
     data: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class PeerResponses:
     """Decoded messages from an outbound peer stream."""
 
     messages: Sequence[Message]
 
 
 @dataclass(frozen=True, slots=True)
-class Wiring:
-    """An action to run on the `Switchboard`, which owns the peer streams."""
+class TransportAction:
+    """An action to run on the `PeerRouter`, which owns the peer streams."""
 
-    action: Callable[[Switchboard], None]
+    action: Callable[[PeerRouter], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class Stop:
 
 
 @dataclass(frozen=True, slots=True)
-class Handed:
+class StateMachineDelivery:
     """A delivery for the main loop. `reader` is the open snapshot if the delivery is a restore."""
 
     delivery: Delivery
@@ -73,11 +73,11 @@ class Handed:
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class RaftThreadExit:
     """The Raft thread's final message. `error` is None after a clean stop."""
 
     error: Exception | None
 
 
-Item: TypeAlias = Proposal | Ask | Order | Arrived | Heard | Wiring | Stop
-Outbound: TypeAlias = Handed | Ended
+Item: TypeAlias = Proposal | NodeAction | NodeCall | InboundBatch | PeerResponses | TransportAction | Stop
+Outbound: TypeAlias = StateMachineDelivery | RaftThreadExit

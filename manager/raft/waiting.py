@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from swarmpy.manager.raft.changes import Changes
+from swarmpy.manager.raft.changes import PendingConfChanges
 from swarmpy.manager.raft.leadership_transfer import LeadershipTransfer
 from swarmpy.manager.raft.outlet import Settled
 from swarmpy.manager.raft.proposals import Proposals
@@ -15,7 +15,7 @@ from swarmpy.manager.raft.types import Entry
 READ_RETRY_TICKS: Final = 3
 
 
-class Waiting:
+class RaftWaiters:
     """The pending proposals, membership changes, reads and leadership transfers.
 
     Args:
@@ -25,7 +25,7 @@ class Waiting:
 
     def __init__(self, member_id: int, *, patience_ticks: int, first_read: int) -> None:
         self.proposals = Proposals(patience_ticks)
-        self.changes = Changes(patience_ticks)
+        self.changes = PendingConfChanges(patience_ticks)
         self.handover = LeadershipTransfer(patience_ticks)
         self.reads = Reads(member_id, first=first_read, patience_ticks=patience_ticks, retry_ticks=READ_RETRY_TICKS)
 

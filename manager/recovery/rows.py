@@ -28,14 +28,14 @@ class Founder:
 
 
 @dataclass(frozen=True)
-class Anew:
+class RecoveredMembership:
     """The result of a recovery: the founder's new member id, and the former managers' rows as they were before."""
 
     member_id: int
     given_up: tuple[Node, ...]
 
 
-def begin_anew(state: State, index: int, founder: Founder, *, now_s: float) -> Anew:
+def begin_anew(state: State, index: int, founder: Founder, *, now_s: float) -> RecoveredMembership:
     """Make `founder` the only manager, with one transaction at log entry `index`.
 
     Former managers become workers in state DOWN, and reconnect as workers if they are still running. The change is an
@@ -67,7 +67,7 @@ def begin_anew(state: State, index: int, founder: Founder, *, now_s: float) -> A
     ]
     data = codec.encode_entry(state.digest, revision, [codec.EncodedTransaction(changes)])
     state.apply(index, data)
-    return Anew(member_id, given_up)
+    return RecoveredMembership(member_id, given_up)
 
 
 def cluster_of(state: State) -> Cluster:

@@ -40,7 +40,7 @@ class Member(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Holder:
+class BalanceNode:
     """One node. Each added task changes its `order` by `step`. `load` is its number of tasks of the service."""
 
     name: str
@@ -66,7 +66,7 @@ class Holder:
         return self.name
 
 
-class Circle:
+class BalanceGroup:
     """A group of nodes, or of subgroups, across which tasks are balanced."""
 
     def __init__(self, name: str, members: Sequence[Member]) -> None:
@@ -75,8 +75,8 @@ class Circle:
         self.spare = sum(member.spare for member in members)
         self.room = sum(member.room for member in members)
         self._members = members
-        self._takers = _Line(members, gives=False)
-        self._givers = _Line(members, gives=True)
+        self._takers = _MemberQueue(members, gives=False)
+        self._givers = _MemberQueue(members, gives=True)
 
     @property
     def order(self) -> Order:
@@ -115,7 +115,7 @@ class Circle:
             self._note(giver)
             self._note(taker)
         for member in self._members:
-            if isinstance(member, Circle):
+            if isinstance(member, BalanceGroup):
                 yield from member.steps()
 
     def _note(self, member: Member) -> None:
@@ -123,7 +123,7 @@ class Circle:
         self._givers.put(member)
 
 
-class _Line:
+class _MemberQueue:
     """Priority queue of the members that should next receive, or give up, a task. Stale heap entries are skipped."""
 
     def __init__(self, members: Iterable[Member], *, gives: bool) -> None:
@@ -149,15 +149,15 @@ class _Line:
         return tuple(self._sign * part for part in member.order), self._sign * self._numbers[member.name]
 
 
-def circle(holders: Sequence[tuple[Holder, Sequence[str]]], name: str = "") -> Circle:
+def circle(holders: Sequence[tuple[BalanceNode, Sequence[str]]], name: str = "") -> BalanceGroup:
     """Group nodes by the value of the first label, then within each group by the next label, and so on.
 
     Args:
         holders: each node with its label values; all have the same number of values.
     """
     if not holders or not holders[0][1]:
-        return Circle(name, [holder for holder, _ in holders])
-    groups: dict[str, list[tuple[Holder, Sequence[str]]]] = {}
+        return BalanceGroup(name, [holder for holder, _ in holders])
+    groups: dict[str, list[tuple[BalanceNode, Sequence[str]]]] = {}
     for holder, (value, *rest) in holders:
         groups.setdefault(value, []).append((holder, rest))
-    return Circle(name, [circle(members, value) for value, members in groups.items()])
+    return BalanceGroup(name, [circle(members, value) for value, members in groups.items()])

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from swarmpy import units
-from swarmpy.manager.scheduler.filters import CHANGING, LASTING, Demand, Filter, constraint, resource, unmet
+from swarmpy.manager.scheduler.filters import CHANGING, LASTING, Filter, NodeRequirements, constraint, resource, unmet
 from swarmpy.manager.scheduler.nodes import NodeInfo
 from swarmpy.manager.scheduler.place import place
 from swarmpy.model.constraints import value_of
@@ -16,7 +16,7 @@ _NEXT: Final = "next"
 
 
 def verdicts(
-    demand: Demand, nodes: Mapping[str, NodeInfo], now_s: float, *, on_each_node: bool
+    demand: NodeRequirements, nodes: Mapping[str, NodeInfo], now_s: float, *, on_each_node: bool
 ) -> tuple[NodeVerdict, ...]:
     """Return a verdict for each node, sorted by name.
 
@@ -40,7 +40,7 @@ def verdicts(
     return tuple(sorted(found, key=lambda one: (one.node_name, one.node_id)))
 
 
-def _obstacles(demand: Demand, info: NodeInfo) -> Iterator[str]:
+def _obstacles(demand: NodeRequirements, info: NodeInfo) -> Iterator[str]:
     for test in (*LASTING, *CHANGING):
         reason = test(demand, info)
         if reason is not None:
@@ -48,7 +48,7 @@ def _obstacles(demand: Demand, info: NodeInfo) -> Iterator[str]:
             yield reason if details is None else f"{reason}: {details(demand, info)}"
 
 
-def _of_constraints(demand: Demand, info: NodeInfo) -> str:
+def _of_constraints(demand: NodeRequirements, info: NodeInfo) -> str:
     """Describe the constraints that the node fails, with the node's actual values."""
     missed = []
     for one in unmet(demand, info):
@@ -57,7 +57,7 @@ def _of_constraints(demand: Demand, info: NodeInfo) -> str:
     return ", ".join(missed)
 
 
-def _of_resources(demand: Demand, info: NodeInfo) -> str:
+def _of_resources(demand: NodeRequirements, info: NodeInfo) -> str:
     """Describe the reservations that exceed the node's free resources."""
     wanted = demand.need.reservations
     short = []
@@ -74,7 +74,7 @@ def _of_resources(demand: Demand, info: NodeInfo) -> str:
     return ", ".join(short)
 
 
-_DETAILS: Final[Mapping[Filter, Callable[[Demand, NodeInfo], str]]] = {
+_DETAILS: Final[Mapping[Filter, Callable[[NodeRequirements, NodeInfo], str]]] = {
     constraint: _of_constraints,
     resource: _of_resources,
 }

@@ -8,7 +8,7 @@ from functools import cached_property
 from types import MappingProxyType
 
 from swarmpy.manager import pending_reasons
-from swarmpy.manager.scheduler.nodes import Need, NodeInfo, need_of
+from swarmpy.manager.scheduler.nodes import NodeInfo, TaskFootprint, need_of
 from swarmpy.model.constraints import SERVICE, Constraint, matches, parse, spread_key
 from swarmpy.model.needs import lack, needed_capabilities
 from swarmpy.model.node import Node
@@ -20,7 +20,7 @@ Reason = str
 
 
 @dataclass(frozen=True)
-class Demand:
+class NodeRequirements:
     """The node requirements of one service version's tasks.
 
     `spread_over` lists the labels over whose values tasks are spread. `neighbours` holds the service affinity and
@@ -28,7 +28,7 @@ class Demand:
     """
 
     version: ServiceVersion
-    need: Need
+    need: TaskFootprint
     constraints: tuple[Constraint, ...]
     capabilities: tuple[str, ...]
     spread_over: tuple[str, ...] = ()
@@ -42,7 +42,7 @@ class Demand:
         networks: Mapping[str, str] = MappingProxyType({}),
         *,
         is_start_first: bool = False,
-    ) -> Demand:
+    ) -> NodeRequirements:
         """Build the requirements of a service version. Its constraints were validated when it was stored.
 
         Args:
@@ -65,7 +65,7 @@ class Demand:
         return _filters_for(self)
 
 
-Filter = Callable[[Demand, NodeInfo], Reason | None]
+Filter = Callable[[NodeRequirements, NodeInfo], Reason | None]
 
 
 def accepts_tasks(node: Node) -> bool:
@@ -73,7 +73,7 @@ def accepts_tasks(node: Node) -> bool:
     return node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
 
 
-def ready(_demand: Demand, info: NodeInfo) -> Reason | None:
+def ready(_demand: NodeRequirements, info: NodeInfo) -> Reason | None:
     if info.node.state is not NodeState.READY:
         return "not ready"
     if info.node.spec.availability is not Availability.ACTIVE:
@@ -81,23 +81,23 @@ def ready(_demand: Demand, info: NodeInfo) -> Reason | None:
     return None
 
 
-def capability(demand: Demand, info: NodeInfo) -> Reason | None:
+def capability(demand: NodeRequirements, info: NodeInfo) -> Reason | None:
     return lack(demand.capabilities, info.capabilities) or None
 
 
-def constraint(demand: Demand, info: NodeInfo) -> Reason | None:
+def constraint(demand: NodeRequirements, info: NodeInfo) -> Reason | None:
     for one in demand.constraints:
         if not matches(one, info.node):
             return "scheduling constraints not satisfied"
     return None
 
 
-def unmet(demand: Demand, info: NodeInfo) -> Iterator[Constraint]:
+def unmet(demand: NodeRequirements, info: NodeInfo) -> Iterator[Constraint]:
     """Yield the constraints that the node's own attributes do not satisfy."""
     return (one for one in demand.constraints if not matches(one, info.node))
 
 
-def platform(demand: Demand, info: NodeInfo) -> Reason | None:
+def platform(demand: NodeRequirements, info: NodeInfo) -> Reason | None:
     wanted = demand.version.task.placement.platforms
     if not wanted:
         return None
@@ -107,7 +107,7 @@ def platform(demand: Demand, info: NodeInfo) -> Reason | None:
     return "unsupported platform"
 
 
-def resource(demand: Demand, info: NodeInfo) -> Reason | None:
+def resource(demand: NodeRequirements, info: NodeInfo) -> Reason | None:
     """Check only the resources that the task reserves; a shrunken node may briefly have negative free capacity."""
     reserved = demand.need.reservations
     lacks = info.nano_cpus < reserved.nano_cpus > 0 or info.memory_bytes < reserved.memory_bytes > 0
@@ -115,23 +115,23 @@ def resource(demand: Demand, info: NodeInfo) -> Reason | None:
     return pending_reasons.RESOURCES if lacks else None
 
 
-def host_port(demand: Demand, info: NodeInfo) -> Reason | None:
+def host_port(demand: NodeRequirements, info: NodeInfo) -> Reason | None:
     taken = any(map(info.has_taken, demand.need.host_ports))
     return pending_reasons.HOST_PORT if taken else None
 
 
-def max_replicas(demand: Demand, info: NodeInfo) -> Reason | None:
+def max_replicas(demand: NodeRequirements, info: NodeInfo) -> Reason | None:
     cap = demand.version.task.placement.max_replicas
     return pending_reasons.MAX_REPLICAS if cap and _capped(demand, info) >= cap else None
 
 
-def _capped(demand: Demand, info: NodeInfo) -> int:
+def _capped(demand: NodeRequirements, info: NodeInfo) -> int:
     """Return how many tasks count toward `max_replicas`. In a start-first update, old tasks must not block new ones."""
     need = demand.need
     return info.of_template[need.template] if demand.is_start_first else info.of_service[need.service_id]
 
 
-def neighbours(demand: Demand, info: NodeInfo) -> Reason | None:
+def neighbours(demand: NodeRequirements, info: NodeInfo) -> Reason | None:
     """Check service affinity constraints: the node must have, or must not have, a task of the named service."""
     for wanted in demand.neighbours:
         if any(map(wanted.holds, info.of_name)) != (wanted.sign == "=="):
@@ -144,7 +144,7 @@ LASTING: tuple[Filter, ...] = (ready, capability, constraint, platform)
 CHANGING: tuple[Filter, ...] = (resource, host_port, max_replicas, neighbours)
 
 
-def _filters_for(demand: Demand) -> tuple[Filter, ...]:
+def _filters_for(demand: NodeRequirements) -> tuple[Filter, ...]:
     """Return only the filters that apply: most services have few requirements, and there may be thousands of nodes."""
     need, placement = demand.need, demand.version.task.placement
     asked: dict[Filter, object] = {
@@ -158,7 +158,7 @@ def _filters_for(demand: Demand) -> tuple[Filter, ...]:
     return tuple(test for test in (*LASTING, *CHANGING) if asked.get(test, True))
 
 
-def why_not(demand: Demand, info: NodeInfo) -> Reason | None:
+def why_not(demand: NodeRequirements, info: NodeInfo) -> Reason | None:
     """Return why a node cannot take one more task of this version, or None if it can."""
     for test in demand.filters:
         reason = test(demand, info)
@@ -167,7 +167,7 @@ def why_not(demand: Demand, info: NodeInfo) -> Reason | None:
     return None
 
 
-def room(demand: Demand, info: NodeInfo, most: int) -> int:
+def room(demand: NodeRequirements, info: NodeInfo, most: int) -> int:
     """Return how many more tasks of this version an otherwise fitting node can take, at most `most`."""
     reserved, cap = demand.need.reservations, demand.version.task.placement.max_replicas
     if reserved.nano_cpus:

@@ -18,11 +18,11 @@ from swarmpy.manager.giving_way import GiveWay, to_nobody
 from swarmpy.manager.network_needs import network_needs
 from swarmpy.manager.rebalance import Plan
 from swarmpy.manager.scheduler.explain import verdicts
-from swarmpy.manager.scheduler.filters import Demand, accepts_tasks
+from swarmpy.manager.scheduler.filters import NodeRequirements, accepts_tasks
 from swarmpy.manager.scheduler.moves import plan
 from swarmpy.manager.scheduler.near_data import place_near_data, predecessor_is_stopping
-from swarmpy.manager.scheduler.nodes import Fleet, Need, Seat, need_of
-from swarmpy.manager.scheduler.place import Dealer, Placement, place_pinned, succeed
+from swarmpy.manager.scheduler.nodes import Fleet, TaskAllocation, TaskFootprint, need_of
+from swarmpy.manager.scheduler.place import Placement, TaskPlacer, place_pinned, succeed
 from swarmpy.manager.store.commit import Change, Commit
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
@@ -55,11 +55,11 @@ def is_waiting(task: Task) -> bool:
     return task.state is TaskState.PENDING and task.desired_state <= TaskState.RUNNING
 
 
-class _Look(NamedTuple):
+class _CachedRanking(NamedTuple):
     """A cached node ranking, valid while `Fleet.changes` equals `changes` and until monotonic `until_s`."""
 
-    dealer: Dealer
-    demand: Demand
+    dealer: TaskPlacer
+    demand: NodeRequirements
     changes: int
     until_s: float
 
@@ -74,10 +74,10 @@ class Scheduler:
         self._fleet = Fleet()
         self._groups: dict[str, OrderedDict[str, None]] = {}  # consumed from the front, which is slow with a plain dict
         self._due: dict[str, None] = {}
-        self._demands: dict[str, Demand] = {}
+        self._demands: dict[str, NodeRequirements] = {}
         self._beside: set[str] = set()  # versions with an affinity for another service
         self._room_appeared = False
-        self._look: _Look | None = None
+        self._look: _CachedRanking | None = None
 
     async def run(self) -> None:
         """Schedule until cancelled."""
@@ -109,7 +109,7 @@ class Scheduler:
         view = self._store.view()
         for node in view.all(NODES):
             self._fleet.set_node(node)
-        needs: dict[str, Need] = {v.id: need_of(v) for v in view.all(SERVICE_VERSIONS)}
+        needs: dict[str, TaskFootprint] = {v.id: need_of(v) for v in view.all(SERVICE_VERSIONS)}
         failed: list[Task] = []
         now_s = self._clock.now()
         for task in view.all(TASKS):
@@ -207,7 +207,9 @@ class Scheduler:
                 return False
         return True
 
-    def _choose_nodes(self, demand: Demand, tasks: Sequence[Task], affinities: Mapping[str, Affinity]) -> Placement:
+    def _choose_nodes(
+        self, demand: NodeRequirements, tasks: Sequence[Task], affinities: Mapping[str, Affinity]
+    ) -> Placement:
         """Return nodes for tasks of one version. Those that follow their data are placed before the others."""
         is_exclusive = not demand.is_start_first and writable_mounts(demand.version.task)
         if is_exclusive and predecessor_is_stopping(self._fleet, demand):
@@ -224,7 +226,7 @@ class Scheduler:
         spread = self._spread(demand, others, is_whole_group=True) if others else Placement({})
         return Placement({**near.nodes, **spread.nodes}, {**near.waiting, **spread.waiting})
 
-    def _spread(self, demand: Demand, tasks: Sequence[Task], *, is_whole_group: bool) -> Placement:
+    def _spread(self, demand: NodeRequirements, tasks: Sequence[Task], *, is_whole_group: bool) -> Placement:
         """Choose nodes by the service's placement strategy or, for a global service, use each task's pinned node.
 
         Args:
@@ -246,17 +248,17 @@ class Scheduler:
             placement = succeed(demand, placement, self._older(tasks, placement))
         return placement
 
-    def _dealer(self, demand: Demand) -> Dealer:
-        """Return the `Dealer` for a group's next tasks, reusing the cached one if nothing has changed since."""
+    def _dealer(self, demand: NodeRequirements) -> TaskPlacer:
+        """Return the `TaskPlacer` for a group's next tasks, reusing the cached one if nothing has changed since."""
         look, changes, now_s = self._look, self._fleet.changes, self._clock.monotonic()
         if look is None or look.demand is not demand or look.changes != changes or now_s > look.until_s:
-            dealer = Dealer(demand, self._fleet.nodes, self._clock.now())
-            look = self._look = _Look(dealer, demand, changes, now_s + LOOK_HOLDS_S)
+            dealer = TaskPlacer(demand, self._fleet.nodes, self._clock.now())
+            look = self._look = _CachedRanking(dealer, demand, changes, now_s + LOOK_HOLDS_S)
         return look.dealer
 
-    def _older(self, tasks: Iterable[Task], placement: Placement) -> dict[str, Seat]:
+    def _older(self, tasks: Iterable[Task], placement: Placement) -> dict[str, TaskAllocation]:
         """Return, by task id, the node and resources of the predecessor that each unplaced task waits for."""
-        found: dict[str, Seat] = {}
+        found: dict[str, TaskAllocation] = {}
         for task in tasks:
             if task.desired_state is not TaskState.READY or task.id in placement.nodes:
                 continue
@@ -272,7 +274,7 @@ class Scheduler:
         rows = (view.get(TASKS, task_id) for task_id in self._groups.get(version_id, ()))
         return list(islice((task for task in rows if task is not None and is_waiting(task)), most))
 
-    def _demand(self, version_id: str) -> Demand | None:
+    def _demand(self, version_id: str) -> NodeRequirements | None:
         known = self._demands.get(version_id)
         if known is None:
             version = self._store.view().get(SERVICE_VERSIONS, version_id)
@@ -286,16 +288,16 @@ class Scheduler:
             known = self._demands[version_id] = replace(known, is_start_first=is_start_first)
         return known
 
-    def _demand_of(self, version: ServiceVersion) -> Demand:
+    def _demand_of(self, version: ServiceVersion) -> NodeRequirements:
         needs = network_needs(self._store.view())
-        return Demand.of(version, needs, is_start_first=self._is_start_first(version))
+        return NodeRequirements.of(version, needs, is_start_first=self._is_start_first(version))
 
     def _is_start_first(self, version: ServiceVersion) -> bool:
         service = self._store.view().get(SERVICES, version.service_id)
         return service is not None and policy(service).order is UpdateOrder.START_FIRST
 
     async def _assign(
-        self, version_id: str, demand: Demand, placement: Placement, affinities: Mapping[str, Affinity]
+        self, version_id: str, demand: NodeRequirements, placement: Placement, affinities: Mapping[str, Affinity]
     ) -> None:
         group = self._groups[version_id]
         for task_id, node_id in placement.nodes.items():

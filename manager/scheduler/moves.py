@@ -8,8 +8,8 @@ from itertools import islice
 from typing import Final
 
 from swarmpy.manager.rebalance import Plan, is_moving
-from swarmpy.manager.scheduler.balance import Holder, circle
-from swarmpy.manager.scheduler.filters import Demand, room, why_not
+from swarmpy.manager.scheduler.balance import BalanceNode, circle
+from swarmpy.manager.scheduler.filters import NodeRequirements, room, why_not
 from swarmpy.manager.scheduler.nodes import Fleet, NodeInfo
 from swarmpy.manager.scheduler.place import shares_of, standing
 from swarmpy.manager.store.tables import SERVICES, TASKS
@@ -25,7 +25,7 @@ MOST: Final = 1000
 
 
 def plan(
-    view: View, fleet: Fleet, service: Service, demand: Demand, now_s: float, is_steady: Callable[[str], bool]
+    view: View, fleet: Fleet, service: Service, demand: NodeRequirements, now_s: float, is_steady: Callable[[str], bool]
 ) -> Plan:
     """Return a rebalance plan for a service.
 
@@ -49,7 +49,7 @@ def plan(
 
 
 def moves_of(
-    demand: Demand,
+    demand: NodeRequirements,
     nodes: Mapping[str, NodeInfo],
     tasks: Iterable[Task],
     now_s: float,
@@ -66,7 +66,7 @@ def moves_of(
         there = movable.get(node_id, ())
         left = room(demand, info, most) if takes else 0
         if left or there or demand.spread_over:
-            holder = Holder(node_id, tuple(order), place.step, place.load[1], len(there), left)
+            holder = BalanceNode(node_id, tuple(order), place.step, place.load[1], len(there), left)
             holders.append((holder, shares_of(demand, info)))
     steps = list(islice(circle(holders).steps(), most))
     # Move the newest tasks, which have the least to lose. Sort by slot, the order in which they are replaced and

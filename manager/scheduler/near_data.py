@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
-from swarmpy.manager.scheduler.filters import Demand, why_not
-from swarmpy.manager.scheduler.nodes import Fleet, Need, NodeInfo
+from swarmpy.manager.scheduler.filters import NodeRequirements, why_not
+from swarmpy.manager.scheduler.nodes import Fleet, NodeInfo, TaskFootprint
 from swarmpy.manager.scheduler.place import Placement
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import View
@@ -18,7 +18,7 @@ from swarmpy.model.volume_claim import VolumeClaim
 
 
 def place_near_data(
-    view: View, fleet: Fleet, demand: Demand, tasks: Iterable[Task], affinities: Mapping[str, Affinity]
+    view: View, fleet: Fleet, demand: NodeRequirements, tasks: Iterable[Task], affinities: Mapping[str, Affinity]
 ) -> Placement:
     """Assign tasks to the nodes that hold their data, or make them wait for those nodes. Omitted tasks may go anywhere.
 
@@ -46,7 +46,7 @@ def place_near_data(
     return Placement(chosen, waiting)
 
 
-def predecessor_is_stopping(fleet: Fleet, demand: Demand) -> bool:
+def predecessor_is_stopping(fleet: Fleet, demand: NodeRequirements) -> bool:
     """Return whether a removed service of the same name still has tasks on nodes that are up."""
     need = demand.need
     return any(
@@ -62,7 +62,7 @@ def _waits_for(claim: VolumeClaim) -> str:
 class _Nodes:
     """The fleet's nodes as they are after the assignments made so far; the fleet itself is not changed."""
 
-    def __init__(self, view: View, fleet: Fleet, demand: Demand) -> None:
+    def __init__(self, view: View, fleet: Fleet, demand: NodeRequirements) -> None:
         self._view, self._fleet, self._demand = view, fleet, demand
         self._changed: dict[str, NodeInfo] = {}
         self._discounted: set[str] = set()
@@ -120,12 +120,12 @@ class _Nodes:
             other.is_wanted and other.node_id and other.created_at > task.created_at for other in others
         )
 
-    def _needs(self, tasks: Iterable[Task], node_id: str) -> dict[str, Need]:
+    def _needs(self, tasks: Iterable[Task], node_id: str) -> dict[str, TaskFootprint]:
         """Return the resources that these tasks still hold on the node, by task id."""
         seats = ((task.id, self._fleet.seat(task.id)) for task in tasks if task.id not in self._discounted)
         return {task_id: seat.need for task_id, seat in seats if seat is not None and seat.info.node.id == node_id}
 
-    def _without(self, node_id: str, needs: Mapping[str, Need]) -> NodeInfo:
+    def _without(self, node_id: str, needs: Mapping[str, TaskFootprint]) -> NodeInfo:
         info = self._changed.get(node_id, self._fleet.nodes[node_id]).copy()
         for need in needs.values():
             info.count(need, -1)

@@ -25,7 +25,7 @@ HostPortKey = tuple[int, Transport, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Need:
+class TaskFootprint:
     """The resources and host ports that one task uses on its node. `template` is its version's `template_key`."""
 
     service_id: str
@@ -35,11 +35,11 @@ class Need:
     service_name: str = ""
 
 
-def need_of(version: ServiceVersion) -> Need:
+def need_of(version: ServiceVersion) -> TaskFootprint:
     """Return the resources and host ports that each task of this version uses."""
     on_host = [p for p in version.ports if p.mode is PublishMode.HOST and p.published]
     ports = tuple((p.published, p.transport, p.address) for p in on_host)
-    return Need(version.service_id, template_key(version), version.task.reservations, ports, version.name)
+    return TaskFootprint(version.service_id, template_key(version), version.task.reservations, ports, version.name)
 
 
 @dataclass(slots=True)
@@ -101,7 +101,7 @@ class NodeInfo:
             generic=Counter(self.generic),
         )
 
-    def count(self, need: Need, sign: int) -> None:
+    def count(self, need: TaskFootprint, sign: int) -> None:
         """Account for a task being added (`sign` 1) or removed (-1)."""
         self.tasks += sign
         self.nano_cpus -= sign * need.reservations.nano_cpus
@@ -115,11 +115,11 @@ class NodeInfo:
             _add(self.host_ports, port, sign)
 
 
-class Seat(NamedTuple):
+class TaskAllocation(NamedTuple):
     """A task's node and the resources that it holds there."""
 
     info: NodeInfo
-    need: Need
+    need: TaskFootprint
 
 
 class Fleet:
@@ -133,7 +133,7 @@ class Fleet:
         self.changes = 0
         self._placed: dict[str, str] = {}
         # Tasks by node, including nodes that are not known (yet).
-        self._held: dict[str, dict[str, Need]] = {}
+        self._held: dict[str, dict[str, TaskFootprint]] = {}
 
     def set_node(self, node: Node) -> None:
         """Add or update a node."""
@@ -157,7 +157,7 @@ class Fleet:
         self.changes += 1
         self.nodes.pop(node_id, None)
 
-    def place(self, task_id: str, node_id: str, need: Need) -> None:
+    def place(self, task_id: str, node_id: str, need: TaskFootprint) -> None:
         """Count a task on its node. Idempotent."""
         held = self._placed.get(task_id)
         if held is not None:
@@ -170,10 +170,10 @@ class Fleet:
         if info is not None:
             info.count(need, 1)
 
-    def seat(self, task_id: str) -> Seat | None:
+    def seat(self, task_id: str) -> TaskAllocation | None:
         """Return a task's node and resources; None if unknown."""
         info = self.nodes.get(self._placed.get(task_id, ""))
-        return None if info is None else Seat(info, self._held[info.node.id][task_id])
+        return None if info is None else TaskAllocation(info, self._held[info.node.id][task_id])
 
     def release(self, task_id: str) -> bool:
         """Free a task's resources; return whether it held any."""

@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarmpy.manager import pending_reasons
-from swarmpy.manager.scheduler.filters import Demand, room, why_not
-from swarmpy.manager.scheduler.nodes import NodeInfo, Seat
-from swarmpy.manager.scheduler.spread import Place, grouped
+from swarmpy.manager.scheduler.filters import NodeRequirements, room, why_not
+from swarmpy.manager.scheduler.nodes import NodeInfo, TaskAllocation
+from swarmpy.manager.scheduler.spread import RankedNode, grouped
 from swarmpy.model.constraints import value_of
 from swarmpy.model.spec import NO_RESOURCES
 from swarmpy.model.states import PlacementStrategy
@@ -24,12 +24,12 @@ class Placement:
     waiting: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
 
-def place(demand: Demand, task_ids: Sequence[str], nodes: Mapping[str, NodeInfo], now_s: float) -> Placement:
-    """Choose nodes for tasks of one service version with a new `Dealer`; `nodes` is not changed."""
-    return Dealer(demand, nodes, now_s).deal(task_ids)
+def place(demand: NodeRequirements, task_ids: Sequence[str], nodes: Mapping[str, NodeInfo], now_s: float) -> Placement:
+    """Choose nodes for tasks of one service version with a new `TaskPlacer`; `nodes` is not changed."""
+    return TaskPlacer(demand, nodes, now_s).deal(task_ids)
 
 
-class Dealer:
+class TaskPlacer:
     """Distributes tasks of one service version over the eligible nodes.
 
     A task goes to the node with the fewest tasks of its template, since an update is about to remove the others. Ties
@@ -42,14 +42,14 @@ class Dealer:
     the nodes change only through the tasks that it placed.
     """
 
-    def __init__(self, demand: Demand, nodes: Mapping[str, NodeInfo], now_s: float) -> None:
+    def __init__(self, demand: NodeRequirements, nodes: Mapping[str, NodeInfo], now_s: float) -> None:
         """
         Args:
             now_s: wall-clock seconds, used to age out failures.
         """
         self._demand = demand
         self._refused: Counter[str] = Counter()
-        places: list[tuple[Place, tuple[str, ...]]] = []
+        places: list[tuple[RankedNode, tuple[str, ...]]] = []
         for info in nodes.values():
             reason = why_not(demand, info)
             if reason is not None:
@@ -73,7 +73,7 @@ class Dealer:
         return Placement(chosen, {explain(refused): [t for t in task_ids if t not in chosen]})
 
 
-def standing(demand: Demand, info: NodeInfo, left: int, now_s: float) -> Place:
+def standing(demand: NodeRequirements, info: NodeInfo, left: int, now_s: float) -> RankedNode:
     """Return the ranking entry of a node that has capacity for `left` more tasks."""
     need, node_id = demand.need, info.node.id
     load = (info.of_template[need.template], info.of_service[need.service_id], info.tasks)
@@ -81,18 +81,18 @@ def standing(demand: Demand, info: NodeInfo, left: int, now_s: float) -> Place:
     if demand.version.task.placement.strategy is PlacementStrategy.BINPACK:
         reserved = need.reservations
         step = (-reserved.nano_cpus, -reserved.memory_bytes, -1)
-        return Place((setbacks, info.nano_cpus, info.memory_bytes, -info.tasks, node_id), left, load, step)
-    return Place((setbacks, *load, node_id), left, load)
+        return RankedNode((setbacks, info.nano_cpus, info.memory_bytes, -info.tasks, node_id), left, load, step)
+    return RankedNode((setbacks, *load, node_id), left, load)
 
 
-def shares_of(demand: Demand, info: NodeInfo) -> tuple[str, ...]:
+def shares_of(demand: NodeRequirements, info: NodeInfo) -> tuple[str, ...]:
     """Return a node's values for the labels that tasks are spread over."""
     if not demand.spread_over:
         return ()
     return tuple([value_of(key, info.node) or "" for key in demand.spread_over])
 
 
-def place_pinned(demand: Demand, pinned: Mapping[str, str], nodes: Mapping[str, NodeInfo]) -> Placement:
+def place_pinned(demand: NodeRequirements, pinned: Mapping[str, str], nodes: Mapping[str, NodeInfo]) -> Placement:
     """Assign each task to the node that it is pinned to, if that node accepts it.
 
     Args:
@@ -111,7 +111,7 @@ def place_pinned(demand: Demand, pinned: Mapping[str, str], nodes: Mapping[str, 
     return Placement(chosen, waiting)
 
 
-def succeed(demand: Demand, placement: Placement, older: Mapping[str, Seat]) -> Placement:
+def succeed(demand: NodeRequirements, placement: Placement, older: Mapping[str, TaskAllocation]) -> Placement:
     """Place tasks that found no capacity on their predecessors' nodes, if they will fit once the predecessors stop.
 
     Args:
@@ -141,7 +141,7 @@ def explain(refused: Mapping[str, int]) -> str:
     return f"no suitable node ({'; '.join(parts)})"
 
 
-def _full(demand: Demand) -> str:
+def _full(demand: NodeRequirements) -> str:
     """Return the pending reason for a node that this placement has just filled."""
     if demand.need.host_ports:
         return pending_reasons.HOST_PORT

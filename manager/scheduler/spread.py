@@ -33,7 +33,7 @@ class Choice(Protocol):
 
 
 @dataclass(slots=True)
-class Place:
+class RankedNode:
     """One node, with capacity for `left` more tasks. Each task changes its rank by `step`."""
 
     rank: Rank
@@ -91,7 +91,7 @@ class Group:
         return node_id
 
 
-def grouped(places: Sequence[tuple[Place, Sequence[str]]], name: str = "") -> Group:
+def grouped(places: Sequence[tuple[RankedNode, Sequence[str]]], name: str = "") -> Group:
     """Group nodes by the value of the first label, then within each group by the next label, and so on.
 
     Args:
@@ -99,7 +99,7 @@ def grouped(places: Sequence[tuple[Place, Sequence[str]]], name: str = "") -> Gr
     """
     if not places or not places[0][1]:
         return Group(name, (place for place, _ in places))
-    groups: dict[str, list[tuple[Place, Sequence[str]]]] = {}
+    groups: dict[str, list[tuple[RankedNode, Sequence[str]]]] = {}
     for place, (value, *rest) in places:
         groups.setdefault(value, []).append((place, rest))
     return Group(name, (grouped(members, value) for value, members in groups.items()))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, Generic, Protocol, TypeVar
 
-from swarmpy.manager.store.tables import By, Row, T
+from swarmpy.manager.store.tables import IndexDefinition, Row, T
 
 _NOTHING: Final = ()
 
@@ -24,7 +24,7 @@ class KeyIndex(Generic[T]):
 
     __slots__ = ("_buckets", "_key", "_normalize")
 
-    def __init__(self, by: By[T]) -> None:
+    def __init__(self, by: IndexDefinition[T]) -> None:
         self._key = by.key
         self._normalize = by.normalize
         self._buckets: dict[str, dict[str, T]] = {}
@@ -81,7 +81,7 @@ class PlaceIndex(Generic[T]):
 
     __slots__ = ("_groups", "_key", "_place", "places")
 
-    def __init__(self, by: By[T], place: Callable[[T], int | str]) -> None:
+    def __init__(self, by: IndexDefinition[T], place: Callable[[T], int | str]) -> None:
         self._key = by.key
         self._place = place
         self._groups: dict[str, _Group[T]] = {}

@@ -14,7 +14,7 @@ from swarmpy.manager.store.overlay import Key
 
 
 @dataclass(eq=False, slots=True)
-class Pending:
+class PendingTransaction:
     """A transaction that has run on the overlay but is not applied yet. `outcome` resolves to None or to an error."""
 
     revision: int
@@ -49,10 +49,10 @@ class Entry:
 
     data: bytes
     digest: bytes
-    group: list[Pending]
+    group: list[PendingTransaction]
 
 
-class Line:
+class TransactionQueue:
     """The ordered queue of unapplied transactions: those in proposed entries, then those still waiting.
 
     When idle, a transaction is proposed immediately. Transactions that arrive while an entry is in flight are batched
@@ -62,12 +62,12 @@ class Line:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._in_flight: deque[Entry] = deque()
-        self._waiting: deque[Pending] = deque()
+        self._waiting: deque[PendingTransaction] = deque()
         self._waiting_changes = 0
         self._waiting_bytes = 0
 
     @property
-    def tail(self) -> Pending | None:
+    def tail(self) -> PendingTransaction | None:
         """The newest transaction that is not applied yet."""
         if self._waiting:
             return self._waiting[-1]
@@ -79,7 +79,7 @@ class Line:
         limits = self._limits
         return len(self._waiting) >= limits.transactions_waiting or self._waiting_bytes >= limits.waiting_bytes
 
-    def check(self, pending: Pending) -> None:
+    def check(self, pending: PendingTransaction) -> None:
         """Raise RESOURCE_EXHAUSTED if a transaction is too large for any entry."""
         limits = self._limits
         most_bytes = limits.size_bytes if pending.transaction.request_id else 2 * limits.size_bytes
@@ -91,7 +91,7 @@ class Line:
             return
         raise SwarmError(Code.RESOURCE_EXHAUSTED, f"a transaction {problem}", retryable=False)
 
-    def join(self, pending: Pending) -> None:
+    def join(self, pending: PendingTransaction) -> None:
         self._waiting.append(pending)
         self._waiting_changes += pending.changes
         self._waiting_bytes += pending.size_bytes
@@ -120,7 +120,7 @@ class Line:
     def has(self, entry: Entry) -> bool:
         return entry in self._in_flight
 
-    def clear(self) -> list[Pending]:
+    def clear(self) -> list[PendingTransaction]:
         """Drop everything and return it, oldest first."""
         dropped = [pending for entry in self._in_flight for pending in entry.group]
         dropped.extend(self._waiting)
@@ -129,8 +129,8 @@ class Line:
         self._waiting_changes = self._waiting_bytes = 0
         return dropped
 
-    def _take_group(self) -> list[Pending]:
-        group: list[Pending] = []
+    def _take_group(self) -> list[PendingTransaction]:
+        group: list[PendingTransaction] = []
         changes = size_bytes = 0
         while self._waiting:
             head = self._waiting[0]

@@ -14,7 +14,7 @@ from swarmpy.manager.store.tables import Table
 _POOL_SIZE: Final = 65_536
 
 
-class Sharing:
+class FieldInterner:
     """Interns a table's `shared_texts` and `shared_values` fields in newly decoded rows.
 
     Strings use `sys.intern`, which frees them with their last reference. Other values use one pool per field, because

@@ -11,7 +11,7 @@ from swarmpy.manager.store import codec
 from swarmpy.manager.store.commit import Change, Commit
 from swarmpy.manager.store.requests import Requests
 from swarmpy.manager.store.rows import Rows
-from swarmpy.manager.store.sharing import Sharing
+from swarmpy.manager.store.sharing import FieldInterner
 from swarmpy.manager.store.tables import TABLES, T, Table
 
 GENESIS: Final = bytes(codec.DIGEST_BYTES)
@@ -33,13 +33,13 @@ class State:
         self.index = 0
         self.digest = GENESIS
         self.requests = Requests()
-        self._sharing = {table: Sharing(table) for table in TABLES}
+        self._sharing = {table: FieldInterner(table) for table in TABLES}
         self._tables: dict[Table[Any], Rows[Any]] = {table: Rows(table) for table in TABLES}
 
     def rows(self, table: Table[T]) -> Rows[T]:
         return self._tables[table]
 
-    def sharing(self, table: Table[Any]) -> Sharing:
+    def sharing(self, table: Table[Any]) -> FieldInterner:
         return self._sharing[table]
 
     def apply(self, index: int, data: bytes) -> list[Commit] | None:

@@ -13,7 +13,7 @@ from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.manager.chunks import in_turns
 from swarmpy.manager.store import codec
 from swarmpy.manager.store.limits import Limits
-from swarmpy.manager.store.line import Entry, Line, Pending
+from swarmpy.manager.store.line import Entry, PendingTransaction, TransactionQueue
 from swarmpy.manager.store.overlay import Overlay
 from swarmpy.manager.store.proposer import Proposer
 from swarmpy.manager.store.snapshot import Snapshot, SnapshotReader
@@ -56,9 +56,9 @@ class Store:
         self._state = State()
         self._overlay = Overlay(self._state)
         self._limits = limits or Limits()
-        self._line = Line(self._limits)
+        self._line = TransactionQueue(self._limits)
         self._history = History(history_changes, history_bytes)
-        self._requests: dict[str, Pending] = {}
+        self._requests: dict[str, PendingTransaction] = {}
         self._wake = asyncio.Event()
         self._closed = False
 
@@ -133,7 +133,7 @@ class Store:
         Raises:
             SwarmError: as `update`. Some items may have been written.
         """
-        under_way: list[Pending | None] = []
+        under_way: list[PendingTransaction | None] = []
         done = 0
         while done < len(items):
             self._check_open()
@@ -203,8 +203,8 @@ class Store:
         if for_user and self._line.is_full:
             raise SwarmError(Code.UNAVAILABLE, "too many writes wait for the log already: try again in a moment")
 
-    def _transact(self, change: Callable[[Transaction], R], request_id: str) -> tuple[R, Pending | None]:
-        """Run `change` on the overlay and queue it; return its result and, if anything was queued, its `Pending`."""
+    def _transact(self, change: Callable[[Transaction], R], request_id: str) -> tuple[R, PendingTransaction | None]:
+        """Run `change` on the overlay and queue it; return its result and what was queued, if anything."""
         transaction = OverlayTransaction(self._overlay, self._limits)
         try:
             result = change(transaction)
@@ -216,7 +216,7 @@ class Store:
                 request_id,
                 codec.encode_result(result, whole=_level(self.view()) < features.RESULTS) if request_id else b"",
             )
-            pending = Pending(
+            pending = PendingTransaction(
                 revision=transaction.revision,
                 transaction=encoded,
                 keys=list(changes),

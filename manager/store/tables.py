@@ -35,7 +35,7 @@ T = TypeVar("T", bound=Row)
 
 
 @dataclass(frozen=True, slots=True)
-class By(Generic[T]):
+class IndexDefinition(Generic[T]):
     """Definition of an index on a key derived from the row. `normalize` is applied to lookup keys.
 
     With `place`, the index has two levels: a second index named `place` finds rows by `<key>/<place>` at no extra
@@ -61,7 +61,7 @@ class Table(Generic[T]):
     name: str
     noun: str
     row: type[T]
-    indexes: tuple[By[T], ...] = ()
+    indexes: tuple[IndexDefinition[T], ...] = ()
     shared_texts: tuple[str, ...] = ()
     shared_values: tuple[str, ...] = ()
 
@@ -76,8 +76,8 @@ NODES: Final[Table[Node]] = Table(
     "node",
     Node,
     (
-        By("name", lambda node: node.name.casefold(), normalize=str.casefold),
-        By("group", lambda node: WORKERS if node.manager is None else MANAGERS),
+        IndexDefinition("name", lambda node: node.name.casefold(), normalize=str.casefold),
+        IndexDefinition("group", lambda node: WORKERS if node.manager is None else MANAGERS),
     ),
 )
 SERVICES: Final[Table[Service]] = Table(
@@ -85,14 +85,14 @@ SERVICES: Final[Table[Service]] = Table(
     "services",
     "service",
     Service,
-    (By("name", lambda service: service.name.casefold(), unique=True, normalize=str.casefold),),
+    (IndexDefinition("name", lambda service: service.name.casefold(), unique=True, normalize=str.casefold),),
 )
 SERVICE_VERSIONS: Final[Table[ServiceVersion]] = Table(
     4,
     "service_versions",
     "service version",
     ServiceVersion,
-    (By("service_id", attrgetter("service_id")),),
+    (IndexDefinition("service_id", attrgetter("service_id")),),
     shared_texts=("service_id",),
 )
 TASKS: Final[Table[Task]] = Table(
@@ -101,8 +101,8 @@ TASKS: Final[Table[Task]] = Table(
     "task",
     Task,
     (
-        By("service_id", attrgetter("service_id"), place=lambda task: task.slot or task.pinned_to),
-        By("node_id", attrgetter("node_id")),
+        IndexDefinition("service_id", attrgetter("service_id"), place=lambda task: task.slot or task.pinned_to),
+        IndexDefinition("node_id", attrgetter("node_id")),
     ),
     shared_texts=(
         "service_id",
@@ -120,28 +120,28 @@ CONFIGS: Final[Table[Config]] = Table(
     "configs",
     "config",
     Config,
-    (By("name", lambda config: config.name.casefold(), unique=True, normalize=str.casefold),),
+    (IndexDefinition("name", lambda config: config.name.casefold(), unique=True, normalize=str.casefold),),
 )
 NETWORKS: Final[Table[Network]] = Table(
     7,
     "networks",
     "network",
     Network,
-    (By("name", lambda network: network.name.casefold(), unique=True, normalize=str.casefold),),
+    (IndexDefinition("name", lambda network: network.name.casefold(), unique=True, normalize=str.casefold),),
 )
 ATTACHMENTS: Final[Table[ContainerAttachment]] = Table(
     8,
     "attachments",
     "attachment",
     ContainerAttachment,
-    (By("node_id", attrgetter("node_id")),),
+    (IndexDefinition("node_id", attrgetter("node_id")),),
 )
 SECRETS: Final[Table[Secret]] = Table(
     9,
     "secrets",
     "secret",
     Secret,
-    (By("name", lambda secret: secret.name.casefold(), unique=True, normalize=str.casefold),),
+    (IndexDefinition("name", lambda secret: secret.name.casefold(), unique=True, normalize=str.casefold),),
 )
 PAYLOADS: Final[Table[Payload]] = Table(10, "payloads", "payload", Payload)
 VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
@@ -150,10 +150,10 @@ VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
     "volume claim",
     VolumeClaim,
     (
-        By("slot", lambda claim: slot_key(claim.service, claim.slot)),
-        By("source", lambda claim: slot_key(claim.source, claim.slot)),
-        By("service", attrgetter("service")),
-        By("node_id", attrgetter("node_id")),
+        IndexDefinition("slot", lambda claim: slot_key(claim.service, claim.slot)),
+        IndexDefinition("source", lambda claim: slot_key(claim.source, claim.slot)),
+        IndexDefinition("service", attrgetter("service")),
+        IndexDefinition("node_id", attrgetter("node_id")),
     ),
     shared_texts=("service", "source", "node_id", "node_name"),
 )

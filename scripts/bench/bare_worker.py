@@ -22,7 +22,7 @@ from swarmpy.rpc.dial import PING_S, manager_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
 from swarmpy.worker.session import messages
-from swarmpy.worker.session.manager_choice import ManagerChoice
+from swarmpy.worker.session.manager_choice import ManagerSelector
 from swarmpy.worker.session.session import RETRY_CAP_S, Call, ping_for
 
 STARTS: Final = "starts"
@@ -48,7 +48,7 @@ class BareWorker:
 
     async def run(self) -> None:
         """Keep a session open until cancelled."""
-        choice = ManagerChoice()
+        choice = ManagerSelector()
         while True:
             before = self.sessions
             async with manager_channel(self._identity, choice.next(self._managers), self._ping_s) as channel:

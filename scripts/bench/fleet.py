@@ -52,7 +52,7 @@ from swarmpy.worker.membership.join import Admission, request_admission
 from swarmpy.worker.payload.files import TaskFiles, from_managers
 from swarmpy.worker.payload.store import PayloadStore
 from swarmpy.worker.session.endpoints import DataPlane, EndpointsLink
-from swarmpy.worker.session.introduction import Introduction
+from swarmpy.worker.session.introduction import SessionHelloInfo
 from swarmpy.worker.session.session import Session
 from swarmpy.worker.task.journal import MemoryJournal
 from swarmpy.worker.task.runner import TaskRunner
@@ -126,7 +126,9 @@ class SimulatedWorker:
             timers=timers,
             clock=clock,
             rng=rng,
-            introduction=Introduction(describe=self._describe, addr=ADDRESS, data_addr=ADDRESS, boot_id="simulated"),
+            introduction=SessionHelloInfo(
+                describe=self._describe, addr=ADDRESS, data_addr=ADDRESS, boot_id="simulated"
+            ),
             managers=identity.managers,
         )
 

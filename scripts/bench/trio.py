@@ -35,7 +35,7 @@ from swarmpy.manager.raft.types import ConfState, Metadata
 from swarmpy.manager.store.store import Store
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import SERVER
-from swarmpy.rpc.server import Boundary
+from swarmpy.rpc.server import BoundaryInterceptor
 from swarmpy.rpc.tls import server_credentials
 from swarmpy.security import identity as identities
 from swarmpy.security.identity import Identity
@@ -99,7 +99,7 @@ async def member(root: Path, member_id: int, config: DriverConfig) -> AsyncItera
     )
     store = Store(raft)
     await raft.start()
-    server = grpc.aio.server(interceptors=(Boundary(),), options=SERVER)
+    server = grpc.aio.server(interceptors=(BoundaryInterceptor(),), options=SERVER)
     try:
         RaftServicer(raft.gate, peer_name).add_to(server)
         server.add_secure_port(address_of(root, member_id), server_credentials(identity))

@@ -24,7 +24,7 @@ _OF_THE_DRIVER: Final = "com.docker.network.driver.overlay."
 
 
 @dataclass(frozen=True)
-class Present:
+class ExistingObjects:
     """The names of the objects that already exist in this cluster; `nodes` maps node names to their labels."""
 
     networks: Set[str] = frozenset()
@@ -60,7 +60,7 @@ class Adoption:
     held: Sequence[int]
 
 
-def plan(docker: DockerSwarm, present: Present, *, with_volumes: bool) -> Adoption:
+def plan(docker: DockerSwarm, present: ExistingObjects, *, with_volumes: bool) -> Adoption:
     """Plan the migration, skipping objects whose names already exist here.
 
     Args:

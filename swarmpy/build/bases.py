@@ -26,7 +26,7 @@ _MANIFEST: Final = "manifest.json"
 _EPOCH: Final = "1970-01-01T00:00:00Z"
 
 
-class Bases:
+class BaseImageProvider:
     """Provides the base images of one build. `directory` holds temporary archives; `refresh` always pulls."""
 
     def __init__(

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.build.bases import Bases
+from swarmpy.build.bases import BaseImageProvider
 from swarmpy.build.bases import Credentials as Credentials
 from swarmpy.build.buildah import Buildah
 from swarmpy.build.dockerfile import IMAGE, ImageUse, image_uses, platform_arguments, with_explicit_bases
@@ -87,7 +87,7 @@ async def build(
         directory = Path(temporary)
         archive, id_file = directory / "image.tar", directory / "id"
         recipe = await asyncio.to_thread(_with_ignore_file, recipe, directory)
-        bases = Bases(client, buildah, credentials, directory, refresh=recipe.refresh)
+        bases = BaseImageProvider(client, buildah, credentials, directory, refresh=recipe.refresh)
         recipe, has_all = await _provide_bases(recipe, platform, bases, directory)
         await buildah.work("build", *_words(recipe, first, platform, id_file, may_pull=not has_all))
         if recipe.output:
@@ -142,7 +142,9 @@ def _dockerfile(recipe: Recipe) -> Path | None:
     return next((path for name in names if (path := recipe.context / name).is_file()), None)
 
 
-async def _provide_bases(recipe: Recipe, platform: Platform, bases: Bases, directory: Path) -> tuple[Recipe, bool]:
+async def _provide_bases(
+    recipe: Recipe, platform: Platform, bases: BaseImageProvider, directory: Path
+) -> tuple[Recipe, bool]:
     """Supply the base images to buildah; return the recipe to use, and whether all needed images are known."""
     file = await asyncio.to_thread(_dockerfile, recipe)
     text = "" if file is None else await asyncio.to_thread(file.read_text, "utf-8-sig", "surrogateescape")

@@ -26,7 +26,7 @@ class Change:
         await self._next.wait()
 
 
-class Arrivals(Generic[Thing]):
+class AwaitableRegistry(Generic[Thing]):
     """A registry of objects by name, in which `find` waits for late registrations."""
 
     def __init__(self) -> None:

@@ -19,8 +19,8 @@ from swarmpy.buildkit.fetch import agents, fetch
 from swarmpy.buildkit.session import Sessions
 from swarmpy.buildkit.steps import Steps
 from swarmpy.client import Client
-from swarmpy.docker.build_request import AskedBuild
-from swarmpy.docker.solve_request import Source
+from swarmpy.docker.build_request import BuildOptions
+from swarmpy.docker.solve_request import BuildInputs
 from swarmpy.errors import SwarmError, invalid, precondition
 
 Tell = Callable[[pb.StatusResponse], Awaitable[None]]
@@ -59,7 +59,7 @@ class Builder:
         if ref in self._working:
             self._working[ref].cancel()
 
-    async def build(self, ref: str, asked: AskedBuild, source: Source, tell: Tell) -> str:
+    async def build(self, ref: str, asked: BuildOptions, source: BuildInputs, tell: Tell) -> str:
         """Build an image and return its ID, or an empty string if the result is exported to the client as files.
 
         Args:
@@ -82,7 +82,7 @@ class Builder:
             working.cancel()
             await asyncio.gather(working, return_exceptions=True)
 
-    async def _build(self, ref: str, asked: AskedBuild, source: Source, tell: Tell) -> str:
+    async def _build(self, ref: str, asked: BuildOptions, source: BuildInputs, tell: Tell) -> str:
         steps = Steps(ref, self._now)
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
 

@@ -26,13 +26,13 @@ from swarmpy.buildkit.api.gateway_pb2_grpc import LLBBridgeServicer, add_LLBBrid
 from swarmpy.buildkit.api.session_pb2 import BytesMessage
 from swarmpy.buildkit.build import Builder
 from swarmpy.buildkit.session import Sessions
-from swarmpy.buildkit.underway import Build, Underway
+from swarmpy.buildkit.underway import Build, BuildRegistry
 from swarmpy.daemon.address import LOOPBACK, primary_address
 from swarmpy.docker.solve_request import FRONTEND, asked_solve
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.registry.platforms import host_platform
 from swarmpy.rpc.dial import COMMON
-from swarmpy.rpc.server import Boundary, Context, shortened
+from swarmpy.rpc.server import BoundaryInterceptor, Context, shortened
 
 SESSION: Final = "X-Docker-Expose-Session-Uuid"
 """The HTTP header, and gRPC metadata key, that carries a session's ID."""
@@ -48,19 +48,19 @@ class BuildKit:
     def __init__(self, builder: Builder, sessions: Sessions) -> None:
         self.sessions = sessions
         self.builder = builder
-        underway = Underway()
+        underway = BuildRegistry()
         self._control = _Control(self.builder, underway, sessions)
         self._bridge = _Bridge(self.builder, underway)
 
     def server(self) -> grpc.aio.Server:
-        server = grpc.aio.server(interceptors=(Boundary(),), options=COMMON)
+        server = grpc.aio.server(interceptors=(BoundaryInterceptor(),), options=COMMON)
         add_ControlServicer_to_server(self._control, server)
         add_LLBBridgeServicer_to_server(self._bridge, server)
         return server
 
 
 class _Control(ControlServicer):
-    def __init__(self, builder: Builder, underway: Underway, sessions: Sessions) -> None:
+    def __init__(self, builder: Builder, underway: BuildRegistry, sessions: Sessions) -> None:
         self._builder = builder
         self._underway = underway
         self._sessions = sessions
@@ -70,7 +70,7 @@ class _Control(ControlServicer):
     ) -> None:
         """Open a session tunnelled through this call, by which a client serves directories shared between builds."""
         name = _metadata(context, SESSION.lower())
-        await tunnel.ask(tunnel.Within(pieces, context.write), partial(self._sessions.there, name))
+        await tunnel.ask(tunnel.GrpcByteStream(pieces, context.write), partial(self._sessions.there, name))
 
     async def ListWorkers(self, _request: pb.ListWorkersRequest, _context: Context) -> pb.ListWorkersResponse:
         own = host_platform()
@@ -117,7 +117,7 @@ class _Control(ControlServicer):
 
 
 class _Bridge(LLBBridgeServicer):
-    def __init__(self, builder: Builder, underway: Underway) -> None:
+    def __init__(self, builder: Builder, underway: BuildRegistry) -> None:
         self._builder = builder
         self._underway = underway
 

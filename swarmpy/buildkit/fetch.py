@@ -13,15 +13,15 @@ from swarmpy.build.builder import Recipe
 from swarmpy.build.dockerfile import mounted
 from swarmpy.buildkit.ignored import NAME, patterns, tellable
 from swarmpy.buildkit.session import Session, Sessions
-from swarmpy.docker.build_request import AskedBuild
-from swarmpy.docker.solve_request import Place, Source
+from swarmpy.docker.build_request import BuildOptions
+from swarmpy.docker.solve_request import BuildInputs, ClientDirectory
 from swarmpy.errors import invalid
 from swarmpy.registry.reference import parse_reference
 
 _USUAL_FILE: Final = "Dockerfile"
 
 
-async def fetch(asked: AskedBuild, source: Source, sessions: Sessions, place: Path) -> Recipe:
+async def fetch(asked: BuildOptions, source: BuildInputs, sessions: Sessions, place: Path) -> Recipe:
     """Fetch the Dockerfile, contexts and secrets from the client into `place`, and return the build's `Recipe`.
 
     Raises:
@@ -80,7 +80,7 @@ def _names(wanted: str) -> Sequence[str]:
     return (wanted, posixpath.join(directory, name.lower())) if name == _USUAL_FILE else (wanted,)
 
 
-async def _directory(sessions: Sessions, source: Place, target: Path, ignored: str | None = None) -> str:
+async def _directory(sessions: Sessions, source: ClientDirectory, target: Path, ignored: str | None = None) -> str:
     """Fetch a directory from the client; return the ignore patterns that buildah must still apply, if any.
 
     Args:

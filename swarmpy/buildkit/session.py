@@ -19,7 +19,7 @@ from swarmpy.buildkit.api.secrets_pb2_grpc import SecretsStub
 from swarmpy.buildkit.api.session_pb2_grpc import AuthStub
 from swarmpy.buildkit.api.ssh_pb2_grpc import SSHStub
 from swarmpy.buildkit.api.upload_pb2_grpc import UploadStub
-from swarmpy.buildkit.arrivals import Arrivals
+from swarmpy.buildkit.arrivals import AwaitableRegistry
 from swarmpy.errors import invalid, precondition
 from swarmpy.model.service import RegistryAuth
 from swarmpy.registry.docker_config import server_key
@@ -49,7 +49,7 @@ class Session:
         """Fetch the archive that the client reads from its stdin, and extract it into the new directory `target`."""
         call = UploadStub(self._channel).Pull(metadata=(("urlpath", f"/{name}"),))
         with _told("the client does not send its archive"):
-            await receive(tunnel.Within(call, call.write).input(), target)
+            await receive(tunnel.GrpcByteStream(call, call.write).input(), target)
 
     async def take(self, result: Path) -> None:
         """Send a build result, an archive or a directory, to the client."""
@@ -69,7 +69,7 @@ class Session:
         async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             call = stub.ForwardAgent(metadata=(("buildkit.ssh.id", name),))
             try:
-                await tunnel.carry(tunnel.Within(call, call.write), reader, writer)
+                await tunnel.carry(tunnel.GrpcByteStream(call, call.write), reader, writer)
             finally:
                 call.cancel()
 
@@ -116,7 +116,7 @@ class Sessions:
     """The open client sessions by ID."""
 
     def __init__(self) -> None:
-        self._known: Arrivals[Session] = Arrivals()
+        self._known: AwaitableRegistry[Session] = AwaitableRegistry()
 
     @contextlib.contextmanager
     def there(self, name: str, channel: grpc.aio.Channel) -> Iterator[None]:

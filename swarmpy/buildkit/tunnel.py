@@ -29,7 +29,7 @@ class Connection(Protocol):
     def input(self) -> AsyncIterator[bytes]: ...
 
 
-class Within:
+class GrpcByteStream:
     """A byte stream carried in the messages of a streaming gRPC call."""
 
     def __init__(

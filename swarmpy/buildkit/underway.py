@@ -8,14 +8,14 @@ from collections.abc import AsyncGenerator
 from typing import Final
 
 from swarmpy.buildkit.api import control_pb2, gateway_pb2
-from swarmpy.buildkit.arrivals import Arrivals, Change
+from swarmpy.buildkit.arrivals import AwaitableRegistry, Change
 from swarmpy.errors import invalid, precondition
 
 _MOST_WAITING: Final = 64
 _MOST_ENDED: Final = 64
 
 
-class Told:
+class BuildStatusQueue:
     """A bounded queue of a build's status updates that its client has not read yet.
 
     When it is full, `put` waits if a client is reading; otherwise the oldest update is dropped.
@@ -59,15 +59,15 @@ class Build:
     def __init__(self, asked: control_pb2.SolveRequest) -> None:
         self.asked = asked
         self.returned: asyncio.Future[gateway_pb2.ReturnRequest] = asyncio.get_running_loop().create_future()
-        self.told = Told()
+        self.told = BuildStatusQueue()
         self.image_id = ""
 
 
-class Underway:
+class BuildRegistry:
     """The builds by their client-assigned IDs, across all connections."""
 
     def __init__(self) -> None:
-        self._builds: Arrivals[Build] = Arrivals()
+        self._builds: AwaitableRegistry[Build] = AwaitableRegistry()
         self._ended: deque[Build] = deque()
 
     def begin(self, asked: control_pb2.SolveRequest) -> Build:

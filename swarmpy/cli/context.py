@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from swarmpy.cli.commands import HERE
-from swarmpy.cli.lazy import Noun, refused
+from swarmpy.cli.lazy import CommandGroup, refused
 from swarmpy.cli.output.lists import list_options, show_list, show_objects
 from swarmpy.cli.session import Session
 from swarmpy.errors import not_found, not_supported
@@ -18,7 +18,7 @@ DEFAULT: Final = "default"
 COLUMNS: Final = {"NAME": "Marked", "DESCRIPTION": "Description", "DOCKER ENDPOINT": "DockerEndpoint"}
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def context() -> None:
     """Show where commands go: to this machine's node."""
 

@@ -19,7 +19,7 @@ SYNONYMS: Final = {"list": "ls", "remove": "rm"}
 """Docker's alternative names for subcommands."""
 
 
-class Entry(NamedTuple):
+class LazyCommandEntry(NamedTuple):
     """A command of a `LazyGroup`.
 
     Attributes:
@@ -33,7 +33,7 @@ class Entry(NamedTuple):
     section: str = "Commands"
 
 
-class Noun(click.Group):
+class CommandGroup(click.Group):
     """A command group that accepts `--flag=true|false`. `synonyms` maps alternative names to subcommands."""
 
     def __init__(self, *args: Any, synonyms: Mapping[str, str] = MappingProxyType({}), **kwargs: Any) -> None:
@@ -57,14 +57,14 @@ class Noun(click.Group):
         return name, command, args
 
 
-class LazyGroup(Noun):
+class LazyGroup(CommandGroup):
     """A command group that imports its subcommands on demand. `aliases` are commands hidden from its help."""
 
     def __init__(
         self,
         *args: Any,
-        entries: Mapping[str, Entry],
-        aliases: Mapping[str, Entry] = MappingProxyType({}),
+        entries: Mapping[str, LazyCommandEntry],
+        aliases: Mapping[str, LazyCommandEntry] = MappingProxyType({}),
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)

@@ -16,7 +16,7 @@ import click
 from swarmpy import __version__
 from swarmpy.cli.commands import ABOUT, EPILOG, HERE, NOUNS
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.lazy import Entry, LazyGroup
+from swarmpy.cli.lazy import LazyCommandEntry, LazyGroup
 from swarmpy.cli.session import DOCKER, Session
 from swarmpy.errors import SwarmError
 
@@ -33,7 +33,7 @@ INSTEAD: Final = {
 
 # Docker's top-level shortcuts, such as `rm` for `container rm`. They are listed in their group's help only.
 ALIASES: Final = {
-    name: Entry(f"swarmpy.cli.{place}", "")
+    name: LazyCommandEntry(f"swarmpy.cli.{place}", "")
     for name, place in {
         "builder": "image.builder:builder",
         "buildx": "plugins:buildx",
@@ -67,7 +67,7 @@ ALIASES: Final = {
         "wait": "container.change:wait",
         "context": "context:context",
     }.items()
-} | {name: Entry("", INSTEAD.get(name, "")) for name in ("checkpoint", "import", "plugin", "trust")}
+} | {name: LazyCommandEntry("", INSTEAD.get(name, "")) for name in ("checkpoint", "import", "plugin", "trust")}
 
 ELSEWHERE: Final = "context/c=default host/H= tls tlscacert= tlscert= tlskey= tlsverify"
 """Docker's flags for connecting to a remote daemon, which are unsupported."""

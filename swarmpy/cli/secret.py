@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
-from swarmpy.cli.lazy import Noun
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.named_data import SECRET, add_commands
 
 
-@click.group(cls=Noun, synonyms={"update": "rotate"})
+@click.group(cls=CommandGroup, synonyms={"update": "rotate"})
 def secret() -> None:
     """Manage secrets."""
 

@@ -11,8 +11,8 @@ from swarmpy import units
 from swarmpy.cli.batch import confirmed, of_each, say_reclaimed, to_each
 from swarmpy.cli.flags.flag import Flag, add_flags
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.flags.values import Given, usage_error
-from swarmpy.cli.lazy import Noun
+from swarmpy.cli.flags.values import FlagValues, usage_error
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.filters import filter_option, matches_name, parse_filters
 from swarmpy.cli.output.lists import list_options, show_list, show_objects
 from swarmpy.cli.output.order import natural
@@ -44,7 +44,7 @@ ANONYMOUS: Final = "WARNING! This will remove anonymous local volumes not used b
 EVERY: Final = "WARNING! This will remove all local volumes not used by at least one container."
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def volume() -> None:
     """Manage the volumes of this node."""
 
@@ -60,7 +60,7 @@ def create(session: Session, /, name: str, named: str, **values: Any) -> None:
     if name and named:
         raise usage_error("the volume is named twice, by --name and by NAME")
     name = name or named
-    given = Given(values, CREATE)
+    given = FlagValues(values, CREATE)
     driver = given.text("driver") or ""
     labels = parse_labels(given.items("label"))
     options = parse_driver_options(given.items("opt"), "" if driver == LOCAL else driver)

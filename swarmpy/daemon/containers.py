@@ -27,7 +27,7 @@ _JOINED = "wiring"
 """The entry in `run/` that exists while the node has network interfaces and firewall rules of its own."""
 
 
-class ContainerEnd:
+class ContainerShutdown:
     """One-shot shutdown of all containers: call `begin`; `over` becomes true when it has finished.
 
     A dead containerd is restarted first, because it is needed to remove containers and their mounts. The helper

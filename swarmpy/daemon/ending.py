@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from swarmpy.daemon.child import Child
-    from swarmpy.daemon.containers import ContainerEnd
+    from swarmpy.daemon.containers import ContainerShutdown
     from swarmpy.daemon.loop import Loop
     from swarmpy.daemon.state import StateDirectory
 
@@ -25,7 +25,7 @@ _PATIENCE_S = 2 * STOP_GRACE_S
 _SWEEPS = 100
 
 
-class TaskEnd:
+class TaskShutdown:
     """One-shot shutdown of all tasks: call `begin`; the `done` callback runs when it has finished.
 
     A dead task host is restarted first, because only it knows the tasks. It stops them on request and exits; containers
@@ -37,7 +37,7 @@ class TaskEnd:
         self,
         loop: Loop,
         taskhost: Child,
-        containers: ContainerEnd,
+        containers: ContainerShutdown,
         state: StateDirectory,
         done: Callable[[], None],
     ) -> None:

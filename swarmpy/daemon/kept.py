@@ -10,7 +10,7 @@ _LONGEST_NAME = 64
 _NODE_KEY = "key/"  # name prefix of the socket that holds a locked node's key; kept until this process exits
 
 
-class Kept:
+class DescriptorStore:
     """A file descriptor store that handles the `keep`, `kept` and `keep_only` requests."""
 
     def __init__(self) -> None:

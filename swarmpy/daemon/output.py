@@ -20,7 +20,7 @@ _PIECE_BYTES = 1 << 16
 _NEEDLESS = (b" level=info ", b" level=debug ", b'msg="cleaning up after shim disconnected"')
 
 
-class Output:
+class StderrForwarder:
     """Reads a child's stderr from a FIFO and forwards the relevant lines to our stderr.
 
     The child also holds the FIFO open for reading, so it survives while this process is down. Its output then waits in
@@ -53,9 +53,9 @@ class Output:
                 os.write(2, text)
 
 
-def output_of(loop: Loop, path: str) -> Output | None:
-    """Return an `Output` that reads the FIFO at `path`, or None if it cannot be created, as on a full disk."""
+def output_of(loop: Loop, path: str) -> StderrForwarder | None:
+    """Return a `StderrForwarder` that reads the FIFO at `path`, or None if it cannot be created, as on a full disk."""
     try:
-        return Output(loop, path)
+        return StderrForwarder(loop, path)
     except OSError:
         return None

@@ -10,11 +10,11 @@ from swarmpy.daemon import access, allowing, containerd, proc, publishing
 from swarmpy.daemon.address import check_address, own_address
 from swarmpy.daemon.api_sockets import ApiSockets
 from swarmpy.daemon.child import STOPPED, Child
-from swarmpy.daemon.containers import ContainerEnd
-from swarmpy.daemon.ending import TASKHOST_SOCKET, TaskEnd
+from swarmpy.daemon.containers import ContainerShutdown
+from swarmpy.daemon.ending import TASKHOST_SOCKET, TaskShutdown
 from swarmpy.daemon.handover import SOCKET as HANDOVER_SOCKET
 from swarmpy.daemon.handover import Handover, take_over
-from swarmpy.daemon.kept import Kept
+from swarmpy.daemon.kept import DescriptorStore
 from swarmpy.daemon.lines import Connection, LineServer, is_listening, say
 from swarmpy.daemon.loop import Loop
 from swarmpy.daemon.notify import Readiness, notify
@@ -131,10 +131,10 @@ class Supervisor:
         self._wall = wall
         self._stop_tasks = stop_tasks
         self._stopping = False
-        self._task_end: TaskEnd | None = None
+        self._task_end: TaskShutdown | None = None
         self._readiness = Readiness()
         self._sockets = BoundSockets(loop)
-        self._kept = Kept()  # sockets in other network namespaces, where this process cannot bind
+        self._kept = DescriptorStore()  # sockets in other network namespaces, where this process cannot bind
         self._orphans = Orphans(state.run("exits"))
         self._server = LineServer(loop, state.run(SOCKET), self._handle)
         self._runtime = runtime
@@ -345,10 +345,12 @@ class Supervisor:
         if any(child.state != STOPPED for name, child in self._children.items() if name not in STAYING):
             return
         if self._stop_tasks:
-            containers = ContainerEnd(
+            containers = ContainerShutdown(
                 self._loop, self._children[CONTAINERD], self._container_end, self._state.run, self._runtime
             )
-            self._task_end = TaskEnd(self._loop, self._children[TASKHOST], containers, self._state, self._loop.stop)
+            self._task_end = TaskShutdown(
+                self._loop, self._children[TASKHOST], containers, self._state, self._loop.stop
+            )
             self._task_end.begin()
         else:
             # Do not restart them while this process is exiting.

@@ -33,7 +33,7 @@ _FILES: Final = ("local", "tar")
 
 
 @dataclass(frozen=True)
-class AskedBuild:
+class BuildOptions:
     """A parsed build request.
 
     `dockerfile` is a path in the context, empty for the default. `options` are extra buildah arguments. `output` is
@@ -50,7 +50,7 @@ class AskedBuild:
     output: str = ""
 
 
-def asked_build(query: Callable[[str], Sequence[str]], switch: Callable[[str], bool]) -> AskedBuild:
+def asked_build(query: Callable[[str], Sequence[str]], switch: Callable[[str], bool]) -> BuildOptions:
     """Parse the query of `POST /build`.
 
     Args:
@@ -68,7 +68,7 @@ def asked_build(query: Callable[[str], Sequence[str]], switch: Callable[[str], b
         raise SwarmError(Code.NOT_SUPPORTED, "remote: the files of a build are sent along, not fetched: send them")
     outputs = Fields({"outputs": _read(text("outputs"), "outputs")}).rows("outputs")
     arguments = _pairs(text("buildargs"), "buildargs")
-    return AskedBuild(
+    return BuildOptions(
         dockerfile=text("dockerfile"),
         names=tuple(name for name in query("t") if name),
         arguments={name: value for name, value in arguments.items() if value is not None},
@@ -88,7 +88,7 @@ def asked_build(query: Callable[[str], Sequence[str]], switch: Callable[[str], b
 
 
 def asked_output(kinds: Sequence[str]) -> str:
-    """Map the requested output types to a value for `AskedBuild.output`.
+    """Map the requested output types to a value for `BuildOptions.output`.
 
     Raises:
         SwarmError: NOT_SUPPORTED, a type or the combination is not supported.

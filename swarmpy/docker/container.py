@@ -9,7 +9,7 @@ from swarmpy.docker.container_network import (
     network_settings,
 )
 from swarmpy.docker.container_summary import mount_documents, size_document
-from swarmpy.docker.optional_fields import Named, Sparse
+from swarmpy.docker.optional_fields import Sparse, UserKeyedDict
 from swarmpy.docker.parts import Document
 from swarmpy.docker.text import moment
 from swarmpy.model.container import GOES_ON, Container, ContainerState, ContainerStatus, HealthState
@@ -44,7 +44,7 @@ def container_document(one: Container, mountpoints: Mapping[str, str], driver: s
             "AppArmorProfile": one.config.task.container.isolation.apparmor,
             "ExecIDs": None,
             "HostConfig": host_config(one),
-            "GraphDriver": {"Name": driver, "Data": Named()},
+            "GraphDriver": {"Name": driver, "Data": UserKeyedDict()},
             "Mounts": mount_documents(one, mountpoints),
             "Config": config_document(one),
             "NetworkSettings": network_settings(one),

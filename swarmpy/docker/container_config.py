@@ -16,7 +16,7 @@ from swarmpy.docker.container_summary import labels_of, said_elsewhere
 from swarmpy.docker.fields import Fields
 from swarmpy.docker.limits_request import limits_document
 from swarmpy.docker.mount_request import asked_mount
-from swarmpy.docker.optional_fields import Named, Sparse
+from swarmpy.docker.optional_fields import Sparse, UserKeyedDict
 from swarmpy.docker.parts import Document, healthcheck_document, isolation_document, mount_document, ulimits_document
 from swarmpy.docker.shared_memory import SHAREABLE
 from swarmpy.docker_names import task_host
@@ -67,7 +67,7 @@ def config_document(one: Container) -> Document:
             "Env": _env(one),
             "Cmd": list(spec.args or (() if spec.command else image.args)),
             "Image": given.text("Image") or spec.image,
-            "Volumes": Named.fromkeys(sorted(volumes), {}) or None,
+            "Volumes": UserKeyedDict.fromkeys(sorted(volumes), {}) or None,
             "WorkingDir": spec.workdir or image.workdir,
             "Entrypoint": list(filter(None, spec.command or image.entrypoint)),
             "OnBuild": None,
@@ -76,8 +76,8 @@ def config_document(one: Container) -> Document:
             "StopTimeout": round(spec.stop_grace_period_s),
             "Healthcheck": _healthcheck(spec.healthcheck, image.healthcheck),
         },
-        {"Volumes": Named(), "OnBuild": []},
-        ExposedPorts=Named.fromkeys(sorted(ports), {}),
+        {"Volumes": UserKeyedDict(), "OnBuild": []},
+        ExposedPorts=UserKeyedDict.fromkeys(sorted(ports), {}),
     )
 
 
@@ -98,7 +98,7 @@ def _bindings(given: Fields) -> Document:
     """Return `PortBindings` as the client sent them; an empty address (all addresses) stays empty."""
     asked = given.fields("PortBindings")
     rows = {target: asked.rows(target) for target in asked.document}
-    return Named(
+    return UserKeyedDict(
         {
             target: [{"HostIp": at.text("HostIp"), "HostPort": at.text("HostPort")} for at in places]
             for target, places in rows.items()
@@ -117,7 +117,7 @@ def host_config(one: Container) -> Document:
     document = {
         **{name: given.raw(name) if given.has(name) else unset for name, unset in _WITHOUT_EFFECT.items()},
         "Binds": list(given.texts("Binds")) if config.given else [_bind(mount) for mount in bound if mount.source],
-        "LogConfig": {"Type": task.log_driver.name or "json-file", "Config": Named(log_options)},
+        "LogConfig": {"Type": task.log_driver.name or "json-file", "Config": UserKeyedDict(log_options)},
         "NetworkMode": network_mode(one),
         "PortBindings": _bindings(given) if given.has("PortBindings") else bindings_document(config.ports),
         "RestartPolicy": {"Name": _RULES[config.restart.kind], "MaximumRetryCount": config.restart.most},
@@ -136,7 +136,7 @@ def host_config(one: Container) -> Document:
         **limits_document(config),
         "Ulimits": ulimits_document(spec.ulimits),
         "Init": spec.init or given.raw("Init"),
-        "Sysctls": Named({name: value for name, value in spec.sysctls.items() if name != DOMAIN_NAME}),
+        "Sysctls": UserKeyedDict({name: value for name, value in spec.sysctls.items() if name != DOMAIN_NAME}),
         "Links": links_document(one),
         "Mounts": [_as_given(row) for row in given.rows("Mounts")]
         if config.given
@@ -146,7 +146,7 @@ def host_config(one: Container) -> Document:
         "Runtime": spec.isolation.runtime or RUNC,
         **_joined(config.fitting, given),
     }
-    return Sparse(document, _NULLS, Tmpfs=Named(given.pairs("Tmpfs")), Annotations=Named(annotations))
+    return Sparse(document, _NULLS, Tmpfs=UserKeyedDict(given.pairs("Tmpfs")), Annotations=UserKeyedDict(annotations))
 
 
 def _joined(fitting: Fitting, given: Fields) -> dict[str, str]:

@@ -12,7 +12,7 @@ import msgspec
 
 from swarmpy.docker.fields import Fields
 from swarmpy.docker.network_request import asked_links, attachment_warnings
-from swarmpy.docker.optional_fields import Named
+from swarmpy.docker.optional_fields import UserKeyedDict
 from swarmpy.docker.parts import Document
 from swarmpy.docker_names import task_host
 from swarmpy.model.container import Container, ContainerNetwork, ContainerStatus, PortBinding
@@ -93,7 +93,7 @@ def network_documents(one: Container) -> dict[str, Document]:
         found = {name: msgspec.structs.replace(network, address="", gateway="") for name, network in found.items()}
     asked = {joined.target: joined for joined in one.config.task.networks if joined.target != BRIDGE}
     given = given_fields(one).fields("NetworkingConfig").named("EndpointsConfig")
-    return Named(
+    return UserKeyedDict(
         {
             name: _as_given(
                 _document(one, network, asked.get(network.id)), given.get(name) or given.get(network.id) or Fields({})
@@ -176,13 +176,13 @@ def with_protocol(port: str) -> str:
 def _ports(one: Container) -> Mapping[str, Any]:
     """Return the host bindings of each port, or null if it is only exposed. Empty for a stopped container."""
     if one.state.status not in _UP:
-        return Named()
-    return Named({**dict.fromkeys(bindings_document(exposed_ports(one))), **bindings_document(one.ports)})
+        return UserKeyedDict()
+    return UserKeyedDict({**dict.fromkeys(bindings_document(exposed_ports(one))), **bindings_document(one.ports)})
 
 
 def bindings_document(bindings: Iterable[PortBinding]) -> dict[str, list[dict[str, str]]]:
     """Group host bindings by container port, such as `80/tcp`."""
-    found = Named()
+    found = UserKeyedDict()
     for binding in bindings:
         port = f"{binding.port}-{binding.last}" if binding.last else str(binding.port or "")
         row = {"HostIp": binding.address or _EVERY, "HostPort": port}

@@ -70,7 +70,7 @@ _WITHOUT_EFFECT: Final[Mapping[str, str]] = {
 """`HostConfig` fields that are stored and echoed but have no effect. Setting one adds a warning to the response."""
 
 
-class Asked(NamedTuple):
+class ContainerCreateRequest(NamedTuple):
     """A parsed container create request.
 
     `make` lists the bind mount sources to create if they are missing, and `there` those that must already exist.
@@ -82,7 +82,7 @@ class Asked(NamedTuple):
     there: tuple[str, ...]
 
 
-def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool = False) -> Asked:
+def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool = False) -> ContainerCreateRequest:
     """Parse the body of `POST /containers/create`.
 
     Args:
@@ -126,7 +126,7 @@ def asked_container(body: Fields, lacking: Container[str] = (), *, is_old: bool 
     )
     config = with_limits(config, host)
     warnings = _warnings(body, host, lacking)
-    return Asked(config, warnings, found.make, found.there)
+    return ContainerCreateRequest(config, warnings, found.make, found.there)
 
 
 _LABELS: Final = ("label=", "label:")

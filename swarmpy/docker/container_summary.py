@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy import units
 from swarmpy.docker.container_network import given_fields, network_documents, network_mode, port_rows
-from swarmpy.docker.optional_fields import Named, Sparse
+from swarmpy.docker.optional_fields import Sparse, UserKeyedDict
 from swarmpy.docker.parts import Document
 from swarmpy.docker.shared_memory import SHM, shares_memory
 from swarmpy.docker.text import ago
@@ -40,7 +40,7 @@ def container_summary(one: Container, now: float) -> Document:
 
 def labels_of(one: Container) -> dict[str, str]:
     """Return a container's labels, including those of its image."""
-    return Named({**one.inherited.labels, **one.config.task.container.labels})
+    return UserKeyedDict({**one.inherited.labels, **one.config.task.container.labels})
 
 
 def status_text(state: ContainerState, now: float) -> str:

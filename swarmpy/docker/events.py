@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.docker.optional_fields import Named, Sparse
+from swarmpy.docker.optional_fields import Sparse, UserKeyedDict
 from swarmpy.docker.parts import Document, nanos
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.labels import has_labels, label_filter
@@ -46,7 +46,7 @@ def _document(kind: str, action: str, object_id: str, attributes: dict[str, str]
     document = {
         "Type": kind,
         "Action": action,
-        "Actor": {"ID": object_id, "Attributes": Named(attributes)},
+        "Actor": {"ID": object_id, "Attributes": UserKeyedDict(attributes)},
         "scope": scope,
         "time": int(at),
         "timeNano": nanos(at),

@@ -30,7 +30,7 @@ _THROTTLING: Final = {
 }
 
 
-class Look(NamedTuple):
+class StatsSample(NamedTuple):
     """One stats sample, with its Unix time and the machine's cumulative CPU time in nanoseconds."""
 
     figures: ContainerFigures
@@ -38,7 +38,7 @@ class Look(NamedTuple):
     machine_ns: int
 
 
-def figures_document(name: str, now: Look | None, before: Look | None, cpus: int) -> Document:
+def figures_document(name: str, now: StatsSample | None, before: StatsSample | None, cpus: int) -> Document:
     """Return the stats document for two consecutive samples; clients compute CPU usage from the difference.
 
     Args:
@@ -84,7 +84,7 @@ def _used(figures: ContainerFigures, disks: Document) -> Document:
     return document
 
 
-def _cpu(look: Look | None, cpus: int) -> Document:
+def _cpu(look: StatsSample | None, cpus: int) -> Document:
     if look is None:
         return {"cpu_usage": dict.fromkeys(_USAGE, 0), "throttling_data": dict.fromkeys(_THROTTLING, 0)}
     return {

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from swarmpy.docker.optional_fields import Named, Sparse
+from swarmpy.docker.optional_fields import Sparse, UserKeyedDict
 from swarmpy.docker.parts import Document
 from swarmpy.docker.text import NEVER, moment
 from swarmpy.errors import invalid, not_found
@@ -27,7 +27,7 @@ _CONFIG: Final[Mapping[str, object]] = {
     **dict.fromkeys(("Cmd", "Entrypoint", "Env", "Labels", "OnBuild", "Volumes"), None),
 }
 """Fields of an image's `Config` that programs expect, with Docker's unset values."""
-_NO_NAMES: Final = Named()
+_NO_NAMES: Final = UserKeyedDict()
 _NULLS: Final[Mapping[str, object]] = {
     **dict.fromkeys(("Cmd", "Entrypoint", "Env", "OnBuild", "Shell"), ()),
     **dict.fromkeys(("ExposedPorts", "Labels", "Volumes"), _NO_NAMES),
@@ -56,7 +56,7 @@ def image_document(detail: ImageDetail) -> Document:
         "Size": image.size_bytes,
         "VirtualSize": image.size_bytes,
         "StoredSize": image.stored_bytes,
-        "GraphDriver": {"Name": detail.driver, "Data": Named()},
+        "GraphDriver": {"Name": detail.driver, "Data": UserKeyedDict()},
         "RootFS": {"Type": "layers", "Layers": [layer.diff_id for layer in detail.layers]},
         "Containers": list(image.used_by),
         "Metadata": {"LastTagTime": moment(image.added_at)},
@@ -64,7 +64,7 @@ def image_document(detail: ImageDetail) -> Document:
 
 
 def _config(given: Document) -> Document:
-    names = {name: Named(given[name]) for name in ("ExposedPorts", "Labels", "Volumes") if given.get(name)}
+    names = {name: UserKeyedDict(given[name]) for name in ("ExposedPorts", "Labels", "Volumes") if given.get(name)}
     return Sparse({**_CONFIG, **given, **names}, _NULLS)
 
 

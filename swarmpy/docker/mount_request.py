@@ -20,7 +20,7 @@ from swarmpy.notation.mounts import parse_tmpfs, parse_volume, with_driver
 _TYPES: Final = {"bind": MountType.BIND, "volume": MountType.VOLUME, "tmpfs": MountType.TMPFS}
 
 
-class AskedMounts(NamedTuple):
+class RequestedMounts(NamedTuple):
     """The parsed mounts of a container, one per target.
 
     `make` lists the bind sources to create if they are missing, and `there` those that must exist. Neither includes
@@ -35,7 +35,7 @@ class AskedMounts(NamedTuple):
     driver: str = ""
 
 
-def asked_mounts(body: Fields, host: Fields, *, is_old: bool = False) -> AskedMounts:
+def asked_mounts(body: Fields, host: Fields, *, is_old: bool = False) -> RequestedMounts:
     """Parse `Binds`, `Mounts`, `Tmpfs` and `Volumes`. As in Docker, missing sources of `Binds` are to be created.
 
     Args:
@@ -60,7 +60,7 @@ def asked_mounts(body: Fields, host: Fields, *, is_old: bool = False) -> AskedMo
         for mount, makes in (*((mount, True) for mount in bound), *rows)
         if mount.type is MountType.BIND and engine_part(mount.source) is None
     ]
-    return AskedMounts(
+    return RequestedMounts(
         mounts=tuple(map(_writable_below, found.values()) if is_old else found.values()),
         make=tuple(source for source, makes in binds if makes),
         there=tuple(source for source, makes in binds if not makes),

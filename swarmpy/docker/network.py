@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarmpy.docker.fields import Fields
-from swarmpy.docker.optional_fields import Named, Sparse, in_order
+from swarmpy.docker.optional_fields import Sparse, UserKeyedDict, in_order
 from swarmpy.docker.parts import Document, with_mask
 from swarmpy.docker.text import NEVER, timestamp
 from swarmpy.ids import short_id
@@ -121,7 +121,7 @@ def network_document(one: Listed, containers: Iterable[ContainerAttachment] = ()
         "Ingress": False,
         "ConfigFrom": {"Network": spec.config_from},
         "ConfigOnly": spec.config_only,
-        "Containers": Named({row.id: _container(row, one.id, config.get("Subnet", "")) for row in containers}),
+        "Containers": UserKeyedDict({row.id: _container(row, one.id, config.get("Subnet", "")) for row in containers}),
         "Options": _options(one),
         "Labels": in_order(spec.labels),
     }

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from swarmpy import __version__
 from swarmpy.docker.cluster import cluster_document
 from swarmpy.docker.node import DRIVERS, generic_resources, runtimes, volume_drivers
-from swarmpy.docker.optional_fields import Named
+from swarmpy.docker.optional_fields import UserKeyedDict
 from swarmpy.docker.parts import Document
 from swarmpy.docker.text import NEVER, moment
 from swarmpy.docker_names import storage_driver
@@ -161,7 +161,7 @@ def info_document(
         "Labels": [f"{key}={value}" for key, value in sorted(described.engine_labels.items())],
         "ExperimentalBuild": False,
         "ServerVersion": ENGINE_VERSION,
-        "Runtimes": Named({name: {"path": name} for name in runtimes(described)}),
+        "Runtimes": UserKeyedDict({name: {"path": name} for name in runtimes(described)}),
         "DefaultRuntime": RUNC,
         "Swarm": _swarm(node, cluster, nodes),
         "LiveRestoreEnabled": True,

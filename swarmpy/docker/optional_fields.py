@@ -9,16 +9,16 @@ from typing import Any, Final
 _NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
-class Named(dict[str, Any]):
+class UserKeyedDict(dict[str, Any]):
     """A mapping with user-chosen keys, such as labels. In a template, a missing key is not an error."""
 
 
-def in_order(pairs: Mapping[str, Any]) -> Named:
+def in_order(pairs: Mapping[str, Any]) -> UserKeyedDict:
     """Return the pairs sorted by key, because maps arrive from RPCs in no particular order."""
-    return Named(sorted(pairs.items()))
+    return UserKeyedDict(sorted(pairs.items()))
 
 
-class Present(dict[str, Any]):
+class MarkerObject(dict[str, Any]):
     """An empty object whose presence is the information, such as `Global: {}`. Templates treat it as true."""
 
 

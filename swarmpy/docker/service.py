@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
-from swarmpy.docker.optional_fields import Present, Sparse, in_order
+from swarmpy.docker.optional_fields import MarkerObject, Sparse, in_order
 from swarmpy.docker.parts import (
     Document,
     healthcheck_document,
@@ -266,7 +266,7 @@ def _counts(spec: ServiceSpec) -> Document:
         case ModeKind.REPLICATED_JOB:
             total = spec.mode.total_completions
             return {"MaxConcurrent": spec.mode.max_concurrent or total, "TotalCompletions": total}
-    return Present()
+    return MarkerObject()
 
 
 def _rollout(config: UpdateConfig) -> Document:

@@ -8,7 +8,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from swarmpy.build.dockerfile import IMAGE
-from swarmpy.docker.build_request import AskedBuild, asked_output
+from swarmpy.docker.build_request import BuildOptions, asked_output
 from swarmpy.errors import Code, SwarmError
 
 FRONTEND: Final = "dockerfile.v0"
@@ -23,7 +23,7 @@ _VALUES: Final = ("cgroup-parent", "shm-size", "target")
 _NONE: Final[Mapping[str, str]] = MappingProxyType({})
 
 
-class Place(NamedTuple):
+class ClientDirectory(NamedTuple):
     """A directory on the client: its name there, and the session that serves it."""
 
     name: str
@@ -31,7 +31,7 @@ class Place(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Source:
+class BuildInputs:
     """The input locations of a build.
 
     `session` serves everything except directories. `upload` is an archive that replaces `context` and `dockerfile`.
@@ -40,16 +40,16 @@ class Source:
     """
 
     session: str
-    context: Place
-    dockerfile: Place
+    context: ClientDirectory
+    dockerfile: ClientDirectory
     upload: str = ""
-    contexts: Mapping[str, Place] = field(default_factory=dict)
+    contexts: Mapping[str, ClientDirectory] = field(default_factory=dict)
     images: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
-    def usual(cls, session: str) -> Source:
+    def usual(cls, session: str) -> BuildInputs:
         """Return a source with the default directory names, `context` and `dockerfile`."""
-        return cls(session, Place(_CONTEXT, session), Place(_DOCKERFILE, session))
+        return cls(session, ClientDirectory(_CONTEXT, session), ClientDirectory(_DOCKERFILE, session))
 
 
 def asked_solve(
@@ -58,7 +58,7 @@ def asked_solve(
     output: str = "",
     names: str = "",
     inputs: Mapping[str, str] = _NONE,
-) -> tuple[AskedBuild, Source]:
+) -> tuple[BuildOptions, BuildInputs]:
     """Parse a solve request into the build options and the input locations.
 
     Args:
@@ -77,7 +77,7 @@ def asked_solve(
     upload = attributes.get(_CONTEXT, "")
     if upload and not upload.startswith(_UPLOAD):
         raise _unsupported("the files of a build are sent along, not fetched: build a directory of this machine")
-    asked = AskedBuild(
+    asked = BuildOptions(
         dockerfile=attributes.get("filename", ""),
         names=tuple(name for name in names.split(",") if name),
         arguments={
@@ -95,11 +95,11 @@ def asked_solve(
     return asked, _source(attributes, session, upload.removeprefix(_UPLOAD), inputs)
 
 
-def _source(attributes: Mapping[str, str], session: str, upload: str, inputs: Mapping[str, str]) -> Source:
+def _source(attributes: Mapping[str, str], session: str, upload: str, inputs: Mapping[str, str]) -> BuildInputs:
     """Parse the input locations of a build from the frontend attributes."""
 
-    def place(name: str) -> Place:
-        return Place(name, attributes.get(f"local-sessionid:{name}", session))
+    def place(name: str) -> ClientDirectory:
+        return ClientDirectory(name, attributes.get(f"local-sessionid:{name}", session))
 
     directories, images = {}, {}
     for name, where in _named(attributes, "context:").items():
@@ -111,7 +111,7 @@ def _source(attributes: Mapping[str, str], session: str, upload: str, inputs: Ma
             images[name] = inputs[where.removeprefix(_INPUT)]
         else:
             raise _unsupported(f"the context {name!r} ({where}) is neither a directory nor an image")
-    return Source(
+    return BuildInputs(
         session=session,
         context=place(attributes.get("contextkey", _CONTEXT)),
         dockerfile=place(attributes.get("dockerfilekey", _DOCKERFILE)),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from swarmpy.docker.optional_fields import Named, Sparse
+from swarmpy.docker.optional_fields import Sparse, UserKeyedDict
 from swarmpy.docker.parts import Document, port_document, with_mask
 from swarmpy.docker.service import task_template
 from swarmpy.docker.text import timestamp
@@ -91,7 +91,7 @@ def task_document(task: Task) -> Document:
             ),
         },
         Name="",
-        Labels=Named(),
+        Labels=UserKeyedDict(),
         DesiredReason=task.desired_reason,
         PendingReason=task.pending_reason,
         JobIteration={"Index": task.iteration} if task.iteration else None,

@@ -30,8 +30,8 @@ from swarmpy.engine_api.errors import ApiError, translated
 from swarmpy.engine_api.execs import Execs
 from swarmpy.engine_api.profiles import Profile
 from swarmpy.engine_api.projects import Project
-from swarmpy.engine_api.prunes import Prunes
-from swarmpy.engine_api.summaries import Summaries
+from swarmpy.engine_api.prunes import PruneEvents
+from swarmpy.engine_api.summaries import ContainerSummaryCache
 from swarmpy.errors import SwarmError
 from swarmpy.model.labels import Pruning, asked_pruning
 from swarmpy.model.states import NodeRole
@@ -59,8 +59,8 @@ class Engine:
     reader: Client | None = None
     execs: Execs = field(default_factory=Execs)
     documents: ServiceDocuments = field(default_factory=ServiceDocuments)
-    summaries: Summaries = field(default_factory=Summaries)
-    prunes: Prunes = field(default_factory=Prunes)
+    summaries: ContainerSummaryCache = field(default_factory=ContainerSummaryCache)
+    prunes: PruneEvents = field(default_factory=PruneEvents)
     now: Callable[[], float] = time.time
     pause_s: float = 5.0
     task_specs: TaskSpecs = field(default_factory=TaskSpecs)

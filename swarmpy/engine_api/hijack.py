@@ -81,7 +81,7 @@ class _Unframed(web.StreamResponse):
     _length_check = False
 
 
-class Hijacked:
+class HijackedConnection:
     """A hijacked HTTP connection. Create it with `open` and finish with `close`."""
 
     def __init__(self, response: web.StreamResponse, protocol: _Input, transport: asyncio.Transport) -> None:
@@ -90,7 +90,7 @@ class Hijacked:
         self._protocol = protocol
 
     @classmethod
-    async def open(cls, request: web.Request, content_type: str) -> Hijacked:
+    async def open(cls, request: web.Request, content_type: str) -> HijackedConnection:
         """Send the response headers and take over the connection. The request body must have been read."""
         transport = request.transport
         if not isinstance(transport, asyncio.Transport):

@@ -14,7 +14,7 @@ from swarmpy.units import is_whole_number
 
 
 @dataclass(frozen=True)
-class AskedLogs:
+class LogQuery:
     """The options of a log request. `tail` None means all lines; `since` and `until` are Unix times, 0 for no limit."""
 
     stdout: bool
@@ -27,7 +27,7 @@ class AskedLogs:
     until: float
 
     @classmethod
-    def of(cls, call: Call) -> AskedLogs:
+    def of(cls, call: Call) -> LogQuery:
         """Parse the query of a log request.
 
         Raises:

@@ -17,7 +17,7 @@ MOST: Final = 256
 """The number of prune events kept in memory."""
 
 
-class Prunes:
+class PruneEvents:
     """Broadcasts prune events to listeners and keeps the most recent ones."""
 
     def __init__(self) -> None:

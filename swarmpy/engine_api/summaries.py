@@ -17,7 +17,7 @@ _READ: Final = ("Id", "Image", "ImageID", "SizeRw")
 """Fields that callers read; all others are stored as encoded JSON."""
 
 
-class Summaries:
+class ContainerSummaryCache:
     """A cache of container list entries. An entry is rebuilt when its `Container` object is replaced by a change."""
 
     def __init__(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from swarmpy.docker.optional_fields import Named
+from swarmpy.docker.optional_fields import UserKeyedDict
 from swarmpy.errors import SwarmError
 from swarmpy.model.pattern import parse_pattern
 from swarmpy.template import Steps, parse
@@ -20,8 +20,8 @@ _EMPTY_FIELDS: Final[Mapping[str, Value]] = {
     "ContainerCreated": "1970-01-01T00:00:00Z",
     "ContainerArgs": (),
     "ContainerEnv": (),
-    "ContainerLabels": Named(),
-    "Config": Named(),
+    "ContainerLabels": UserKeyedDict(),
+    "Config": UserKeyedDict(),
 }
 """The fields that Docker offers in a tag template, with empty values."""
 CHOOSING: Final = frozenset({"labels", "labels-regex", "env", "env-regex"})

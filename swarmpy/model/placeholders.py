@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any, Final
 
-from swarmpy.docker.optional_fields import Named
+from swarmpy.docker.optional_fields import UserKeyedDict
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import Platform
 from swarmpy.model.place import Place
@@ -62,7 +62,7 @@ class UnknownPlaceholderError(SwarmError):
         self.name, self.known = name, known
 
 
-class _Labels(Named):
+class _Labels(UserKeyedDict):
     """Service labels for templates; a missing label reads as an empty string."""
 
     def __contains__(self, name: object) -> bool:

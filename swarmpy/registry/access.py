@@ -16,7 +16,7 @@ from swarmpy.errors import Code
 from swarmpy.registry.challenge import Challenge, choose_challenge, parse_challenges
 from swarmpy.registry.credentials import Credentials, Keychain
 from swarmpy.registry.failures import RegistryError
-from swarmpy.registry.reply import Answer, host_of, origin
+from swarmpy.registry.reply import BufferedRegistryResponse, host_of, origin
 from swarmpy.registry.transport import AGENT, Request, Transport
 
 DEFAULT_LIFE_S: Final = 60.0
@@ -44,14 +44,14 @@ class Grant:
     identity_token: str = ""
 
 
-class _TokenAnswer(msgspec.Struct, frozen=True):
+class _RegistryTokenResponse(msgspec.Struct, frozen=True):
     token: str = ""
     access_token: str = ""
     expires_in: float | None = None
     refresh_token: str = ""
 
 
-class Access:
+class RegistryAuthenticator:
     """Obtains and caches a `Grant` per endpoint and scope. Concurrent callers share one token request."""
 
     def __init__(self, transport: Transport, keychain: Keychain, clock: Clock) -> None:
@@ -70,7 +70,7 @@ class Access:
         return await self._grant(endpoint, challenge, wanted, None) if challenge else None
 
     async def answer(
-        self, endpoint: Endpoint, scopes: tuple[str, ...], refused: Answer, used: Grant | None
+        self, endpoint: Endpoint, scopes: tuple[str, ...], refused: BufferedRegistryResponse, used: Grant | None
     ) -> Grant | None:
         """Return the grant that a 401 response demands, or None if there is none other than the one already `used`."""
         challenge = _challenge(endpoint, refused)
@@ -85,7 +85,9 @@ class Access:
         grant = await self._grant(endpoint, challenge, wanted, used)
         return None if grant is None or (used is not None and grant.header == used.header) else grant
 
-    async def login(self, endpoint: Endpoint, credentials: Credentials, refused: Answer) -> Grant | None:
+    async def login(
+        self, endpoint: Endpoint, credentials: Credentials, refused: BufferedRegistryResponse
+    ) -> Grant | None:
         """Return a grant for these credentials, including an identity token if the registry issues one."""
         challenge = _challenge(endpoint, refused)
         if challenge is None:
@@ -136,7 +138,7 @@ class Access:
         if answer.status != 200:
             raise self._transport.refused(answer, request, authenticated=credentials is not None)
         try:
-            granted = foreign_json.decode(answer.body, _TokenAnswer)
+            granted = foreign_json.decode(answer.body, _RegistryTokenResponse)
         except msgspec.MsgspecError as error:
             sentence = f"{host_of(realm)}, which gives the tokens of {endpoint.registry}, did not answer with one"
             raise RegistryError(Code.CORRUPT, sentence) from error
@@ -158,7 +160,7 @@ class Access:
         *,
         offline: bool,
         what: str,
-    ) -> tuple[Answer, Request]:
+    ) -> tuple[BufferedRegistryResponse, Request]:
         if credentials is not None and credentials.identity_token:
             form = {"grant_type": "refresh_token", "service": service, "client_id": AGENT}
             form |= {"scope": " ".join(scopes), "refresh_token": credentials.identity_token}
@@ -175,7 +177,7 @@ class Access:
         return await self._transport.call(request, limit_bytes=MAX_TOKEN_BYTES), request
 
 
-def _challenge(endpoint: Endpoint, refused: Answer) -> Challenge | None:
+def _challenge(endpoint: Endpoint, refused: BufferedRegistryResponse) -> Challenge | None:
     """Return the endpoint's own auth challenge.
 
     A challenge from a redirect to another origin is ignored, so that it cannot decide where the password is sent.

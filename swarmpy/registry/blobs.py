@@ -13,7 +13,7 @@ from swarmpy.registry.endpoints import Endpoints
 from swarmpy.registry.failures import RegistryError, lying, too_long, truncated
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.reference import Reference
-from swarmpy.registry.reply import Reply, host_of
+from swarmpy.registry.reply import StreamingRegistryResponse, host_of
 from swarmpy.registry.transport import Transport
 
 PROGRESS_BYTES: Final = 1 << 20
@@ -36,7 +36,7 @@ class Source(Protocol):
         *,
         headers: Mapping[str, str] | None = None,
         good: frozenset[int] = ...,
-    ) -> AbstractAsyncContextManager[Reply]:
+    ) -> AbstractAsyncContextManager[StreamingRegistryResponse]:
         """Send a request and yield the response with its body unread."""
 
 
@@ -99,7 +99,7 @@ async def _once(
                 yield piece
 
 
-def _skipped(reply: Reply, offset: int, host: str, what: str) -> int:
+def _skipped(reply: StreamingRegistryResponse, offset: int, host: str, what: str) -> int:
     if reply.status != 206:
         return offset
     said = reply.header("Content-Range")

@@ -14,7 +14,7 @@ import msgspec
 from swarmpy import foreign_json
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.registry.access import Access, Endpoint, Grant
+from swarmpy.registry.access import Endpoint, Grant, RegistryAuthenticator
 from swarmpy.registry.blobs import read_blob
 from swarmpy.registry.challenge import scope
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
@@ -22,9 +22,9 @@ from swarmpy.registry.endpoints import Endpoints
 from swarmpy.registry.failures import RegistryError, lying
 from swarmpy.registry.manifests import ACCEPT, MAX_MANIFEST_BYTES, Descriptor, digest_of, media_type_of
 from swarmpy.registry.reference import Reference, is_digest
-from swarmpy.registry.reply import Answer, Reply, host_of, origin
+from swarmpy.registry.reply import BufferedRegistryResponse, StreamingRegistryResponse, host_of, origin
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.registry.transport import MAX_ERROR_BYTES, Body, Patience, Request, Transport
+from swarmpy.registry.transport import MAX_ERROR_BYTES, Body, RegistryRetryPolicy, Request, Transport
 from swarmpy.units import is_whole_number
 
 Result = TypeVar("Result")
@@ -47,12 +47,12 @@ class Registry:
         *,
         clock: Clock | None = None,
         rng: random.Random | None = None,
-        patience: Patience | None = None,
+        patience: RegistryRetryPolicy | None = None,
     ) -> None:
         clock, settings = clock or SystemClock(), settings or RegistrySettings()
         self.transport = Transport(settings, clock, rng or random.Random(), patience)
         self.endpoints = Endpoints(settings, self.transport)
-        self._access = Access(self.transport, keychain or FixedKeychain(), clock)
+        self._access = RegistryAuthenticator(self.transport, keychain or FixedKeychain(), clock)
 
     async def __aenter__(self) -> Self:
         return self
@@ -178,7 +178,7 @@ class Registry:
         limit_bytes: int = MAX_ERROR_BYTES,
         deadline_s: float | None = None,
         once: bool = False,
-    ) -> Answer:
+    ) -> BufferedRegistryResponse:
         """Send a request, authenticating as needed, and return the full response. Raise if its status is not in `good`.
 
         Transient failures are retried, unless `once` is set or the endpoint is a mirror, which has a fallback.
@@ -186,7 +186,7 @@ class Registry:
         """
         scopes = (scope(repository, actions), *more_scopes)
 
-        async def attempt() -> Answer:
+        async def attempt() -> BufferedRegistryResponse:
             grant = await self._access.known(endpoint, scopes)
             for _ in range(2):
                 request = self.request(endpoint, method, path, what, grant, headers, body)
@@ -214,7 +214,7 @@ class Registry:
         *,
         headers: Mapping[str, str] | None = None,
         good: frozenset[int] = GOOD,
-    ) -> AsyncIterator[Reply]:
+    ) -> AsyncIterator[StreamingRegistryResponse]:
         """Yield a response with its body unread. The request is only repeated to authenticate after a 401."""
         scopes = (scope(repository),)
         grant = await self._access.known(endpoint, scopes)

@@ -13,7 +13,7 @@ from typing import Any, Final
 from swarmpy.errors import invalid, precondition
 from swarmpy.files import write_atomic
 from swarmpy.registry.credentials import Credentials, decode_auth, encode_auth
-from swarmpy.registry.helpers import Helper
+from swarmpy.registry.helpers import CredentialHelper
 from swarmpy.registry.reference import DEFAULT_DOMAIN, LEGACY_ADDRESS, domain_of
 
 GIVEN: Final = "DOCKER_AUTH_CONFIG"
@@ -113,11 +113,11 @@ class DockerConfig:
         await asyncio.to_thread(self._drop, registry)
         return known
 
-    def _helper(self, document: Mapping[str, Any], registry: str) -> Helper | None:
+    def _helper(self, document: Mapping[str, Any], registry: str) -> CredentialHelper | None:
         helpers = _table(document, "credHelpers", self.path)
         key = server_key(registry)
         name = helpers.get(registry) or helpers.get(key) or document.get("credsStore")
-        return Helper(str(name), self.helper_deadline_s) if name else None
+        return CredentialHelper(str(name), self.helper_deadline_s) if name else None
 
     def _read(self) -> dict[str, Any]:
         try:

@@ -20,7 +20,7 @@ MAX_ANSWER: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Helper:
+class CredentialHelper:
     """A credential helper. `name` is the suffix after `docker-credential-`; `deadline_s` is the timeout per call."""
 
     name: str

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 _UNKNOWN: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 
-class Names:
+class ThreadedDnsResolver:
     """Implements aiohttp's `AbstractResolver` without subclassing it, to avoid importing aiohttp."""
 
     def __init__(self, within_s: float) -> None:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class BufferedRegistryResponse:
     """A fully read HTTP response. Header names are in lower case; `url` is the final URL after redirects."""
 
     status: int
@@ -29,7 +29,7 @@ class Answer:
     url: str
 
 
-class Reply:
+class StreamingRegistryResponse:
     """An HTTP response whose body is not read yet. Call `close` when done.
 
     `host` and `what` are used in error messages. `idle_s` is the timeout for each chunk.
@@ -62,7 +62,7 @@ class Reply:
             async with asyncio.timeout(self._idle_s):
                 return await self._response.content.readany()
 
-    async def whole(self, limit_bytes: int) -> Answer:
+    async def whole(self, limit_bytes: int) -> BufferedRegistryResponse:
         """Read the whole body and return the complete response.
 
         Raises:
@@ -77,7 +77,7 @@ class Reply:
             parts.append(piece)
         headers = {name.lower(): value for name, value in self._response.headers.items()}
         challenges = tuple(self._response.headers.getall("WWW-Authenticate", ()))
-        return Answer(self.status, headers, challenges, b"".join(parts), str(self._response.url))
+        return BufferedRegistryResponse(self.status, headers, challenges, b"".join(parts), str(self._response.url))
 
     def close(self) -> None:
         """Return the connection to the pool if the body was fully read, otherwise close it."""

@@ -17,10 +17,17 @@ import tenacity
 from swarmpy.clock import Clock
 from swarmpy.errors import Code
 from swarmpy.registry.failures import LONGEST_WAIT_S, RegistryError, refusal, retry_after_s
-from swarmpy.registry.names import Names
-from swarmpy.registry.reply import Answer, Reply, by_proxy, host_of, origin, translated
+from swarmpy.registry.names import ThreadedDnsResolver
+from swarmpy.registry.reply import (
+    BufferedRegistryResponse,
+    StreamingRegistryResponse,
+    by_proxy,
+    host_of,
+    origin,
+    translated,
+)
 from swarmpy.registry.settings import RegistrySettings, may_be_plain
-from swarmpy.registry.trust import Trust
+from swarmpy.registry.trust import RegistryTlsContexts
 
 if TYPE_CHECKING:
     import aiohttp
@@ -37,7 +44,7 @@ Result = TypeVar("Result")
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class RegistryRetryPolicy:
     """Timeouts (in seconds) and retry policy for registry requests.
 
     Attributes:
@@ -77,13 +84,13 @@ class Transport:
     """Sends HTTP requests over pooled connections. Call `close` when done."""
 
     def __init__(
-        self, settings: RegistrySettings, clock: Clock, rng: random.Random, patience: Patience | None = None
+        self, settings: RegistrySettings, clock: Clock, rng: random.Random, patience: RegistryRetryPolicy | None = None
     ) -> None:
-        self.patience = patience or Patience()
+        self.patience = patience or RegistryRetryPolicy()
         self._settings = settings
         self._clock = clock
         self._rng = rng
-        self._trust = Trust(settings)
+        self._trust = RegistryTlsContexts(settings)
         self._session: aiohttp.ClientSession | None = None
         self.on_trouble: Callable[[BaseException], None] = _nobody_listens
         """Called with each error that will be retried, before the backoff."""
@@ -135,7 +142,7 @@ class Transport:
 
     async def call(
         self, request: Request, *, limit_bytes: int = MAX_ERROR_BYTES, deadline_s: float | None = None
-    ) -> Answer:
+    ) -> BufferedRegistryResponse:
         """Return the full response, whatever its status. `deadline_s` overrides the default timeout.
 
         Raises:
@@ -150,7 +157,9 @@ class Transport:
             raise RegistryError(Code.DEADLINE_EXCEEDED, sentence, again=True) from error
 
     @asynccontextmanager
-    async def open(self, request: Request, *, within_s: float | None = None) -> AsyncIterator[Reply]:
+    async def open(
+        self, request: Request, *, within_s: float | None = None
+    ) -> AsyncIterator[StreamingRegistryResponse]:
         """Yield the response with its body unread. GET and HEAD follow redirects, dropping credentials across origins.
 
         Args:
@@ -160,13 +169,13 @@ class Transport:
         with translated(host, request.what):
             async with asyncio.timeout(within_s):
                 response = await self._follow(request)
-        reply = Reply(response, host, request.what, self.patience.idle_s)
+        reply = StreamingRegistryResponse(response, host, request.what, self.patience.idle_s)
         try:
             yield reply
         finally:
             reply.close()
 
-    def refused(self, answer: Answer, request: Request, *, authenticated: bool) -> RegistryError:
+    def refused(self, answer: BufferedRegistryResponse, request: Request, *, authenticated: bool) -> RegistryError:
         """Build the `RegistryError` for an error response."""
         return refusal(
             answer.status,
@@ -225,7 +234,7 @@ class Transport:
                 connector=aiohttp.TCPConnector(
                     limit=64,
                     limit_per_host=16,
-                    resolver=cast("AbstractResolver", Names(patience.connect_s)),
+                    resolver=cast("AbstractResolver", ThreadedDnsResolver(patience.connect_s)),
                     socket_factory=_socket,
                 ),
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=patience.connect_s),

@@ -10,7 +10,7 @@ from swarmpy.registry.settings import RegistrySettings, may_be_plain
 from swarmpy.tls_client import client_context
 
 
-class Trust:
+class RegistryTlsContexts:
     """Creates and caches one TLS context per registry host."""
 
     def __init__(self, settings: RegistrySettings) -> None:

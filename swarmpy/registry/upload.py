@@ -13,7 +13,7 @@ from swarmpy.registry.client import Registry
 from swarmpy.registry.failures import RegistryError, lying
 from swarmpy.registry.manifests import Descriptor, digest_of
 from swarmpy.registry.reference import Reference
-from swarmpy.registry.reply import Answer, host_of
+from swarmpy.registry.reply import BufferedRegistryResponse, host_of
 from swarmpy.units import is_whole_number
 
 Source = Callable[[int, int], AsyncIterator[bytes]]
@@ -169,7 +169,7 @@ class Upload:
         more: tuple[str, ...] = (),
         deadline_s: float | None = None,
         once: bool = False,
-    ) -> Answer:
+    ) -> BufferedRegistryResponse:
         endpoint: Endpoint = await self._registry.endpoints.own(self._name.domain)
         where = path if "://" in path else f"/v2/{self._name.path}/{path}"
         return await self._registry.ask(
@@ -194,7 +194,7 @@ class Upload:
         return self._registry.transport.patience.call_s + size_bytes / SLOWEST_BYTES_PER_S
 
 
-def _place(answer: Answer, before: str = "") -> str:
+def _place(answer: BufferedRegistryResponse, before: str = "") -> str:
     """Return the URL at which an upload continues: the Location header, or else `before`."""
     place = answer.headers.get("location", "")
     if not place and not before:
@@ -202,7 +202,7 @@ def _place(answer: Answer, before: str = "") -> str:
     return urljoin(answer.url, place) if place else before
 
 
-def _reached(answer: Answer, size_bytes: int) -> int:
+def _reached(answer: BufferedRegistryResponse, size_bytes: int) -> int:
     """Return how many bytes an upload session holds: `Range: 0-99` is 100."""
     _, dash, end = answer.headers.get("range", "").rpartition("-")
     return min(int(end) + 1, size_bytes) if dash and is_whole_number(end) and end != "0" else 0

@@ -10,7 +10,7 @@ import grpc
 from swarmpy.errors import precondition
 
 
-class Refusing(grpc.GenericRpcHandler):
+class UnavailableServiceHandler(grpc.GenericRpcHandler):
     """Rejects all calls to `/package.Service/*` without decoding them, so the service's modules
     need not be imported.
     """

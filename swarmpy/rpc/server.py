@@ -23,7 +23,7 @@ Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 Authorize = Callable[[str, Context], None]
 
 
-class Boundary(grpc.aio.ServerInterceptor):
+class BoundaryInterceptor(grpc.aio.ServerInterceptor):
     """A server interceptor that authorizes each call and converts exceptions to statuses.
 
     Args:

@@ -11,13 +11,13 @@ from typing import Final, Self
 
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.files import sync_directory
-from swarmpy.snapshot.reader import SnapshotFile, Verified
+from swarmpy.snapshot.reader import SnapshotFile, VerifiedSnapshot
 
 SUFFIX: Final = ".tmp"
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
-class Draft:
+class SnapshotFileWriter:
     """A context manager that writes a snapshot. Unless `finish` is called, the data is discarded and `path` is
     unchanged.
 
@@ -63,7 +63,7 @@ class Draft:
         except OSError as error:
             raise self._refused(error) from error
 
-    def finish(self) -> Verified:
+    def finish(self) -> VerifiedSnapshot:
         """Sync and verify the file, then rename it into place. Raises CORRUPT if it is not a valid snapshot."""
         try:
             os.fsync(self._fd)

@@ -29,7 +29,7 @@ _OTHER: Final = "use another copy of it, or another snapshot"
 
 
 @dataclass(frozen=True)
-class Verified:
+class VerifiedSnapshot:
     """A verified snapshot file: its header, its size, and the SHA-256 from its trailer in hex."""
 
     header: Header
@@ -83,11 +83,11 @@ class SnapshotFile:
             count, size_bytes = count + 1, size_bytes + len(payload)
             yield payload
 
-    def verify(self) -> Verified:
+    def verify(self) -> VerifiedSnapshot:
         """Read and verify the rest of the file."""
         for _ in self.chunks():
             pass
-        return Verified(self.header, self._offset, self._sha256)
+        return VerifiedSnapshot(self.header, self._offset, self._sha256)
 
     def _check_start(self) -> None:
         start = self._read(START.size)

@@ -35,7 +35,7 @@ from swarmpy.model.validate import validate_service
 from swarmpy.stack import values
 from swarmpy.stack.data import KINDS, StackData, declared_data
 from swarmpy.stack.dependencies import with_jobs, with_order
-from swarmpy.stack.faults import Fault, Faults
+from swarmpy.stack.faults import StackDiagnostic, StackDiagnostics
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.networks import StackNetwork, check_reach, declared, joined, used
 from swarmpy.stack.numbers import rewritten_numbers
@@ -44,7 +44,7 @@ from swarmpy.stack.origins import key_of, node_at
 from swarmpy.stack.remarks import told
 from swarmpy.stack.same import IMAGE_LABEL
 from swarmpy.stack.schema import check, is_bare_service
-from swarmpy.stack.service.container import Context, below, changed, container_spec
+from swarmpy.stack.service.container import StackConversionContext, below, changed, container_spec
 from swarmpy.stack.service.logging import log_driver
 from swarmpy.stack.service.mode import service_mode, with_ports_in_turn
 from swarmpy.stack.service.ports import check_neighbours, published
@@ -59,7 +59,7 @@ _STACK_NAME: Final = re.compile(r"[a-z0-9A-Z](?:[-_A-Za-z0-9]*[A-Za-z0-9])?")
 
 
 @dataclass(frozen=True)
-class Converted:
+class ConvertedStack:
     """A converted stack: its services (which refer to networks by name), networks, secrets and configs.
 
     `remarks` are warnings, with file and line, about keys that behave differently than in `docker compose up`.
@@ -78,11 +78,11 @@ def convert(
     *,
     directory: Path,
     environ: Mapping[str, str],
-    found: Iterable[Fault] = (),
+    found: Iterable[StackDiagnostic] = (),
     strict: bool = False,
     compose_volumes: Mapping[str, Node] | None = None,
     shell: Mapping[str, str] | None = None,
-) -> Converted:
+) -> ConvertedStack:
     """Convert a merged Compose document to the specs of the stack named `stack`.
 
     Args:
@@ -98,7 +98,7 @@ def convert(
     """
     if not _STACK_NAME.fullmatch(stack) or len(stack) > 63:
         raise invalid(f'invalid stack name "{stack}": use letters, digits, - and _, at most 63')
-    faults = Faults(chain(found, check(document), rewritten_numbers(document)))
+    faults = StackDiagnostics(chain(found, check(document), rewritten_numbers(document)))
     faults.raise_if_structural()
     services = below(document.mapping, "services")
     if not services and not any(below(document.mapping, kind.key) for kind in KINDS):
@@ -109,7 +109,7 @@ def convert(
     runtime = _runtime(document, Runtime.CONTAINER, "", faults)
     networks = declared(document, stack, faults)
     data = {kind.key: declared_data(document, kind, stack, directory, environ, faults) for kind in KINDS}
-    context = Context(
+    context = StackConversionContext(
         *(stack, directory, environ, runtime, networks, stack_volumes(document, stack, faults), data),
         frozenset(services),
         shell=environ if shell is None else shell,
@@ -124,7 +124,7 @@ def convert(
     faults.raise_if_any()
     joined_by_any = used(networks.values(), (s.spec.task.networks for s in converted))
     ambiguous = tuple(ambiguous_volumes(context.volumes, compose_volumes or {}))
-    return Converted(converted, joined_by_any, _needed(data, specs.values()), told(faults.remarks), ambiguous)
+    return ConvertedStack(converted, joined_by_any, _needed(data, specs.values()), told(faults.remarks), ambiguous)
 
 
 def _needed(data: Mapping[str, Mapping[str, StackData]], specs: Iterable[ServiceSpec]) -> tuple[StackData, ...]:
@@ -146,7 +146,7 @@ def _no_services(document: Node) -> str:
     return "there are no services" + (f": write `services:` above {bare[0]}, and indent what follows" if bare else "")
 
 
-def _check_spec(spec: ServiceSpec, node: Node, path: str, written: Mapping[str, str], faults: Faults) -> None:
+def _check_spec(spec: ServiceSpec, node: Node, path: str, written: Mapping[str, str], faults: StackDiagnostics) -> None:
     """Validate a spec and report each problem at the Compose key that it came from.
 
     Args:
@@ -166,13 +166,13 @@ def _check_spec(spec: ServiceSpec, node: Node, path: str, written: Mapping[str, 
         faults.add(node_at(node, key), f"{path}.{key}".rstrip("."), message)
 
 
-def _runtime(node: Node, default: Runtime, path: str, faults: Faults) -> Runtime:
+def _runtime(node: Node, default: Runtime, path: str, faults: StackDiagnostics) -> Runtime:
     extension = below(node.mapping, "x-swarmpy")
     found = faults.read(extension, "runtime", f"{path}.x-swarmpy".lstrip("."), values.choice(Runtime))
     return default if found is None else found
 
 
-def _service(name: str, node: Node, context: Context, faults: Faults) -> StackService:
+def _service(name: str, node: Node, context: StackConversionContext, faults: StackDiagnostics) -> StackService:
     path = f"services.{name}"
     node = spelled_out(node, path, faults)
     keys = node.mapping
@@ -208,7 +208,7 @@ def _service(name: str, node: Node, context: Context, faults: Faults) -> StackSe
     )
 
 
-def _preferences(keys: Keys, path: str, faults: Faults) -> tuple[str, ...]:
+def _preferences(keys: Keys, path: str, faults: StackDiagnostics) -> tuple[str, ...]:
     found = []
     for key, (node, entry) in faults.read_each(keys, "preferences", path, lambda node: (node, node.mapping)):
         spread = faults.read(entry, "spread", f"{path}.{key}", values.text)
@@ -226,7 +226,7 @@ def _endpoint_mode(node: Node) -> EndpointMode | None:
     return values.choice(EndpointMode)(Node(values.text(node).lower(), node.place))
 
 
-def _constraints(node: Node, context: Context) -> tuple[str, ...]:
+def _constraints(node: Node, context: StackConversionContext) -> tuple[str, ...]:
     """Parse placement constraints into their stored form, adding the stack prefix to the stack's service names."""
 
     def named(short: str) -> str:
@@ -235,7 +235,9 @@ def _constraints(node: Node, context: Context) -> tuple[str, ...]:
     return tuple(constraints.with_services(constraints.spelled(text), named) for text in values.strings(node))
 
 
-def _task(node: Node, path: str, context: Context, written: dict[str, str], faults: Faults) -> TaskSpec:
+def _task(
+    node: Node, path: str, context: StackConversionContext, written: dict[str, str], faults: StackDiagnostics
+) -> TaskSpec:
     keys = node.mapping
     runtime = _runtime(node, context.runtime, path, faults)
     container = container_spec(keys, path, context, written, faults)
@@ -286,7 +288,7 @@ def _task(node: Node, path: str, context: Context, written: dict[str, str], faul
     )
 
 
-def _most_on_a_node(deploy: Keys, path: str, faults: Faults) -> int | None:
+def _most_on_a_node(deploy: Keys, path: str, faults: StackDiagnostics) -> int | None:
     """Parse `max_replicas_per_node`. In global modes it is ignored with a warning."""
     keys = below(deploy, "placement")
     most = faults.read(keys, "max_replicas_per_node", f"{path}.placement", values.integer())
@@ -297,7 +299,7 @@ def _most_on_a_node(deploy: Keys, path: str, faults: Faults) -> int | None:
     return most
 
 
-def _reserved(resources: Keys, limits: Resources, path: str, faults: Faults) -> Resources:
+def _reserved(resources: Keys, limits: Resources, path: str, faults: StackDiagnostics) -> Resources:
     """Parse resource reservations. A memory reservation above the limit is capped, with a warning."""
     keys, path = below(resources, "reservations"), f"{path}.reservations"
     found = _resources(keys, path, faults)
@@ -307,7 +309,7 @@ def _reserved(resources: Keys, limits: Resources, path: str, faults: Faults) -> 
     return changed(found, memory_bytes=limits.memory_bytes)
 
 
-def _resources(keys: Keys, path: str, faults: Faults) -> Resources:
+def _resources(keys: Keys, path: str, faults: StackDiagnostics) -> Resources:
     return changed(
         Resources(),
         nano_cpus=faults.read(keys, "cpus", path, values.nano_cpus),
@@ -317,7 +319,7 @@ def _resources(keys: Keys, path: str, faults: Faults) -> Resources:
     )
 
 
-def _restart(keys: Keys, path: str, faults: Faults) -> RestartPolicy:
+def _restart(keys: Keys, path: str, faults: StackDiagnostics) -> RestartPolicy:
     said = keys["condition"].value if "condition" in keys else None
     meant = RESTARTS.get(said) if isinstance(said, str) else None
     if meant is not None:
@@ -332,7 +334,7 @@ def _restart(keys: Keys, path: str, faults: Faults) -> RestartPolicy:
     )
 
 
-def _rollout(keys: Keys, path: str, faults: Faults) -> UpdateConfig:
+def _rollout(keys: Keys, path: str, faults: StackDiagnostics) -> UpdateConfig:
     action = faults.read(keys, "failure_action", path, values.choice(FailureAction))
     if action is FailureAction.ROLLBACK and path.endswith(".rollback_config"):
         action = FailureAction.PAUSE
@@ -348,7 +350,7 @@ def _rollout(keys: Keys, path: str, faults: Faults) -> UpdateConfig:
     )
 
 
-def _monitor_s(keys: Keys, path: str, faults: Faults) -> float | None:
+def _monitor_s(keys: Keys, path: str, faults: StackDiagnostics) -> float | None:
     """Parse the `monitor` period of an update or rollback. 0 selects the default, as in Docker."""
     found = faults.read(keys, "monitor", path, values.duration_s)
     if found == 0:

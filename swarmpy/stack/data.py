@@ -21,7 +21,7 @@ from swarmpy.model.validate import validate_config_spec, validate_secret_spec
 from swarmpy.notation.data import read_data_file
 from swarmpy.notation.files import parse_mode
 from swarmpy.stack import values
-from swarmpy.stack.faults import Faults, meant
+from swarmpy.stack.faults import StackDiagnostics, meant
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.origins import node_at
 
@@ -69,7 +69,7 @@ class StackData:
 
 
 def declared_data(
-    document: Node, kind: DataKind, stack: str, directory: Path, environ: Mapping[str, str], faults: Faults
+    document: Node, kind: DataKind, stack: str, directory: Path, environ: Mapping[str, str], faults: StackDiagnostics
 ) -> dict[str, StackData]:
     """Parse a document's top-level secrets or configs, keyed by their names in the file.
 
@@ -91,7 +91,7 @@ def _declared(
     stack: str,
     directory: Path,
     environ: Mapping[str, str],
-    faults: Faults,
+    faults: StackDiagnostics,
 ) -> StackData:
     keys, path = node.mapping, f"{kind.key}.{short}"
     external = faults.read(keys, "external", path, values.external)
@@ -122,7 +122,7 @@ def _declared(
 
 
 def seen(
-    keys: Keys, path: str, kind: DataKind, declared: Mapping[str, StackData], faults: Faults
+    keys: Keys, path: str, kind: DataKind, declared: Mapping[str, StackData], faults: StackDiagnostics
 ) -> tuple[FileReference, ...] | None:
     """Parse a service's secret or config references. Return None if it has none."""
     found = []
@@ -162,7 +162,7 @@ def _mode(node: Node) -> int:
     return parse_mode(text if text.startswith("0") else f"0{text}")
 
 
-def _remark_on_mode(node: Node, path: str, mode: int, faults: Faults) -> None:
+def _remark_on_mode(node: Node, path: str, mode: int, faults: StackDiagnostics) -> None:
     text = values.text(node)
     if isinstance(node.value, int) and _DECIMAL.fullmatch(text):
         faults.remark(
@@ -176,7 +176,7 @@ def filled(data: Sequence[StackData]) -> list[StackData]:
     Raises:
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
     """
-    faults = Faults()
+    faults = StackDiagnostics()
     found = []
     for one in data:
         if one.spec is None:

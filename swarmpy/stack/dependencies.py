@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from swarmpy.model.states import ModeKind, word
-from swarmpy.stack.faults import Faults
+from swarmpy.stack.faults import StackDiagnostics
 from swarmpy.stack.files.profiles import is_optional
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.order import StackService, circle
@@ -21,7 +21,7 @@ from swarmpy.stack.values import COMPLETED
 _MAX_CYCLES: Final = 20
 
 
-def with_jobs(services: Mapping[str, Node], faults: Faults) -> dict[str, Node]:
+def with_jobs(services: Mapping[str, Node], faults: StackDiagnostics) -> dict[str, Node]:
     """Turn services that others wait on with `service_completed_successfully` into jobs; Compose has no job mode."""
     found = dict(services)
     for name, service in services.items():
@@ -69,7 +69,9 @@ def _keys(node: Node | None) -> dict[str, Node] | None:
     return node.value if node is not None and isinstance(node.value, dict) else None
 
 
-def with_order(converted: Sequence[StackService], services: dict[str, Node], faults: Faults) -> list[StackService]:
+def with_order(
+    converted: Sequence[StackService], services: dict[str, Node], faults: StackDiagnostics
+) -> list[StackService]:
     """Validate `depends_on`, and return the services without ignorable missing or cyclic dependencies.
 
     Args:
@@ -98,7 +100,7 @@ def with_order(converted: Sequence[StackService], services: dict[str, Node], fau
     return found
 
 
-def _after_present(service: StackService, services: dict[str, Node], faults: Faults) -> StackService:
+def _after_present(service: StackService, services: dict[str, Node], faults: StackDiagnostics) -> StackService:
     node, path = services[service.short], f"services.{service.short}.depends_on"
     said = _named(node)
     absent = set()

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from swarmpy.errors import Code, SwarmError
 from swarmpy.stack.files.limits import MAX_ERRORS, LimitError
 from swarmpy.stack.files.look_alikes import look_alike
-from swarmpy.stack.files.tree import Node, Place
+from swarmpy.stack.files.tree import Node, SourceLocation
 
 T = TypeVar("T")
 
@@ -21,14 +21,14 @@ _MAX_CANDIDATES: Final = 200
 
 
 @dataclass(frozen=True)
-class Fault:
+class StackDiagnostic:
     """An error or warning in a stack file: its location, its key path, and the message that follows the path.
 
     A structural error is a value of the wrong type, whose children cannot be read. A remark is a warning, which stops
     the deploy only with `--strict`. `variable` names an unset variable; each line that refers to it gets a warning.
     """
 
-    place: Place
+    place: SourceLocation
     path: str
     sentence: str
     is_structural: bool = False
@@ -70,18 +70,18 @@ def meant(name: str, known: Iterable[str]) -> str:
     return f"; did you mean {close[0]}?" if close else ""
 
 
-class Faults:
+class StackDiagnostics:
     """Collects stack file errors and warnings. Invalid values read as None until the errors are raised."""
 
-    def __init__(self, found: Iterable[Fault] = ()) -> None:
-        self._found: list[Fault] = []
-        self._errors: list[Fault] = []
+    def __init__(self, found: Iterable[StackDiagnostic] = ()) -> None:
+        self._found: list[StackDiagnostic] = []
+        self._errors: list[StackDiagnostic] = []
         self._unset: dict[tuple[str, int], dict[str, None]] = {}
         for fault in found:
             self._append(fault)
         self._read = tuple(self._errors)
 
-    def _append(self, fault: Fault) -> None:
+    def _append(self, fault: StackDiagnostic) -> None:
         if not fault.is_remark:
             if len(self._errors) == MAX_ERRORS:
                 raise LimitError(self._report(f"more than {MAX_ERRORS}"))
@@ -92,10 +92,10 @@ class Faults:
 
     def remark(self, node: Node, path: str, sentence: str) -> None:
         """Record a warning. `sentence` is printed directly after the key path."""
-        self._found.append(Fault(node.place, path, sentence, is_remark=True))
+        self._found.append(StackDiagnostic(node.place, path, sentence, is_remark=True))
 
     @property
-    def remarks(self) -> tuple[Fault, ...]:
+    def remarks(self) -> tuple[StackDiagnostic, ...]:
         return tuple(fault for fault in self._found if fault.is_remark)
 
     def add(self, node: Node, path: str, sentence: str) -> None:
@@ -108,7 +108,7 @@ class Faults:
             is_the_item = one.place == node.place and one.path.startswith(f"{path}[")
             if one.path and (is_there or is_the_item):
                 return
-        self._append(Fault(node.place, path, f": {sentence}"))
+        self._append(StackDiagnostic(node.place, path, f": {sentence}"))
 
     def concern(self, path: str) -> bool:
         """Return whether an error was recorded at or below `path`."""
@@ -159,7 +159,7 @@ class Faults:
         if any(fault.is_structural for fault in self._found):
             self.raise_if_any()
 
-    def _explained(self, fault: Fault) -> Fault:
+    def _explained(self, fault: StackDiagnostic) -> StackDiagnostic:
         """Add likely causes to an error message: unset variables on its line, or a look-alike Unicode character."""
         why = look_alike(f"{fault.path} {fault.sentence}", "it")
         if why and why not in fault.sentence:
@@ -186,5 +186,5 @@ class Faults:
         return "\n  ".join((f"the stack file has {count or len(lines)} faults, and is not deployed:", *lines))
 
 
-def _lines(found: Iterable[Fault]) -> tuple[str, ...]:
+def _lines(found: Iterable[StackDiagnostic]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(map(str, sorted(found, key=lambda f: (f.place.file, f.place.line, f.path)))))

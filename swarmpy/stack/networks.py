@@ -22,7 +22,7 @@ from swarmpy.model.subnets import whole_range
 from swarmpy.model.validate import validate_network_spec
 from swarmpy.model.validate.names import alias, service_name
 from swarmpy.stack import values
-from swarmpy.stack.faults import Faults, meant
+from swarmpy.stack.faults import StackDiagnostics, meant
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.origins import node_at
 from swarmpy.stack.service.shorthands import further_name
@@ -50,7 +50,7 @@ class StackNetwork:
     spec: NetworkSpec | None = None
 
 
-def declared(document: Node, stack: str, faults: Faults) -> dict[str, StackNetwork]:
+def declared(document: Node, stack: str, faults: StackDiagnostics) -> dict[str, StackNetwork]:
     """Return the document's networks, including `default`, keyed by their names in the file."""
     networks = {DEFAULT: _own(f"{stack}_{DEFAULT}", stack, NetworkSpec())}
     node = document.mapping.get("networks")
@@ -60,7 +60,7 @@ def declared(document: Node, stack: str, faults: Faults) -> dict[str, StackNetwo
 
 
 def joined(
-    node: Node, path: str, runtime: Runtime, networks: Mapping[str, StackNetwork], faults: Faults
+    node: Node, path: str, runtime: Runtime, networks: Mapping[str, StackNetwork], faults: StackDiagnostics
 ) -> tuple[NetworkAttachment, ...]:
     """Return a service's network attachments, by network name, with its short name (the end of `path`) as an alias.
 
@@ -95,7 +95,7 @@ def joined(
     return tuple(attachments)
 
 
-def _kept(aliases: Iterable[str], keys: Keys, path: str, faults: Faults) -> Iterator[str]:
+def _kept(aliases: Iterable[str], keys: Keys, path: str, faults: StackDiagnostics) -> Iterator[str]:
     """Yield the aliases that are valid DNS names and warn about the rest, which Docker accepts but cannot resolve."""
     for name in aliases:
         node = node_at(keys["networks"], path.partition(".networks.")[2])
@@ -116,7 +116,7 @@ def used(networks: Iterable[StackNetwork], services: Iterable[Iterable[NetworkAt
 
 
 def check_reach(
-    document: Node, networks: Mapping[str, StackNetwork], specs: Iterable[ServiceSpec], faults: Faults
+    document: Node, networks: Mapping[str, StackNetwork], specs: Iterable[ServiceSpec], faults: StackDiagnostics
 ) -> None:
     """Warn about bridge networks shared by several services: a bridge only connects tasks on the same node."""
     members: defaultdict[str, list[ServiceSpec]] = defaultdict(list)
@@ -142,7 +142,7 @@ def _attachment(name: str, short: str, aliases: tuple[str, ...]) -> NetworkAttac
     return NetworkAttachment(target=name, aliases=tuple(dict.fromkeys((*own, *aliases))))
 
 
-def _network(short: str, node: Node, stack: str, faults: Faults) -> StackNetwork:
+def _network(short: str, node: Node, stack: str, faults: StackDiagnostics) -> StackNetwork:
     path = f"networks.{short}"
     if node.value is None:
         return _own(f"{stack}_{short}", stack, NetworkSpec())
@@ -174,7 +174,7 @@ def _network(short: str, node: Node, stack: str, faults: Faults) -> StackNetwork
     return made
 
 
-def _options(keys: Keys, path: str, driver: NetworkDriver, faults: Faults) -> dict[str, str]:
+def _options(keys: Keys, path: str, driver: NetworkDriver, faults: StackDiagnostics) -> dict[str, str]:
     """Return a network's supported `driver_opts`, and warn about the ignored ones."""
     given = dict(faults.read(keys, "driver_opts", path, values.labels) or {})
     if given.get(ENCRYPTED, "").lower() in NO:
@@ -209,7 +209,7 @@ def _named(node: Node) -> dict[str, tuple[str, ...]]:
     return found
 
 
-def _driver(keys: Keys, path: str, faults: Faults) -> NetworkDriver:
+def _driver(keys: Keys, path: str, faults: StackDiagnostics) -> NetworkDriver:
     """Parse a network's driver. Plugin drivers are replaced by overlay, which also spans nodes."""
     named = faults.read(keys, "driver", path, values.text) or ""
     if {"/", ":"} & set(named):
@@ -218,7 +218,7 @@ def _driver(keys: Keys, path: str, faults: Faults) -> NetworkDriver:
     return faults.read(keys, "driver", path, values.choice(NetworkDriver)) or NetworkDriver.OVERLAY
 
 
-def _ranges(keys: Keys, path: str, faults: Faults) -> tuple[dict[str, str], dict[str, str]]:
+def _ranges(keys: Keys, path: str, faults: StackDiagnostics) -> tuple[dict[str, str], dict[str, str]]:
     """Parse `ipam`. Return the first IPv4 subnet with its gateway and range, and its auxiliary addresses by name."""
     ipam = keys["ipam"].mapping if "ipam" in keys else {}
     faults.read(ipam, "driver", f"{path}.ipam", _check_ipam)

@@ -12,7 +12,7 @@ from dataclasses import replace
 from decimal import Decimal
 from typing import Final
 
-from swarmpy.stack.faults import Fault
+from swarmpy.stack.faults import StackDiagnostic
 from swarmpy.stack.files.tree import Node
 
 _TEXT: Final = {
@@ -28,14 +28,14 @@ _TIME: Final = re.compile(r"(\d{4})-(\d\d?)-(\d\d?)(?:[Tt ](\d\d?):(\d\d):(\d\d)
 _FLOAT: Final = re.compile(r"[-+]?(?:\.\d+|\d+(?:\.\d*)?)(?:[eE][-+]?\d+)?", re.ASCII)
 
 
-def rewritten_numbers(document: Node) -> Iterator[Fault]:
+def rewritten_numbers(document: Node) -> Iterator[StackDiagnostic]:
     """Yield a warning for each unquoted number that the Docker CLI would reformat."""
     for path, mapping in _texts(document):
         for name, node in mapping.mapping.items():
             text = as_docker_has_it(node.written)
             if text != node.written:
                 sentence = f"is {node.written}, as written; Docker makes {text} of it: quote it to be clear"
-                yield Fault(node.place, f"{path}.{name}", sentence, is_remark=True)
+                yield StackDiagnostic(node.place, f"{path}.{name}", sentence, is_remark=True)
 
 
 def with_text_for_numbers(document: Node) -> Node:

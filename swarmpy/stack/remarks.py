@@ -6,23 +6,23 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from swarmpy.stack.faults import Fault
+from swarmpy.stack.faults import StackDiagnostic
 
 MOST_LINES: Final = 5
 """Maximum number of additional lines to list in a merged warning."""
 _MEMBER: Final = re.compile(r"^(services|networks|volumes|secrets|configs)\.[^.]+|\[\d+\]")
 
 
-def told(remarks: Iterable[Fault]) -> tuple[str, ...]:
+def told(remarks: Iterable[StackDiagnostic]) -> tuple[str, ...]:
     """Format warnings in source order, merging equivalent ones from the same file."""
-    found: dict[tuple[str, str, str], list[Fault]] = {}
+    found: dict[tuple[str, str, str], list[StackDiagnostic]] = {}
     for one in sorted(remarks, key=lambda one: (one.place.file, one.place.line, one.path)):
         kind = ("variable", "") if one.variable else (_MEMBER.sub(r"\1", one.place.path or one.path), one.sentence)
         found.setdefault((one.place.file, *kind), []).append(one)
     return tuple(_unset(alike) if alike[0].variable else _same(alike) for alike in found.values())
 
 
-def _same(alike: Sequence[Fault]) -> str:
+def _same(alike: Sequence[StackDiagnostic]) -> str:
     """Format the first of several equivalent warnings, adding the line numbers of the others."""
     first = alike[0]
     lines = [str(line) for line in dict.fromkeys(one.place.line for one in alike) if line != first.place.line]
@@ -33,7 +33,7 @@ def _same(alike: Sequence[Fault]) -> str:
     return f"{first} (also on line{'s' if len(lines) > 1 else ''} {listed(lines)})"
 
 
-def _unset(alike: Sequence[Fault]) -> str:
+def _unset(alike: Sequence[StackDiagnostic]) -> str:
     """Return one warning for all unset variables of a file, with the first line that uses each."""
     lines = {one.variable: one.place.line for one in reversed(alike)}
     if len(lines) == 1:

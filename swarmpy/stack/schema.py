@@ -10,23 +10,23 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from swarmpy.errors import SwarmError
-from swarmpy.stack.faults import Fault, meant
+from swarmpy.stack.faults import StackDiagnostic, meant
 from swarmpy.stack.files.tree import Node, no_mapping
 
 
-class LeftOut(NamedTuple):
+class IgnoredKey(NamedTuple):
     """Marks a key that is ignored with a warning. `why` follows `is left out: ` in the message."""
 
     why: str
 
 
-class Refused(NamedTuple):
+class RejectedKey(NamedTuple):
     """Marks a key that is rejected. `why` follows the key path in the error message."""
 
     why: str
 
 
-class Each(NamedTuple):
+class MemberSchema(NamedTuple):
     """The schema of each member of a list or mapping. Members that are not mappings are left to their parser.
 
     If `named` is set, the list form may contain only names.
@@ -36,7 +36,7 @@ class Each(NamedTuple):
     named: bool = False
 
 
-Keys = Mapping[str, "Keys | Each | LeftOut | Refused | None"]
+Keys = Mapping[str, "Keys | MemberSchema | IgnoredKey | RejectedKey | None"]
 
 _HEALTHCHECK: Final[Keys] = dict.fromkeys(
     ("test", "interval", "timeout", "retries", "start_period", "start_interval", "disable")
@@ -44,7 +44,7 @@ _HEALTHCHECK: Final[Keys] = dict.fromkeys(
 _ROLLOUT: Final[Keys] = dict.fromkeys(
     ("parallelism", "delay", "failure_action", "monitor", "max_failure_ratio", "order")
 )
-_GPUS: Final = Each(dict.fromkeys(("driver", "count", "device_ids", "capabilities", "options")))
+_GPUS: Final = MemberSchema(dict.fromkeys(("driver", "count", "device_ids", "capabilities", "options")))
 _DEPLOY: Final[Keys] = {
     **dict.fromkeys(("mode", "replicas", "labels", "endpoint_mode")),
     "update_config": _ROLLOUT,
@@ -55,45 +55,45 @@ _DEPLOY: Final[Keys] = {
         "reservations": {
             **dict.fromkeys(("cpus", "memory")),
             "devices": _GPUS,
-            "generic_resources": Each({"discrete_resource_spec": dict.fromkeys(("kind", "value"))}),
+            "generic_resources": MemberSchema({"discrete_resource_spec": dict.fromkeys(("kind", "value"))}),
         },
     },
     "placement": {
         **dict.fromkeys(("constraints", "max_replicas_per_node")),
-        "preferences": Each({"spread": None}),
+        "preferences": MemberSchema({"spread": None}),
     },
 }
-_NO_SUCH_LIMIT: Final = LeftOut("swarmpy has no such limit")
-_CPU: Final = LeftOut("deploy.resources.limits.cpus is how a swarm limits processors")
-_WINDOWS: Final = LeftOut("it is for containers of Windows")
-_OWN_ADDRESS: Final = LeftOut("each task is given an address of its own")
+_NO_SUCH_LIMIT: Final = IgnoredKey("swarmpy has no such limit")
+_CPU: Final = IgnoredKey("deploy.resources.limits.cpus is how a swarm limits processors")
+_WINDOWS: Final = IgnoredKey("it is for containers of Windows")
+_OWN_ADDRESS: Final = IgnoredKey("each task is given an address of its own")
 _LEFT_OUT: Final[Keys] = {
-    "annotations": LeftOut("only labels are kept"),
-    "attach": LeftOut("`swarmpy service logs` shows what tasks write"),
+    "annotations": IgnoredKey("only labels are kept"),
+    "attach": IgnoredKey("`swarmpy service logs` shows what tasks write"),
     "blkio_config": _NO_SUCH_LIMIT,
-    "build": LeftOut("nodes pull the image; build and push it before"),
-    "cgroup_parent": LeftOut("each task has a control group of its own"),
-    "cgroupns_mode": LeftOut("use cgroup"),
+    "build": IgnoredKey("nodes pull the image; build and push it before"),
+    "cgroup_parent": IgnoredKey("each task has a control group of its own"),
+    "cgroupns_mode": IgnoredKey("use cgroup"),
     **dict.fromkeys(("cpu_count", "cpu_percent", "cpu_period", "cpu_quota", "cpu_rt_period", "cpu_rt_runtime"), _CPU),
     **dict.fromkeys(("cpu_shares", "cpuset"), _CPU),
     "credential_spec": _WINDOWS,
-    "develop": LeftOut("it is for `docker compose watch`"),
-    "domainname": LeftOut("write the whole name under hostname if the program asks for it"),
-    "external_links": LeftOut("services know each other by name on the networks that they share"),
+    "develop": IgnoredKey("it is for `docker compose watch`"),
+    "domainname": IgnoredKey("write the whole name under hostname if the program asks for it"),
+    "external_links": IgnoredKey("services know each other by name on the networks that they share"),
     "isolation": _WINDOWS,
     "mac_address": _OWN_ADDRESS,
     **dict.fromkeys(("mem_swappiness", "memswap_limit", "oom_kill_disable", "storage_opt"), _NO_SUCH_LIMIT),
-    "platform": LeftOut("each node pulls the image of its own platform"),
-    "pull_policy": LeftOut("`stack deploy --resolve-image` says when registries are asked"),
-    "use_api_socket": LeftOut("no node has the socket of Docker's engine for it"),
-    "userns_mode": LeftOut("containers have the users of their node"),
+    "platform": IgnoredKey("each node pulls the image of its own platform"),
+    "pull_policy": IgnoredKey("`stack deploy --resolve-image` says when registries are asked"),
+    "use_api_socket": IgnoredKey("no node has the socket of Docker's engine for it"),
+    "userns_mode": IgnoredKey("containers have the users of their node"),
 }
 _REFUSED: Final[Keys] = {
-    "models": Refused("is not supported, and the service would miss its model: run one as a service"),
-    "post_start": Refused("is not supported, and what it does would not be done: do it in the command"),
-    "pre_stop": Refused("is not supported, and what it does would not be done: do it when the stop signal comes"),
-    "provider": Refused("is not supported, and nothing would run: a service needs an image"),
-    "volumes_from": Refused(
+    "models": RejectedKey("is not supported, and the service would miss its model: run one as a service"),
+    "post_start": RejectedKey("is not supported, and what it does would not be done: do it in the command"),
+    "pre_stop": RejectedKey("is not supported, and what it does would not be done: do it when the stop signal comes"),
+    "provider": RejectedKey("is not supported, and nothing would run: a service needs an image"),
+    "volumes_from": RejectedKey(
         "is not supported, and the data would be missing: name the volumes in both services, and keep them on one node"
     ),
 }
@@ -101,14 +101,14 @@ _MOUNT: Final[Keys] = {
     **dict.fromkeys(("type", "source", "target", "read_only", "consistency")),
     "bind": {
         **dict.fromkeys(("propagation", "recursive", "create_host_path")),
-        "selinux": LeftOut("swarmpy sets no labels of SELinux"),
+        "selinux": IgnoredKey("swarmpy sets no labels of SELinux"),
     },
     "volume": {
         **dict.fromkeys(("nocopy", "subpath")),
-        "labels": LeftOut("they belong to the volume, in the file's own volumes"),
+        "labels": IgnoredKey("they belong to the volume, in the file's own volumes"),
     },
     "tmpfs": dict.fromkeys(("size", "mode")),
-    "image": LeftOut("it is for mounts of images, which are not supported"),
+    "image": IgnoredKey("it is for mounts of images, which are not supported"),
 }
 _FILE: Final[Keys] = dict.fromkeys(("source", "target", "uid", "gid", "mode"))
 _SERVICE: Final[Keys] = {
@@ -126,26 +126,30 @@ _SERVICE: Final[Keys] = {
     "gpus": _GPUS,
     **_LEFT_OUT,
     **_REFUSED,
-    "configs": Each(_FILE),
-    "depends_on": Each(
-        {"condition": None, "required": None, "restart": LeftOut("each service is updated by itself")}, named=True
+    "configs": MemberSchema(_FILE),
+    "depends_on": MemberSchema(
+        {"condition": None, "required": None, "restart": IgnoredKey("each service is updated by itself")}, named=True
     ),
     "deploy": _DEPLOY,
-    "devices": Each(dict.fromkeys(("source", "target", "permissions"))),
-    "env_file": Each(dict.fromkeys(("path", "required", "format"))),
+    "devices": MemberSchema(dict.fromkeys(("source", "target", "permissions"))),
+    "env_file": MemberSchema(dict.fromkeys(("path", "required", "format"))),
     "healthcheck": _HEALTHCHECK,
     "logging": dict.fromkeys(("driver", "options")),
-    "networks": Each(
+    "networks": MemberSchema(
         {
             "aliases": None,
             **dict.fromkeys(("ipv4_address", "ipv6_address", "link_local_ips", "mac_address"), _OWN_ADDRESS),
-            **dict.fromkeys(("driver_opts", "gw_priority", "interface_name", "priority"), LeftOut("nodes decide it")),
+            **dict.fromkeys(
+                ("driver_opts", "gw_priority", "interface_name", "priority"), IgnoredKey("nodes decide it")
+            ),
         },
         named=True,
     ),
-    "ports": Each(dict.fromkeys(("target", "published", "protocol", "mode", "host_ip", "name", "app_protocol"))),
-    "secrets": Each(_FILE),
-    "volumes": Each(_MOUNT),
+    "ports": MemberSchema(
+        dict.fromkeys(("target", "published", "protocol", "mode", "host_ip", "name", "app_protocol"))
+    ),
+    "secrets": MemberSchema(_FILE),
+    "volumes": MemberSchema(_MOUNT),
     "x-swarmpy": {
         **dict.fromkeys(
             ("runtime", "drain_timeout", "max_concurrent", "schedule", "placement_strategy", "volume_affinity")
@@ -153,17 +157,17 @@ _SERVICE: Final[Keys] = {
         "readiness": _HEALTHCHECK,
     },
 }
-_IPV4: Final = LeftOut("networks of swarmpy are IPv4")
+_IPV4: Final = IgnoredKey("networks of swarmpy are IPv4")
 _NETWORK: Final[Keys] = {
     **dict.fromkeys(("name", "external", "driver", "driver_opts", "labels", "internal", "attachable")),
     **dict.fromkeys(("enable_ipv4", "enable_ipv6"), _IPV4),
     "ipam": {
         "driver": None,
-        "config": Each(dict.fromkeys(("subnet", "gateway", "ip_range", "aux_addresses"))),
-        **dict.fromkeys(("driver_opts", "options"), LeftOut("the driver default has none")),
+        "config": MemberSchema(dict.fromkeys(("subnet", "gateway", "ip_range", "aux_addresses"))),
+        **dict.fromkeys(("driver_opts", "options"), IgnoredKey("the driver default has none")),
     },
 }
-_DRIVER: Final = Refused("is not supported, and the data would be missing: name a file, or create it before")
+_DRIVER: Final = RejectedKey("is not supported, and the data would be missing: name a file, or create it before")
 _DATA: Final[Keys] = {
     **dict.fromkeys(("name", "external", "file", "content", "environment", "labels")),
     **dict.fromkeys(("driver", "driver_opts"), _DRIVER),
@@ -171,11 +175,11 @@ _DATA: Final[Keys] = {
 }
 _DOCUMENT: Final[Keys] = {
     **dict.fromkeys(("version", "name")),
-    "services": Each(_SERVICE),
-    "networks": Each(_NETWORK),
-    "volumes": Each(dict.fromkeys(("name", "external", "driver", "driver_opts", "labels"))),
-    "configs": Each(_DATA),
-    "secrets": Each(_DATA),
+    "services": MemberSchema(_SERVICE),
+    "networks": MemberSchema(_NETWORK),
+    "volumes": MemberSchema(dict.fromkeys(("name", "external", "driver", "driver_opts", "labels"))),
+    "configs": MemberSchema(_DATA),
+    "secrets": MemberSchema(_DATA),
     "models": _REFUSED["models"],
     "x-swarmpy": {"runtime": None},
 }
@@ -186,43 +190,45 @@ def is_bare_service(name: str, node: Node) -> bool:
     return name not in _DOCUMENT and isinstance(node.value, dict) and bool({"image", "build"} & node.value.keys())
 
 
-def check(document: Node) -> Iterator[Fault]:
+def check(document: Node) -> Iterator[StackDiagnostic]:
     """Check a document against the schema, yielding warnings for ignored keys and errors for invalid ones."""
     if isinstance(document.value, dict) and {"apiVersion", "kind"} <= document.value.keys():
         sentence = "this is a manifest of Kubernetes: write a Compose file, which has services"
-        yield Fault(document.place, "", sentence, is_structural=True)
+        yield StackDiagnostic(document.place, "", sentence, is_structural=True)
         return
     yield from _check(document, _DOCUMENT, "")
     for kind in ("services", "networks", "volumes", "secrets", "configs"):
         try:
             members = document.mapping[kind].mapping if kind in document.mapping else {}
         except SwarmError as error:
-            yield Fault(document.place, kind, error.message, is_structural=True)
+            yield StackDiagnostic(document.place, kind, error.message, is_structural=True)
             continue
         for name, child in members.items():
             if "$" in name:
                 instead = "" if kind == "services" else ", and the variable under its key name"
                 sentence = f": variables are filled in in values, and this is a key: write a name{instead}"
-                yield Fault(child.place, f"{kind}.{name}", sentence)
+                yield StackDiagnostic(child.place, f"{kind}.{name}", sentence)
             if not isinstance(child.value, dict | None):
                 hint = "; indent it further if it is of the service above" if name in _SERVICE else ""
                 sentence = no_mapping(child.value) + hint
-                yield Fault(child.place, f"{kind}.{name}", sentence, is_structural=True)
+                yield StackDiagnostic(child.place, f"{kind}.{name}", sentence, is_structural=True)
 
 
-def _check(node: Node, keys: Keys, path: str) -> Iterator[Fault]:
+def _check(node: Node, keys: Keys, path: str) -> Iterator[StackDiagnostic]:
     if node.value is None:
         return
     if not isinstance(node.value, dict):
         sentence = f"{'' if path else 'a Compose file '}{no_mapping(node.value)}"
-        yield Fault(node.place, path, sentence, is_structural=True)
+        yield StackDiagnostic(node.place, path, sentence, is_structural=True)
         return
     for name, child in node.value.items():
         below = f"{path}.{name}".lstrip(".")
         if name in keys:
             yield from _fate(child, keys[name], below)
         elif not name.startswith("x-") and (path or "services" in node.value or not is_bare_service(name, child)):
-            yield Fault(child.place, below, f"is not a key of a Compose file{_meant(name, child, keys, path)}")
+            yield StackDiagnostic(
+                child.place, below, f"is not a key of a Compose file{_meant(name, child, keys, path)}"
+            )
 
 
 def _meant(name: str, value: Node, keys: Keys, path: str) -> str:
@@ -231,7 +237,7 @@ def _meant(name: str, value: Node, keys: Keys, path: str) -> str:
         return f": write {name}:{value.value} without a space"
     if not path and is_bare_service(name, value):
         return ": services stand below services"
-    kinds = [kind for kind, fate in _DOCUMENT.items() if isinstance(fate, Each) and _has(fate.keys, name)]
+    kinds = [kind for kind, fate in _DOCUMENT.items() if isinstance(fate, MemberSchema) and _has(fate.keys, name)]
     if not path and kinds:
         return f"; {name} belongs to one of the {' or '.join(kinds)}: indent it further"
     if path.startswith("services.") and path.count(".") == 1 and is_bare_service(name, value):
@@ -244,7 +250,7 @@ def _meant(name: str, value: Node, keys: Keys, path: str) -> str:
 
 
 def _has(keys: Keys, name: str) -> bool:
-    return name in keys and not isinstance(keys[name], Refused)
+    return name in keys and not isinstance(keys[name], RejectedKey)
 
 
 def _places(name: str, keys: Keys) -> Iterator[tuple[str, ...]]:
@@ -257,20 +263,22 @@ def _places(name: str, keys: Keys) -> Iterator[tuple[str, ...]]:
             yield from ((key, *rest) for rest in _places(name, fate))
 
 
-def _fate(node: Node, fate: Keys | Each | LeftOut | Refused | None, path: str) -> Iterator[Fault]:
+def _fate(
+    node: Node, fate: Keys | MemberSchema | IgnoredKey | RejectedKey | None, path: str
+) -> Iterator[StackDiagnostic]:
     """Yield the errors and warnings for a known key's value, according to its schema entry."""
     match fate:
         case None:
             return
-        case LeftOut(why) if node.value:
-            yield Fault(node.place, path, f"is left out: {why}", is_remark=True)
-        case Refused(why) if node.value:
-            yield Fault(node.place, path, why)
-        case Each(keys, named):
+        case IgnoredKey(why) if node.value:
+            yield StackDiagnostic(node.place, path, f"is left out: {why}", is_remark=True)
+        case RejectedKey(why) if node.value:
+            yield StackDiagnostic(node.place, path, why)
+        case MemberSchema(keys, named):
             for name, member in _members(node):
                 if named and isinstance(node.value, list) and isinstance(member.value, dict):
                     sentence = "must be a name, not a mapping: drop the dashes to say more of each"
-                    yield Fault(member.place, f"{path}{name}", sentence)
+                    yield StackDiagnostic(member.place, f"{path}{name}", sentence)
                 elif isinstance(member.value, dict):
                     yield from _check(member, keys, f"{path}{name}")
         case Mapping():

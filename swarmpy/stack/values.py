@@ -21,7 +21,7 @@ from swarmpy.notation.pairs import host_entry, parse_env, read_env_file
 from swarmpy.registry.reference import parse_reference
 from swarmpy.stack.faults import PartError, reading
 from swarmpy.stack.files.dotenv import check_size, layered
-from swarmpy.stack.files.limits import Budget
+from swarmpy.stack.files.limits import ExpansionBudget
 from swarmpy.stack.files.syntax import QUOTES
 from swarmpy.stack.files.tree import Node, kind
 
@@ -196,7 +196,7 @@ def env_files(
     directory: Path,
     known: Mapping[str, str],
     read: Callable[[Path, Mapping[str, str]], Mapping[str, str]],
-    budget: Budget,
+    budget: ExpansionBudget,
 ) -> Callable[[Node], dict[str, str]]:
     """Return a parser for `env_file`: a path, or a list of paths or `{path, required, format}` mappings.
 

@@ -13,8 +13,8 @@ from swarmpy.errors import precondition
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.volume import LOCAL, LocalVolume
-from swarmpy.stack.faults import Faults
-from swarmpy.stack.files.tree import Node, Place
+from swarmpy.stack.faults import StackDiagnostics
+from swarmpy.stack.files.tree import Node, SourceLocation
 from swarmpy.stack.service.volumes import StackVolume, StackVolumes, stack_volumes
 
 
@@ -23,7 +23,7 @@ class AmbiguousVolume:
     """A redeclared volume that resolves differently depending on whether it is `replaced` or `merged` by key."""
 
     short: str
-    place: Place
+    place: SourceLocation
     replaced: StackVolume
     merged: StackVolume
 
@@ -33,7 +33,7 @@ def ambiguous_volumes(volumes: StackVolumes, compose_volumes: Mapping[str, Node]
     for short, node in compose_volumes.items():
         document = Node({"volumes": Node({short: node}, node.place)}, node.place)
         # Ignore errors in the merged variant, which is not deployed.
-        merged = _identity(stack_volumes(document, volumes.stack, Faults()).declared[short])
+        merged = _identity(stack_volumes(document, volumes.stack, StackDiagnostics()).declared[short])
         if short in volumes.declared and (replaced := _identity(volumes.declared[short])) != merged:
             yield AmbiguousVolume(short, node.place, replaced, merged)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from swarmpy.docker.optional_fields import Named, Sparse
+from swarmpy.docker.optional_fields import Sparse, UserKeyedDict
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.template import times
 from swarmpy.template.syntax import (
@@ -23,7 +23,7 @@ from swarmpy.template.syntax import (
     Variable,
     parts_of,
 )
-from swarmpy.template.values import FUNCTIONS, Absent, Blank, Function, Value, is_true, text_of
+from swarmpy.template.values import FUNCTIONS, Function, MissingMapValue, NullIndexResult, Value, is_true, text_of
 
 _A_STEP: Final = 100
 """Number of characters of function arguments or output that count as one evaluation step."""
@@ -246,10 +246,10 @@ def _operand(operand: Operand, dot: Value, variables: Variables) -> Value:
 def _field(value: Value, names: tuple[str, ...]) -> Value:
     seen = ""
     for name in names:
-        if isinstance(value, Blank):
-            value = value if isinstance(value, Absent) else ""
-        elif isinstance(value, Named):
-            value = value[name] if name in value else Absent()
+        if isinstance(value, NullIndexResult):
+            value = value if isinstance(value, MissingMapValue) else ""
+        elif isinstance(value, UserKeyedDict):
+            value = value[name] if name in value else MissingMapValue()
         elif isinstance(value, Mapping) and (known := _spelled(name, value)) is not None:
             value = value.empty[known] if isinstance(value, Sparse) and known in value.empty else value[known]
         elif isinstance(value, str) and (number := times.number_of(value, name)) is not None:

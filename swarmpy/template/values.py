@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
-from swarmpy.docker.optional_fields import Named, Present
+from swarmpy.docker.optional_fields import MarkerObject, UserKeyedDict
 
 Value = Any
 Function = Callable[..., Value]
@@ -23,11 +23,11 @@ MAX_RESULT_CHARACTERS: Final = 16 * 1024 * 1024
 """The limit for functions whose result can be much longer than their arguments."""
 
 
-class Blank(dict[str, Any]):
+class NullIndexResult(dict[str, Any]):
     """The result of indexing null, such as an unpublished port's bindings. All of its fields are empty."""
 
 
-class Absent(Blank):
+class MissingMapValue(NullIndexResult):
     """The result of looking up a missing key in a map such as labels. It prints as `<no value>`."""
 
 
@@ -44,9 +44,9 @@ class Pairs(dict[str, Any]):
 def text_of(value: Value) -> str:
     """Format `value` as Go does: `[a b]`, `map[tier:front]`. Struct-like objects are printed as JSON instead."""
     match value:
-        case Absent():
+        case MissingMapValue():
             return "<no value>"
-        case Blank():
+        case NullIndexResult():
             return ""
         case Pairs():
             return ",".join(f"{key}={text_of(item)}" for key, item in value.items())
@@ -60,7 +60,7 @@ def text_of(value: Value) -> str:
             return str(int(value))
         case list() | tuple():
             return f"[{' '.join(map(text_of, value))}]"
-        case Named():
+        case UserKeyedDict():
             return f"map[{' '.join(f'{name}:{text_of(item)}' for name, item in sorted(value.items()))}]"
         case dict():
             return as_json(value)
@@ -69,7 +69,7 @@ def text_of(value: Value) -> str:
 
 def is_true(value: Value) -> bool:
     """Return whether a value counts as true in a template condition."""
-    return bool(value) or isinstance(value, Present)
+    return bool(value) or isinstance(value, MarkerObject)
 
 
 def as_json(value: Value) -> str:
@@ -111,7 +111,7 @@ def _index(value: Value, *keys: Value) -> Value:
     """Implement Go's `index`: look up each key in turn. A missing map key yields an empty string."""
     for key in keys:
         if value is None:
-            return Blank()
+            return NullIndexResult()
         value = value.get(key, "") if isinstance(value, Mapping) else value[key]
     return value
 

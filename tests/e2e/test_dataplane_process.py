@@ -134,7 +134,7 @@ async def test_a_killed_data_plane_serves_from_disk_before_a_worker_comes(proces
     saved = process.state / "dataplane" / "endpoints.msgpack"
     saved.parent.mkdir(parents=True)
     # No swarmpyd holds its VIPs while it is dead, so they are such as no new node of another test takes.
-    saved.write_bytes(ENCODER.encode(store.Saved(store.EMPTY.endpoints, vip_prefix="127.127")))
+    saved.write_bytes(ENCODER.encode(store.SavedDataPlaneState(store.EMPTY.endpoints, vip_prefix="127.127")))
     process.start()
     async with backend(b"hello") as host_port:
         client = await connected(process.control)

@@ -17,11 +17,11 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.labels import Pruning
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.containerd.client import Containerd
-from swarmpy.worker.image.assembly import ImageRoom, image_room
+from swarmpy.worker.image.assembly import ImageComponents, image_room
 from swarmpy.worker.image.fetch import ingest_ref
-from swarmpy.worker.image.file_tree import Tree
+from swarmpy.worker.image.file_tree import RootfsImportOptions
 from tests.support.containerd_process import NAMESPACE, ContainerdProcess
 from tests.support.docker_registry import USER, DockerRegistry
 from tests.support.image_room import DRIVER, clear
@@ -40,7 +40,7 @@ from tests.support.registries import ScriptedRegistry
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
 
 
-def room(client: Containerd) -> ImageRoom:
+def room(client: Containerd) -> ImageComponents:
     return image_room(
         client,
         DRIVER,
@@ -48,23 +48,23 @@ def room(client: Containerd) -> ImageRoom:
         clock=SystemClock(),
         rng=random.Random(5),
         platform=Platform("linux", "amd64"),
-        patience=Patience(attempts=2, first_pause_s=0.01),
+        patience=RegistryRetryPolicy(attempts=2, first_pause_s=0.01),
     )
 
 
-async def save(parts: ImageRoom, path: Path, *names: str) -> None:
+async def save(parts: ImageComponents, path: Path, *names: str) -> None:
     with path.open("wb") as out:
         async for piece in parts.exporter.save(names):
             out.write(piece)
 
 
 @pytest.fixture
-def parts(client: Containerd) -> ImageRoom:
+def parts(client: Containerd) -> ImageComponents:
     return room(client)
 
 
 async def test_a_layout_is_imported_and_saved_and_imported_again(
-    parts: ImageRoom, client: Containerd, tmp_path: Path
+    parts: ImageComponents, client: Containerd, tmp_path: Path
 ) -> None:
     built = index(index(busybox_image(files=[Entry("x", b"1")]), busybox_image(platform="linux/arm64")))
     write_layout_tar(tmp_path / "in.tar", {"team/web:1": built, "team/other:2": busybox_image(cmd=("other",))})
@@ -82,7 +82,7 @@ async def test_a_layout_is_imported_and_saved_and_imported_again(
 
 
 async def test_an_image_without_a_tag_is_saved_under_the_digest_of_what_is_saved_of_it(
-    parts: ImageRoom, client: Containerd, tmp_path: Path
+    parts: ImageComponents, client: Containerd, tmp_path: Path
 ) -> None:
     write_layout_tar(tmp_path / "in.tar", {"web:1": index(busybox_image(), busybox_image(platform="linux/arm64"))})
     (loaded,) = await parts.importer.load(tmp_path / "in.tar")
@@ -95,7 +95,7 @@ async def test_an_image_without_a_tag_is_saved_under_the_digest_of_what_is_saved
 
 
 async def test_an_import_and_a_pull_write_the_same_layer_at_a_time(
-    parts: ImageRoom, client: Containerd, tmp_path: Path
+    parts: ImageComponents, client: Containerd, tmp_path: Path
 ) -> None:
     built = busybox_image()
     (layer,) = built.layers
@@ -110,7 +110,7 @@ async def test_an_import_and_a_pull_write_the_same_layer_at_a_time(
 
 
 @pytest.mark.parametrize("compress", [False, True])
-async def test_what_docker_saved_is_imported(parts: ImageRoom, tmp_path: Path, compress: bool) -> None:
+async def test_what_docker_saved_is_imported(parts: ImageComponents, tmp_path: Path, compress: bool) -> None:
     write_docker_tar(tmp_path / "in.tar", {"web:1": busybox_image(files=[Entry("x", b"1")])})
     if compress:
         (tmp_path / "in.tar").write_bytes(gzip.compress((tmp_path / "in.tar").read_bytes(), 1))
@@ -119,7 +119,9 @@ async def test_what_docker_saved_is_imported(parts: ImageRoom, tmp_path: Path, c
     assert (await parts.images.ensure("web:1")).chain_id == image.chain_id
 
 
-async def test_our_archives_are_read_by_others(parts: ImageRoom, tmp_path: Path, containerd: ContainerdProcess) -> None:
+async def test_our_archives_are_read_by_others(
+    parts: ImageComponents, tmp_path: Path, containerd: ContainerdProcess
+) -> None:
     write_layout_tar(tmp_path / "in.tar", {"web:1": busybox_image()})
     await parts.importer.load(tmp_path / "in.tar")
     await save(parts, tmp_path / "out.tar", "web:1")
@@ -147,13 +149,13 @@ async def test_our_archives_are_read_by_others(parts: ImageRoom, tmp_path: Path,
     ],
     ids=["noise", "empty", "json", "config", "index"],
 )
-async def test_what_is_no_archive_of_images(parts: ImageRoom, tmp_path: Path, data: bytes, part: str) -> None:
+async def test_what_is_no_archive_of_images(parts: ImageComponents, tmp_path: Path, data: bytes, part: str) -> None:
     (tmp_path / "in.tar").write_bytes(data)
     with pytest.raises(SwarmError, match=part):
         await parts.importer.load(tmp_path / "in.tar")
 
 
-async def test_a_damaged_archive_leaves_nothing(parts: ImageRoom, client: Containerd, tmp_path: Path) -> None:
+async def test_a_damaged_archive_leaves_nothing(parts: ImageComponents, client: Containerd, tmp_path: Path) -> None:
     built = busybox_image()
     write_layout_tar(tmp_path / "in.tar", {"web:1": built})
     data = bytearray((tmp_path / "in.tar").read_bytes())
@@ -170,14 +172,14 @@ async def test_a_damaged_archive_leaves_nothing(parts: ImageRoom, client: Contai
     assert await client.content.ingests() == ()
 
 
-async def test_an_archive_without_a_name_is_given_one(parts: ImageRoom, tmp_path: Path) -> None:
+async def test_an_archive_without_a_name_is_given_one(parts: ImageComponents, tmp_path: Path) -> None:
     write_layout_tar(tmp_path / "in.tar", {"latest": busybox_image()})
     (image,) = await parts.importer.load(tmp_path / "in.tar", name="mine:3")
     assert image.name.endswith("/mine:3")
 
 
 @pytest.mark.parametrize("said", ["", "latest"])
-async def test_an_image_without_a_name_is_there_by_its_id(parts: ImageRoom, tmp_path: Path, said: str) -> None:
+async def test_an_image_without_a_name_is_there_by_its_id(parts: ImageComponents, tmp_path: Path, said: str) -> None:
     """A layout may say nothing of it but a tag, which is no name."""
     write_layout_tar(tmp_path / "in.tar", {said: busybox_image(cmd=("two", said))})
     (image,) = await parts.importer.load(tmp_path / "in.tar")
@@ -187,7 +189,7 @@ async def test_an_image_without_a_name_is_there_by_its_id(parts: ImageRoom, tmp_
 
 @pytest.mark.parametrize("in_index", [False, True])
 async def test_an_image_of_another_platform_is_loaded_and_pushed_but_not_run(
-    parts: ImageRoom, registry: ScriptedRegistry, tmp_path: Path, in_index: bool
+    parts: ImageComponents, registry: ScriptedRegistry, tmp_path: Path, in_index: bool
 ) -> None:
     foreign = ImageBuilder().layer([Entry("x", b"1")]).build(platform="linux/arm64")
     write_layout_tar(tmp_path / "in.tar", {"web:1": index(foreign) if in_index else foreign})
@@ -200,14 +202,14 @@ async def test_an_image_of_another_platform_is_loaded_and_pushed_but_not_run(
         await parts.images.ensure("web:1")
 
 
-async def test_an_empty_file_tree_is_an_image_without_files(parts: ImageRoom, tmp_path: Path) -> None:
+async def test_an_empty_file_tree_is_an_image_without_files(parts: ImageComponents, tmp_path: Path) -> None:
     (tmp_path / "empty").touch()
-    tree = Tree(Platform("linux", "amd64"), "2024-01-01T00:00:00Z")
+    tree = RootfsImportOptions(Platform("linux", "amd64"), "2024-01-01T00:00:00Z")
     (image,) = await parts.importer.load(tmp_path / "empty", name="empty:1", tree=tree)
     assert await parts.images.ensure("empty:1") == image
 
 
-async def test_names_are_given_moved_and_taken_away(parts: ImageRoom, tmp_path: Path) -> None:
+async def test_names_are_given_moved_and_taken_away(parts: ImageComponents, tmp_path: Path) -> None:
     write_layout_tar(tmp_path / "in.tar", {"web:1": busybox_image(), "web:2": busybox_image(cmd=("two",))})
     one, two = await parts.importer.load(tmp_path / "in.tar")
     catalog = parts.catalog
@@ -227,7 +229,7 @@ async def test_names_are_given_moved_and_taken_away(parts: ImageRoom, tmp_path: 
 
 
 async def test_prune_takes_what_has_no_tag_and_with_every_what_is_not_used(
-    parts: ImageRoom, client: Containerd, tmp_path: Path
+    parts: ImageComponents, client: Containerd, tmp_path: Path
 ) -> None:
     write_layout_tar(tmp_path / "a.tar", {"web:1": busybox_image()})
     write_layout_tar(tmp_path / "b.tar", {"web:1": busybox_image(cmd=("new",))})
@@ -245,7 +247,7 @@ async def test_prune_takes_what_has_no_tag_and_with_every_what_is_not_used(
 @pytest.mark.needs("docker-registry")
 @pytest.mark.parametrize("password", [False, True])
 async def test_pushed_to_and_pulled_from_debians_registry(
-    parts: ImageRoom, client: Containerd, tmp_path: Path, password: bool
+    parts: ImageComponents, client: Containerd, tmp_path: Path, password: bool
 ) -> None:
     auth = USER if password else None
     with DockerRegistry(password=password) as registry:
@@ -264,7 +266,7 @@ async def test_pushed_to_and_pulled_from_debians_registry(
 
 
 @pytest.mark.needs("docker-registry")
-async def test_what_plain_requests_pushed_is_pulled(parts: ImageRoom) -> None:
+async def test_what_plain_requests_pushed_is_pulled(parts: ImageComponents) -> None:
     built = index(busybox_image(docker=True), ImageBuilder().build(platform="linux/s390x"))
     with DockerRegistry() as registry:
         push(registry.url, "library/web", "1", built)

@@ -15,7 +15,7 @@ from swarmpy.registry.platforms import Platform
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import Container
 from swarmpy.worker.image.fetch import ingest_ref
-from swarmpy.worker.image.types import Image, PullEvent, Root, Stage, image_labels
+from swarmpy.worker.image.types import Image, PullEvent, RootSnapshot, Stage, image_labels
 from tests.support.image_room import DRIVER, big, make, mounted
 from tests.support.images import Entry, ImageBuilder, busybox_image, index
 from tests.support.registries import Lie, ScriptedRegistry, Stall, Status, Truncate
@@ -44,7 +44,7 @@ async def test_pulled_unpacked_and_ready_for_a_container(
         (root / "written").write_bytes(bytes(100_000))
     assert (await images.usage("task")).size_bytes >= 100_000
     assert made.is_new
-    assert await images.snapshot("task", image) == Root(await images.mounts("task"), is_new=False)
+    assert await images.snapshot("task", image) == RootSnapshot(await images.mounts("task"), is_new=False)
     assert await images.snapshots() == ("task",)
     await images.drop("task")
     await images.drop("task")

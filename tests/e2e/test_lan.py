@@ -16,9 +16,9 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort
 from swarmpy.model.network import NetworkRow
 from swarmpy.model.spec import EndpointSpec, PortSpec
-from swarmpy.worker.network.link.pool import Surroundings
+from swarmpy.worker.network.link.pool import SubnetConstraints
 from swarmpy.worker.network.machine import Machine
-from swarmpy.worker.network.reach import Reach
+from swarmpy.worker.network.reach import NetworkSnapshot
 from swarmpy.worker.network.wiring import Link, Wiring
 from tests.support.docker_cli import Docker
 from tests.support.link_hosts import Host, Hosts, connect, listening, reaches
@@ -30,7 +30,7 @@ services: {one: {image: "web:1", command: sleep 1000, networks: [lan]}}
 networks:
   lan: {driver: macvlan, driver_opts: {parent: eth0}, ipam: {config: [{subnet: 10.85.0.0/24}]}}
 """
-NOBODY = Reach({}, ())
+NOBODY = NetworkSnapshot({}, ())
 REFUSED_S = 5.0
 """For a connection that would not come about at all."""
 
@@ -47,7 +47,7 @@ def on_host(host: Host, *command: str) -> str:
 
 
 def opened(host: Host) -> Machine:
-    return host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), Surroundings()))
+    return host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), SubnetConstraints()))
 
 
 def on_lan(task_id: str, address: str, **lan: str) -> Wiring:

@@ -22,7 +22,7 @@ from swarmpy.worker.network.nft.host_rules import Publication
 from swarmpy.worker.network.nft.ingress import Entry, IngressTable, Target
 from swarmpy.worker.network.nft.late_answers import PATIENCE_S
 from swarmpy.worker.network.nft.legacy_iptables import LegacyTables
-from swarmpy.worker.network.publishing import Way
+from swarmpy.worker.network.publishing import DnatRoute
 from swarmpy.worker.network.task_liveness import Place as Port
 from swarmpy.worker.network.udp_flows import ANSWER_S
 from tests.support.clock import FakeClock
@@ -75,7 +75,7 @@ def test_who_was_not_answered_by_a_lost_task_is_served_by_the_next_one(lab: Host
         while not conntrack.flows("tcp", (IPv4Address(TASKS[0]), 80)):
             assert not waiting.done()
         leading.lead({port: (there,)})
-        way = Way(port, lost, "t1")
+        way = DnatRoute(port, lost, "t1")
         assert leading.connected([way]) == {way}
         assert leading.connected([way]) == frozenset()
         assert waiting.result()[0] == "1"
@@ -131,7 +131,7 @@ async def test_a_client_that_keeps_its_port_loses_no_answer_when_its_task_goes(
         client.send(b"question")
         _, seen = old.recvfrom(100)
         leading.kernel_ports.lead({ECHO: (CONTAINERS[1],)})
-        way = Way(ECHO, at, "t1")
+        way = DnatRoute(ECHO, at, "t1")
         assert leading.kernel_ports.connected([way]) == {way}
         old.sendto(b"answer", seen)
         assert client.recv(100) == b"answer"
@@ -161,7 +161,7 @@ async def test_one_client_of_two_ports_of_a_task_that_goes_is_answered_by_each(
             client.sendto(str(port.port).encode(), port[:2])
         questions = [task.recvfrom(100) for _ in ports]
         leading.kernel_ports.lead({})
-        ways = [Way(port, at, "t1") for port in ports]
+        ways = [DnatRoute(port, at, "t1") for port in ports]
         assert leading.kernel_ports.connected(ways) == set(ways)
         for question, seen in questions:
             task.sendto(question, seen)
@@ -174,7 +174,7 @@ async def test_a_task_that_answers_its_clients_may_end_soon(lab: HostLab, leadin
     with udp_server(lab.tasks[0], TASKS[0], 80), lab.outside.socket(socket.SOCK_DGRAM) as client:
         assert datagram(client, *ECHO[:2])[1:] == (OUTSIDE, HOST)
         leading.kernel_ports.lead({})
-        way = Way(ECHO, CONTAINERS[0], "t1")
+        way = DnatRoute(ECHO, CONTAINERS[0], "t1")
         assert leading.kernel_ports.connected([way]) == {way}, "he may have asked once more"
         await leading.clock.advance(ANSWER_S)
         assert leading.kernel_ports.connected([way]) == frozenset()

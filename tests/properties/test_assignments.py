@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.manager.dispatcher.assignments import Assigning
+from swarmpy.manager.dispatcher.assignments import AssignmentTracker
 from swarmpy.manager.dispatcher.templates import Templates
 from swarmpy.manager.store.state import State
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
@@ -16,7 +16,7 @@ from swarmpy.model.service import ServiceVersion, version_id
 from swarmpy.model.spec import ContainerSpec, TaskSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from swarmpy.worker.assignments import Assignment, Known, diff, resolve
+from swarmpy.worker.assignments import Assignment, AssignmentReferences, diff, resolve
 from swarmpy.worker.session.messages import batch_of
 
 NODE, MESSAGE_BYTES = "n1", 1000
@@ -28,7 +28,7 @@ class Worker:
 
     def __init__(self) -> None:
         self.held: dict[str, Assignment] = {}
-        self._known = Known()
+        self._known = AssignmentReferences()
 
     def take(self, message: pb.Assignments) -> None:
         batch = batch_of(message)
@@ -47,7 +47,7 @@ class Manager:
     def __init__(self) -> None:
         self.state = State()
         self.view = AppliedView(self.state)
-        self.session = Assigning(NODE, Templates(), MESSAGE_BYTES)
+        self.session = AssignmentTracker(NODE, Templates(), MESSAGE_BYTES)
 
     def put(self, number: int, version: int, size: int, state: TaskState, *, elsewhere: bool) -> None:
         """Store a task, or move it on; its template has about `size` bytes."""
@@ -94,7 +94,7 @@ def test_a_worker_ends_with_its_tasks_and_their_templates(
         manager.put(number, version, size, state, elsewhere=elsewhere)
     if comes_back:
         manager.tell(worker)
-        manager.session = Assigning(NODE, Templates(), MESSAGE_BYTES)
+        manager.session = AssignmentTracker(NODE, Templates(), MESSAGE_BYTES)
     for change in meanwhile:
         manager.tell(worker)
         if isinstance(change, int):

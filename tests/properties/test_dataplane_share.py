@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.worker.dataplane.proxy.api import Limits
-from swarmpy.worker.dataplane.proxy.share import Holders, share
+from swarmpy.worker.dataplane.proxy.share import IdleTracker, share
 
 IDLE_S = 30.0
 
@@ -64,7 +64,7 @@ class FakeHolder:
 def test_only_what_has_moved_nothing_for_so_long_is_idle_and_it_is_found_in_the_end(
     steps: list[tuple[str, int]],
 ) -> None:
-    holders: Holders[FakeHolder] = Holders()
+    holders: IdleTracker[FakeHolder] = IdleTracker()
     present: list[FakeHolder] = []
     now_s = 0.0
     for what, number in steps:

@@ -13,7 +13,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.worker.machine.netfilter.attributes import attribute, each, number, parse
 from swarmpy.worker.machine.netfilter.batch import Element
 from swarmpy.worker.machine.netfilter.dump import decode_element
-from swarmpy.worker.machine.netfilter.expressions import Outcome, Verdict, native
+from swarmpy.worker.machine.netfilter.expressions import NftVerdictCode, Verdict, native
 from swarmpy.worker.network.nft.host_rules import (
     PUBLISHED,
     PUBLISHED_ANY,
@@ -32,7 +32,7 @@ from tests.support.netfilter import FakeNetfilter
 
 addresses = st.integers(0, 2**32 - 1).map(IPv4Address)
 ports = st.integers(0, 65535)
-verdicts = st.builds(Verdict, st.sampled_from(Outcome), st.text("abc-.", max_size=20))
+verdicts = st.builds(Verdict, st.sampled_from(NftVerdictCode), st.text("abc-.", max_size=20))
 elements = st.builds(
     Element,
     st.binary(min_size=1, max_size=64),
@@ -102,7 +102,7 @@ def check_vips(kernel: FakeNetfilter, wanted: dict[IPv4Address, set[IPv4Address]
     table = kernel.tables[TABLE]
     verdicts = {IPv4Address(key): element.value for key, element in table.sets[VIPS].items()}
     assert verdicts == {
-        vip: Verdict(Outcome.GOTO, chain(vip)) if backends else REFUSED for vip, backends in wanted.items()
+        vip: Verdict(NftVerdictCode.GOTO, chain(vip)) if backends else REFUSED for vip, backends in wanted.items()
     }
     of_vips = {chain(vip) for vip, backends in wanted.items() if backends}
     assert set(table.chains) == {"output", "ports", "refuse", *of_vips}

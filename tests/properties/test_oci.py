@@ -13,7 +13,7 @@ from swarmpy.model.kernel import ALL, CAPABILITIES
 from swarmpy.model.spec import ContainerSpec, Isolation, Resources, TaskSpec
 from swarmpy.worker.oci.capabilities import DEFAULT_CAPABILITIES, chosen
 from swarmpy.worker.oci.command import INIT_TARGET, argv, environment
-from swarmpy.worker.oci.facts import Abilities, Bind, Bundle, Memory
+from swarmpy.worker.oci.facts import Bind, Bundle, NodeContainerFeatures, TmpfsMountSpec
 from swarmpy.worker.oci.mounts import mounts
 from swarmpy.worker.oci.seccomp import profile
 from swarmpy.worker.oci.spec import build_spec
@@ -24,7 +24,7 @@ words = st.lists(st.text(min_size=1, max_size=8), max_size=3).map(tuple)
 some = words.filter(bool)
 capability = st.sampled_from((ALL, *CAPABILITIES))
 paths = st.lists(st.sampled_from(("a", "b", "..", ".", "")), min_size=1, max_size=4).map(lambda p: "/" + "/".join(p))
-wanted = st.lists(st.one_of(st.builds(Bind, st.just("/src"), paths), st.builds(Memory, paths)), max_size=6)
+wanted = st.lists(st.one_of(st.builds(Bind, st.just("/src"), paths), st.builds(TmpfsMountSpec, paths)), max_size=6)
 
 
 @given(some, words, words, words, st.booleans())
@@ -64,7 +64,7 @@ def allowed(held: frozenset[str]) -> set[str]:
 
 
 @given(wanted)
-def test_mounts_lie_on_each_other_in_order(binds: list[Bind | Memory]) -> None:
+def test_mounts_lie_on_each_other_in_order(binds: list[Bind | TmpfsMountSpec]) -> None:
     made = mounts(binds)
     targets = [mount["destination"] for mount in made]
     assert len(set(targets)) == len(targets)
@@ -101,7 +101,7 @@ def test_every_spec_can_be_written_down(
         TaskSpec(container=container, limits=limits),
         ImageValues(),
         bundle,
-        Abilities(arch="x86_64", unified=unified),
+        NodeContainerFeatures(arch="x86_64", unified=unified),
     )
     assert json.loads(json.dumps(spec)) == spec
     kinds = {namespace["type"] for namespace in spec["linux"]["namespaces"]}

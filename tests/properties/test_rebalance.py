@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmpy.manager.scheduler.filters import Demand, why_not
+from swarmpy.manager.scheduler.filters import NodeRequirements, why_not
 from swarmpy.manager.scheduler.moves import moves_of
 from swarmpy.manager.scheduler.nodes import Fleet, need_of
 from swarmpy.model.service import Move, ServiceVersion
@@ -20,7 +20,7 @@ class Swarm:
     """Nodes with tasks of one service, and of others, that move at once."""
 
     def __init__(self, version: ServiceVersion) -> None:
-        self.demand = Demand.of(version)
+        self.demand = NodeRequirements.of(version)
         self.fleet = Fleet()
         self.tasks: dict[int, Task] = {}
         self.made = 0

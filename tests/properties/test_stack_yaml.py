@@ -7,10 +7,10 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.stack.files.tree import Node, Place, parse, written
+from swarmpy.stack.files.tree import Node, SourceLocation, parse, written
 from tests.support.thorough import at_least
 
-HERE = Place("here", 1)
+HERE = SourceLocation("here", 1)
 
 like_numbers = st.text("0123456789+-.eExXo:_abcf", min_size=1, max_size=9)
 words = st.sampled_from(["yes", "No", "on", "~", "null", "", "<<", "=", "True", ".inf", ".NaN", "2026-12-20", "1:20"])

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
 from swarmpy.worker.assignments import Changes
-from swarmpy.worker.task.state import TABLE, Facts, Operation, Process, step
+from swarmpy.worker.task.state import TABLE, Operation, Process, TaskStepInputs, step
 from tests.support.clock import settle
 from tests.support.thorough import at_least
 from tests.unit.worker.task.test_runner import Desk, assignment, open_desk
@@ -88,7 +88,7 @@ STATES = st.sampled_from([s for s in TaskState if s not in (TaskState.NEW, TaskS
 @at_least(60)
 @given(
     st.builds(
-        Facts,
+        TaskStepInputs,
         state=STATES,
         desired=st.sampled_from(list(TaskState)),
         process=st.sampled_from(list(Process)),
@@ -106,7 +106,7 @@ STATES = st.sampled_from([s for s in TaskState if s not in (TaskState.NEW, TaskS
     ),
     st.floats(0, 300),
 )
-def test_every_situation_has_a_step(facts: Facts, now_s: float) -> None:
+def test_every_situation_has_a_step(facts: TaskStepInputs, now_s: float) -> None:
     chosen = step(facts, now_s)
     if chosen.operation is Operation.WAIT:
         assert chosen.until_s > now_s, "nothing waits for the past"

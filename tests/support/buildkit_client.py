@@ -216,7 +216,7 @@ async def sharing(channel: grpc.aio.Channel, files: Files, name: str) -> AsyncIt
     """Have an engine reach directories that several builds share: by a call that is a session."""
     async with served(files) as own:
         call = ControlStub(channel).Session(metadata=(("x-docker-expose-session-uuid", name),))
-        carrying = asyncio.create_task(tunnel.carry(tunnel.Within(call, call.write), *own))
+        carrying = asyncio.create_task(tunnel.carry(tunnel.GrpcByteStream(call, call.write), *own))
         yield
         carrying.cancel()
         await asyncio.wait((carrying,))

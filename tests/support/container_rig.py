@@ -37,7 +37,7 @@ from swarmpy.worker.machine.node import NodeFacts
 from swarmpy.worker.network.ending import end_networks
 from swarmpy.worker.network.link.paths import Place
 from swarmpy.worker.network.networks import NodeNetworks
-from swarmpy.worker.own_process import OwnProcesses
+from swarmpy.worker.own_process import ForkServerClient
 from swarmpy.worker.payload.files import TaskFiles
 from swarmpy.worker.payload.store import PayloadStore
 from swarmpy.worker.task.journal import FileJournal
@@ -184,7 +184,7 @@ class RigWorker:
         self.payloads: dict[str, bytes] = {}
         self.fetched: list[str] = []
         self.cgroups = Cgroups(mounted, key, clock, others=mounts(mountinfo))
-        self.processes = OwnProcesses()
+        self.processes = ForkServerClient()
         self.logs = LogStore(state / "tasks", clock, processes=self.processes)
         self.ports = PortPool(ADDRESS, clock=clock, rng=rng, ephemeral=range(32768, 61000))
         self.names = NoNames()

@@ -29,7 +29,7 @@ from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeRole, NodeState, TaskState
 from swarmpy.model.task import Task, TaskStatus
 from swarmpy.rpc.dial import COMMON, unix_channel
-from swarmpy.rpc.server import Boundary
+from swarmpy.rpc.server import BoundaryInterceptor
 from swarmpy.rpc.status import to_error
 from swarmpy.security.names import NodeName
 from swarmpy.wire.convert import to_proto
@@ -216,7 +216,7 @@ async def dispatching(tmp_path: Path, *, leads: bool = True, filled: bool = True
             random_bytes=random_source(2),
             peer=name_by_metadata,
         )
-        server = grpc.aio.server(interceptors=(Boundary(),), options=COMMON)
+        server = grpc.aio.server(interceptors=(BoundaryInterceptor(),), options=COMMON)
         dispatcher_pb2_grpc.add_DispatcherServicer_to_server(servicer, server)
         server.add_insecure_port(f"unix:{tmp_path}/d.sock")
         await server.start()

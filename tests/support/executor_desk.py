@@ -13,26 +13,26 @@ from swarmpy.model.node import Platform
 from swarmpy.node_file import NodeFile
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from swarmpy.worker.containerd.types import Mount
-from swarmpy.worker.executor.container.copying import Marks
-from swarmpy.worker.executor.container.ending import Ending
+from swarmpy.worker.executor.container.copying import FileMetadata
+from swarmpy.worker.executor.container.ending import ContainerTeardown
 from swarmpy.worker.executor.container.executor import ContainerExecutor
 from swarmpy.worker.executor.container.mount_setup import MountSetup
-from swarmpy.worker.executor.container.preparation import Preparation
+from swarmpy.worker.executor.container.preparation import ContainerPreparer
 from swarmpy.worker.executor.container.root_directory import Directory
 from swarmpy.worker.executor.container.rootfs import Rootfs
-from swarmpy.worker.executor.container.unfinished import Unfinished
+from swarmpy.worker.executor.container.unfinished import AbortedStartTracker
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.executor.exit import Exit
 from swarmpy.worker.executor.limits import Cgroups
 from swarmpy.worker.executor.ports import PortPool
-from swarmpy.worker.executor.protocol import Found
+from swarmpy.worker.executor.protocol import InventoryEntry
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine.node import NodeFacts
 from swarmpy.worker.machine.permissions import check_permitted
-from swarmpy.worker.oci.facts import Abilities
+from swarmpy.worker.oci.facts import NodeContainerFeatures
 from swarmpy.worker.oci.users import Accounts
-from swarmpy.worker.own_process import OwnProcesses
+from swarmpy.worker.own_process import ForkServerClient
 from swarmpy.worker.payload.files import TaskFiles
 from swarmpy.worker.payload.store import PayloadStore
 from swarmpy.worker.volume.catalog import VolumeCatalog
@@ -58,7 +58,7 @@ class NoRootfs(Rootfs):
     """
 
     def __init__(self, place: Path) -> None:
-        super().__init__(place, OwnProcesses())
+        super().__init__(place, ForkServerClient())
         self.passwd: dict[str, str] = {}
         self.read: list[str] = []
         self.filled: set[str] = set()
@@ -68,18 +68,18 @@ class NoRootfs(Rootfs):
         return Accounts(self.passwd.get(mounts[0].source, "root:x:0:0::/root:/bin/sh\n"))
 
     async def directory(self, mounts: Sequence[Mount], path: str) -> Directory | None:
-        return Directory(Marks(0, 0, 0o755, {}, (0, 0)), is_empty=False) if path in self.filled else None
+        return Directory(FileMetadata(0, 0, 0o755, {}, (0, 0)), is_empty=False) if path in self.filled else None
 
 
 class Ear:
     """What the executor told."""
 
     def __init__(self) -> None:
-        self.inventories: list[dict[str, Found]] = []
+        self.inventories: list[dict[str, InventoryEntry]] = []
         self.exits: list[tuple[str, Exit]] = []
         self.delays: list[tuple[str, str]] = []
 
-    def inventory(self, found: Mapping[str, Found]) -> None:
+    def inventory(self, found: Mapping[str, InventoryEntry]) -> None:
         self.inventories.append(dict(found))
 
     def exited(self, task_id: str, ended: Exit) -> None:
@@ -112,17 +112,17 @@ class Desk:
         users = VolumeUsers(self.containerd.containers, tuple, desk_node)
         catalog = VolumeCatalog(self.volumes, volume_mounts.plugged.drivers, users, self.clock)
         shared["files"] = TaskFiles(PayloadStore(state / "payloads", in_memory=False), self.fetch, desk_node)
-        preparation = Preparation(
+        preparation = ContainerPreparer(
             **shared,  # type: ignore[arg-type]  # four parts that the two below share
             mounts=MountSetup(catalog, volume_mounts, self.rootfs, desk_node),
             rootfs=self.rootfs,
             node=desk_node,
-            abilities=Abilities(arch="x86_64"),
+            abilities=NodeContainerFeatures(arch="x86_64"),
             permit=partial(check_permitted, state_dir=state),
             runtimes=OciRuntimes(NodeFile()),
             cgroup=cgroups.path,
         )
-        self.ending = Ending(
+        self.ending = ContainerTeardown(
             **shared,  # type: ignore[arg-type]  # as above
             volumes=catalog,
             volume_mounts=volume_mounts,
@@ -141,7 +141,9 @@ class Desk:
             outputs=self.outputs,
             ports=self.ports,
             cgroups=cgroups,
-            unfinished=Unfinished(state / "containerd", "node1", cgroups, self.clock, runc_root=state / "runc"),
+            unfinished=AbortedStartTracker(
+                state / "containerd", "node1", cgroups, self.clock, runc_root=state / "runc"
+            ),
             data_addr=ADDRESS,
             clock=self.clock,
             rng=random.Random(1),

@@ -7,10 +7,10 @@ import os
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability
-from swarmpy.worker.membership.founding import Founding, found_cluster
+from swarmpy.worker.membership.founding import NewClusterState, found_cluster
 
 
-def found(clock: Clock | None = None) -> Founding:
+def found(clock: Clock | None = None) -> NewClusterState:
     return found_cluster(
         clock=clock or SystemClock(),
         random_bytes=os.urandom,

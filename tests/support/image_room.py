@@ -11,7 +11,7 @@ from subprocess import run
 from swarmpy.clock import SystemClock
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.image.fetch import forget
@@ -47,7 +47,7 @@ def make(client: Containerd, settings: RegistrySettings | None = None, *, attemp
         clock=SystemClock(),
         rng=random.Random(3),
         platform=Platform("linux", "amd64"),
-        patience=Patience(attempts=attempts, idle_s=1.0, first_pause_s=0.01),
+        patience=RegistryRetryPolicy(attempts=attempts, idle_s=1.0, first_pause_s=0.01),
     )
 
 

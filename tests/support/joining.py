@@ -16,12 +16,12 @@ from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.container import ContainerConfig
 from swarmpy.model.network import Network, NetworkAddress, NetworkRow, NetworkSpec
 from swarmpy.model.spec import NetworkAttachment, TaskSpec
-from swarmpy.worker.assignments import Assignment, OnNetwork
+from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.containers.event_feed import EventFeed
-from swarmpy.worker.containers.joining import Joining, Kept
-from swarmpy.worker.containers.keeper import Keeper
+from swarmpy.worker.containers.joining import KeepAttachedResult, NetworkAttacher
+from swarmpy.worker.containers.keeper import ContainerManager
 from swarmpy.worker.containers.local.networks import LocalNetworks
-from swarmpy.worker.containers.record import Record, Records
+from swarmpy.worker.containers.record import ContainerRecord, ContainerRecordStore
 from swarmpy.worker.events import Events
 from swarmpy.worker.timers import Timers
 from tests.support.clock import FakeClock, settle
@@ -41,7 +41,7 @@ class FakeManagers:
     revision: int = 0
     calls: int = 0
 
-    async def attach(self, container: ContainerAttachment) -> tuple[OnNetwork, ...]:
+    async def attach(self, container: ContainerAttachment) -> tuple[TaskNetworkAttachment, ...]:
         await self._answer()
         names = [one.target.removeprefix("id-") for one in container.networks]
         if missing := set(names) - self.networks:
@@ -55,9 +55,9 @@ class FakeManagers:
         joined = tuple(NetworkAddress(network_id=key, address=address) for key, address in addresses.items())
         self.known[container.id] = msgspec.structs.replace(container, addresses=joined)
         rows = (NetworkRow(id=f"id-{name}", name=name, subnet="10.1.0.0/24", vni=7) for name in names)
-        return tuple(OnNetwork(row=row, address=addresses[row.id]) for row in rows)
+        return tuple(TaskNetworkAttachment(row=row, address=addresses[row.id]) for row in rows)
 
-    async def keep(self, containers: Sequence[ContainerAttachment], revision: int) -> Kept:
+    async def keep(self, containers: Sequence[ContainerAttachment], revision: int) -> KeepAttachedResult:
         if self.slow_calls:
             self.slow_calls -= 1
             await asyncio.get_running_loop().create_future()
@@ -66,7 +66,7 @@ class FakeManagers:
         has = {one.id: set(one.addresses) for one in self.known.values()}
         unknown = tuple(one.id for one in containers if not has.get(one.id, set()).issuperset(one.addresses))
         self.known = {i: said[i] for i in self.known if i in said}
-        return Kept(self.revision, unknown=unknown)
+        return KeepAttachedResult(self.revision, unknown=unknown)
 
     def _free(self) -> str:
         self.given += 1
@@ -101,8 +101,8 @@ class FakeLinks:
 
 @dataclass
 class Node:
-    keeper: Keeper
-    joining: Joining
+    keeper: ContainerManager
+    joining: NetworkAttacher
     managers: FakeManagers
     clock: FakeClock
     links: FakeLinks
@@ -116,13 +116,13 @@ class Node:
     def rewired(self) -> list[Assignment]:
         return self.links.rewired
 
-    async def create(self, name: str, *networks: str) -> Record:
+    async def create(self, name: str, *networks: str) -> ContainerRecord:
         joined = tuple(NetworkAttachment(target=network) for network in networks)
-        record = Record(id=name, name=name, config=ContainerConfig(task=TaskSpec(networks=joined)))
+        record = ContainerRecord(id=name, name=name, config=ContainerConfig(task=TaskSpec(networks=joined)))
         self.keeper.add(record)
         return await self.joining.settle(record.id)
 
-    def runs(self, name: str) -> Record:
+    def runs(self, name: str) -> ContainerRecord:
         """Have a container run."""
         return self.keeper.change(self.keeper.get(name), run=1, started_run=1, wanted=True)
 
@@ -133,12 +133,12 @@ async def node(directory: Path, *, member: bool = True) -> AsyncIterator[Node]:
 
     async def delete(_container_id: str) -> None: ...
 
-    async def release_volumes(_record: Record) -> None: ...
+    async def release_volumes(_record: ContainerRecord) -> None: ...
 
     async with open_desk() as desk:
         clock = desk.clock
-        keeper = Keeper(
-            records=Records(directory),
+        keeper = ContainerManager(
+            records=ContainerRecordStore(directory),
             runner=desk.runner,
             timers=Timers(clock),
             news=EventFeed(Events(clock), clock),
@@ -149,7 +149,7 @@ async def node(directory: Path, *, member: bool = True) -> AsyncIterator[Node]:
             is_new_life=False,
         )
         local = LocalNetworks(directory / "networks")
-        joining = Joining(keeper, local, links.rewire, clock, random.Random(1))
+        joining = NetworkAttacher(keeper, local, links.rewire, clock, random.Random(1))
         work = [asyncio.create_task(keeper.run()), asyncio.create_task(joining.look_after_links())]
         if member:
             work.append(asyncio.create_task(joining.run(managers)))
@@ -161,5 +161,5 @@ async def node(directory: Path, *, member: bool = True) -> AsyncIterator[Node]:
                 await one
 
 
-def on(record: Record) -> dict[str, str]:
+def on(record: ContainerRecord) -> dict[str, str]:
     return {one.row.name: one.address for one in record.networks}

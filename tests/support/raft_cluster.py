@@ -31,7 +31,7 @@ from swarmpy.manager.raft.types import (
 )
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import SERVER
-from swarmpy.rpc.server import Boundary
+from swarmpy.rpc.server import BoundaryInterceptor
 from swarmpy.rpc.tls import server_credentials
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import NodeName
@@ -129,7 +129,7 @@ class ClusterMember:
 
     async def listen(self) -> None:
         """Take a port; the server answers from `start` on."""
-        self._server = grpc.aio.server(interceptors=(Boundary(),), options=SERVER)
+        self._server = grpc.aio.server(interceptors=(BoundaryInterceptor(),), options=SERVER)
         port = self._server.add_secure_port("127.0.0.1:0", server_credentials(self.identity))
         self.addr = f"127.0.0.1:{port}"
 

@@ -33,7 +33,7 @@ def new_log(disk: Disk, directory: Path = HERE, config: NodeConfig = SMALL) -> N
 
 
 class Member:
-    """One run of an only member, from opening its directory on; a `swarmpy.manager.raft.outlet.Outlet`.
+    """One run of an only member, from opening its directory on; a `swarmpy.manager.raft.outlet.RaftOutput`.
 
     `applied` is its state: the proposals that were committed, in order, those of a snapshot included.
     """

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from swarmpy.model.endpoints import HostPort
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.exit import Exit, signal_number
-from swarmpy.worker.executor.protocol import Found, Listener, Started
+from swarmpy.worker.executor.protocol import InventoryEntry, Listener, Started
 from swarmpy.worker.health.checks import Check, HealthPlan
 from swarmpy.worker.health.probe import ProbeResult
 
@@ -23,7 +23,7 @@ class ScriptedExecutor:
     def __init__(self) -> None:
         self.calls: list[str] = []
         self.errors: dict[str, list[Exception]] = {}
-        self.found: dict[str, Found] = {}
+        self.found: dict[str, InventoryEntry] = {}
         self.plan = HealthPlan()
         self.probes: dict[str, ProbeResult | Exception] = {}
         self.listener: Listener | None = None
@@ -39,7 +39,7 @@ class ScriptedExecutor:
         assert self.listener is not None, "the runner is running"
         self.listener.exited(task_id, Exit(code, 1.0, **more))  # type: ignore[arg-type]  # keywords of tests
 
-    def tell_inventory(self, found: Mapping[str, Found]) -> None:
+    def tell_inventory(self, found: Mapping[str, InventoryEntry]) -> None:
         assert self.listener is not None, "the runner is running"
         self.listener.inventory(found)
 

@@ -18,10 +18,10 @@ from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Process, ProcessStatus
 from swarmpy.worker.containers.api import ContainerApi
 from swarmpy.worker.containers.event_feed import EventFeed
-from swarmpy.worker.containers.joining import Joining
-from swarmpy.worker.containers.keeper import Keeper
+from swarmpy.worker.containers.joining import NetworkAttacher
+from swarmpy.worker.containers.keeper import ContainerManager
 from swarmpy.worker.containers.local.networks import LocalNetworks
-from swarmpy.worker.containers.record import Record, Records
+from swarmpy.worker.containers.record import ContainerRecord, ContainerRecordStore
 from swarmpy.worker.events import Events
 from swarmpy.worker.executor.container.assembly import Containers
 from swarmpy.worker.logs.store import LogStore
@@ -35,12 +35,12 @@ from tests.support.clock import FakeClock
 from tests.support.task_executor import ScriptedExecutor
 
 
-class FullRecords(Records):
+class FullRecords(ContainerRecordStore):
     """Records on a disk that can be full."""
 
     full: SwarmError | None = None
 
-    def save(self, record: Record) -> None:
+    def save(self, record: ContainerRecord) -> None:
         if self.full is not None:
             raise self.full
         super().save(record)
@@ -99,18 +99,18 @@ class Node:
     records: FullRecords
 
     @property
-    def keeper(self) -> Keeper:
+    def keeper(self) -> ContainerManager:
         return self.api.keeper
 
 
-async def _nothing(_container: Record | Assignment) -> None:
+async def _nothing(_container: ContainerRecord | Assignment) -> None:
     """No container has networks or volumes here."""
 
 
 @asynccontextmanager
 async def user_api(
     directory: Path,
-    *records: Record,
+    *records: ContainerRecord,
     journal: MemoryJournal | None = None,
     executor: ScriptedExecutor | None = None,
     tasks: FakeTasks | None = None,
@@ -139,7 +139,7 @@ async def user_api(
         boot_id="boot",
     )
     runner.is_kept = kept.holds
-    keeper = Keeper(
+    keeper = ContainerManager(
         records=kept,
         runner=runner,
         timers=timers,
@@ -156,7 +156,7 @@ async def user_api(
         executor=executor, client=SimpleNamespace(tasks=tasks), filled=lambda task: filled(task, node)
     )
     containers = cast(Containers, parts)
-    joining = Joining(keeper, LocalNetworks(directory / "networks"), _nothing, clock, rng)
+    joining = NetworkAttacher(keeper, LocalNetworks(directory / "networks"), _nothing, clock, rng)
     api = ContainerApi(keeper, joining, containers, runner, logs, clock)
     async with asyncio.TaskGroup() as group:
         running = [group.create_task(part.run()) for part in (timers, runner, keeper)]

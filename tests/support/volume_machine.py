@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
-from swarmpy.worker.volume.options import Wanted
+from swarmpy.worker.volume.options import MountArguments
 
 
 class FakeMachine:
@@ -21,7 +21,7 @@ class FakeMachine:
         self.answers = threading.Event()
         self.answers.set()
 
-    def mount(self, wanted: Wanted, place: Path) -> None:
+    def mount(self, wanted: MountArguments, place: Path) -> None:
         self.answers.wait()
         if self.error:
             raise OSError(self.error, "no")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from swarmpy.manager.raft.log.crypt import Plain, Sealer
+from swarmpy.manager.raft.log.crypt import PlaintextSealer, Sealer
 from swarmpy.manager.raft.log.disk import Disk
-from swarmpy.manager.raft.log.replay import Replayed
+from swarmpy.manager.raft.log.replay import ReplayedLog
 from swarmpy.manager.raft.log.replay import replay as replay_with
 from swarmpy.manager.raft.log.wal import WriteAheadLog
 from swarmpy.manager.raft.types import ConfState, Entry, EntryKind, HardState, Metadata, SnapshotMark
@@ -16,7 +16,7 @@ DIR = Path("/wal")
 ME = Metadata("cluster1", 7)
 CONF = ConfState(voters=(7,))
 SEGMENT_BYTES = 16 * 1024
-PLAIN = Plain(Path("/raft-key"))
+PLAIN = PlaintextSealer(Path("/raft-key"))
 
 
 def new_disk(sealer: Sealer = PLAIN) -> FakeDisk:
@@ -26,11 +26,11 @@ def new_disk(sealer: Sealer = PLAIN) -> FakeDisk:
     return disk
 
 
-def replay(disk: Disk, directory: Path = DIR, sealer: Sealer = PLAIN) -> Replayed:
+def replay(disk: Disk, directory: Path = DIR, sealer: Sealer = PLAIN) -> ReplayedLog:
     return replay_with(disk, directory, sealer)
 
 
-def reopen(disk: FakeDisk, sealer: Sealer = PLAIN) -> tuple[WriteAheadLog, Replayed]:
+def reopen(disk: FakeDisk, sealer: Sealer = PLAIN) -> tuple[WriteAheadLog, ReplayedLog]:
     state = replay(disk, DIR, sealer)
     return WriteAheadLog.resume(disk, DIR, state, sealer, segment_bytes=SEGMENT_BYTES), state
 

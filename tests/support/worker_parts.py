@@ -28,7 +28,7 @@ from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.payload.files import TaskFiles, from_managers
 from swarmpy.worker.payload.store import PayloadStore
 from swarmpy.worker.session.endpoints import DataPlane, EndpointsLink, Event
-from swarmpy.worker.session.introduction import Introduction
+from swarmpy.worker.session.introduction import SessionHelloInfo
 from swarmpy.worker.session.session import Session
 from swarmpy.worker.task.journal import FileJournal, Journal
 from swarmpy.worker.task.runner import TaskRunner
@@ -132,7 +132,9 @@ class WorkerParts:
             timers=self.timers,
             clock=clock,
             rng=rng,
-            introduction=Introduction(describe=self._describe, addr=data_addr, data_addr=data_addr, boot_id=boot_id),
+            introduction=SessionHelloInfo(
+                describe=self._describe, addr=data_addr, data_addr=data_addr, boot_id=boot_id
+            ),
             managers=managers,
         )
 

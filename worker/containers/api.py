@@ -21,12 +21,12 @@ from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containers import life, names, networks
 from swarmpy.worker.containers.file_details import see, see_task
-from swarmpy.worker.containers.joining import Joining
-from swarmpy.worker.containers.keeper import START_WITHIN_S, Keeper
+from swarmpy.worker.containers.joining import NetworkAttacher
+from swarmpy.worker.containers.keeper import START_WITHIN_S, ContainerManager
 from swarmpy.worker.containers.list_cache import ListCache
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.containers.sharing import until_back
-from swarmpy.worker.containers.view import Seen, of_service, resolve, status_of
+from swarmpy.worker.containers.view import RuntimeDetails, of_service, resolve, status_of
 from swarmpy.worker.containers.volumes import VolumeSource, parse_volumes_from, with_volumes
 from swarmpy.worker.executor.container.assembly import Containers
 from swarmpy.worker.executor.container.files import ContainerFiles
@@ -45,8 +45,8 @@ class ContainerApi:
 
     def __init__(
         self,
-        keeper: Keeper,
-        joining: Joining,
+        keeper: ContainerManager,
+        joining: NetworkAttacher,
         containers: Containers,
         runner: TaskRunner,
         logs: LogStore,
@@ -98,7 +98,7 @@ class ContainerApi:
             raise precondition(f"container {ref} is not running")
         return container
 
-    def own(self, ref: str, what: str) -> Record:
+    def own(self, ref: str, what: str) -> ContainerRecord:
         """Return the record of a standalone container. `what` names the operation in the error message.
 
         Raises:
@@ -181,7 +181,7 @@ class ContainerApi:
         image = await images.ensure(reference, auth=auth, refresh=pull is True, watch=watch)
         sources = [self._volume_source(text) for text in config.volumes_from]
         config, inherited = with_volumes(config, sources, image.config.volumes)
-        record = Record(
+        record = ContainerRecord(
             id=new_id(os.urandom),
             name=name,
             config=config,
@@ -198,7 +198,7 @@ class ContainerApi:
         record = self.keeper.records.get(container.id)
         return VolumeSource(container, record.inherited_volumes if record is not None else (), read_only)
 
-    async def _add(self, record: Record) -> Container:
+    async def _add(self, record: ContainerRecord) -> Container:
         """Store a new container's record and create its files. Roll everything back on failure."""
         config = record.config
         self.keeper.add(record)
@@ -233,7 +233,7 @@ class ContainerApi:
             self.keeper.begin(record.id, by_user=True)
         return await self._started(record, self.keeper.get(record.id).run)
 
-    async def _started(self, record: Record, run: int) -> Container:
+    async def _started(self, record: ContainerRecord, run: int) -> Container:
         """Wait until the process of the given run has started.
 
         Raises:
@@ -326,7 +326,7 @@ class ContainerApi:
         await self._thaw(record)
         return self._of_user(self.keeper.get(record.id))
 
-    async def _thaw(self, record: Record) -> None:
+    async def _thaw(self, record: ContainerRecord) -> None:
         if record.paused:
             await self.containers.client.tasks.resume(record.id)
             self._mark_thawed(record.id)
@@ -351,7 +351,7 @@ class ContainerApi:
         """Disconnect a container from a network."""
         return self._of_user(await self.joining.disconnect(self.own(ref, "disconnect").id, network))
 
-    async def remove(self, ref: str, *, force: bool = False, volumes: bool = False) -> Record:
+    async def remove(self, ref: str, *, force: bool = False, volumes: bool = False) -> ContainerRecord:
         """Remove a container. A running one needs `force`; `volumes` also removes its anonymous volumes."""
         record = self.own(ref, "remove")
         if (record.is_live or record.next_run_at) and not force:
@@ -375,12 +375,12 @@ class ContainerApi:
         assigned = self.runner.assignments
         return {i: a for i, a in assigned.items() if a.version.task.runtime is Runtime.CONTAINER}
 
-    def _of_user(self, record: Record) -> Container:
+    def _of_user(self, record: ContainerRecord) -> Container:
         status = self.keeper.status(record.id) if self._is_kept(record) else None
         seen = see(record.config.task.log_driver, self.logs.directory(record.id))
         return self.shown.of_user(record, status, self._asked(record.id, seen))
 
-    def _is_kept(self, record: Record) -> bool:
+    def _is_kept(self, record: ContainerRecord) -> bool:
         return record.id in self.keeper.records
 
     def _of_service(self, task: Assignment) -> Container:
@@ -389,12 +389,12 @@ class ContainerApi:
         assert status is not None, "what is assigned is held"
         return of_service(self.containers.filled(task), status, self._asked(task.id, seen))
 
-    def _asked(self, container_id: str, seen: Seen) -> Seen:
+    def _asked(self, container_id: str, seen: RuntimeDetails) -> RuntimeDetails:
         """Return `seen` with the container's latest health check results added."""
         log = self.runner.health_log(container_id)
         return seen if log is None else replace(seen, checks=log.results, failed_checks=log.failures)
 
-    async def _settle(self, record: Record) -> None:
+    async def _settle(self, record: ContainerRecord) -> None:
         """Allocate a container's addresses before it starts. If that fails, an auto-remove container is removed."""
         await until_back(self.keeper, record.config)
         try:
@@ -418,5 +418,5 @@ class ContainerApi:
         images = await self.containers.images.open()
         return await images.is_here(reference)
 
-    def _has_check(self, record: Record) -> bool:
+    def _has_check(self, record: ContainerRecord) -> bool:
         return self.containers.executor.health_plan(life.assignment(record), ()).health is not None

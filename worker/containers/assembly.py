@@ -14,11 +14,11 @@ from swarmpy.model.spec import Mount
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containers.api import ContainerApi
 from swarmpy.worker.containers.event_feed import EventFeed
-from swarmpy.worker.containers.joining import Joining
-from swarmpy.worker.containers.keeper import Keeper
+from swarmpy.worker.containers.joining import NetworkAttacher
+from swarmpy.worker.containers.keeper import ContainerManager
 from swarmpy.worker.containers.local.networks import LocalNetworks
 from swarmpy.worker.containers.node_restart import is_new_life
-from swarmpy.worker.containers.record import Record, Records
+from swarmpy.worker.containers.record import ContainerRecord, ContainerRecordStore
 from swarmpy.worker.containers.view import mounts_of
 from swarmpy.worker.containers.volumes import removed_with
 from swarmpy.worker.events import Events
@@ -33,7 +33,7 @@ from swarmpy.worker.timers import Timers
 def make_api(
     containers: Containers,
     *,
-    records: Records,
+    records: ContainerRecordStore,
     local: LocalNetworks,
     state_dir: Path,
     boot_id: str,
@@ -49,7 +49,7 @@ def make_api(
     def mounts(container_id: str, asked: Iterable[Mount]) -> tuple[Mount, ...]:
         return mounts_of(container_id, asked, _image(containers, container_id))
 
-    async def release_volumes(record: Record) -> None:
+    async def release_volumes(record: ContainerRecord) -> None:
         image = _image(containers, record.id)
         going = {one.id for one in keeper.records.values() if one.removing and not one.is_live}
         catalog = containers.volume_catalog
@@ -58,7 +58,7 @@ def make_api(
 
     news = EventFeed(events, clock, mounts)
     _tell_of_volumes(containers, events)
-    keeper = Keeper(
+    keeper = ContainerManager(
         records=records,
         runner=runner,
         timers=timers,
@@ -76,7 +76,7 @@ def make_api(
 
     runner.on_service = news.of_task
     runner.vitals.on_health = news.of_health
-    joining = Joining(keeper, local, rewire, clock, rng)
+    joining = NetworkAttacher(keeper, local, rewire, clock, rng)
     return ContainerApi(keeper, joining, containers, runner, logs, clock)
 
 

@@ -10,14 +10,14 @@ from swarmpy.model.network import BRIDGE, NONE, PREDEFINED
 from swarmpy.model.spec import Mount, NetworkAttachment
 from swarmpy.model.states import MountType
 from swarmpy.model.volume import LOCAL
-from swarmpy.worker.assignments import OnNetwork
+from swarmpy.worker.assignments import TaskNetworkAttachment
 
 Networks = Mapping[str, Mapping[str, str]]
 """Name and type of each network a container is connected to, by network id."""
 NOWHERE: Final[Networks] = {}
 
 
-def networks_of(asked: Iterable[NetworkAttachment], places: Iterable[OnNetwork]) -> Networks:
+def networks_of(asked: Iterable[NetworkAttachment], places: Iterable[TaskNetworkAttachment]) -> Networks:
     """Return the networks a container is connected to while it runs.
 
     Args:

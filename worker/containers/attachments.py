@@ -12,35 +12,35 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import NetworkRow
 from swarmpy.wire.convert import from_proto, to_proto
-from swarmpy.worker.assignments import OnNetwork
-from swarmpy.worker.containers.joining import Kept
+from swarmpy.worker.assignments import TaskNetworkAttachment
+from swarmpy.worker.containers.joining import KeepAttachedResult
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 
 
-class ManagerCalls:
-    """gRPC implementation of `swarmpy.worker.containers.joining.Managers`."""
+class GrpcAttachmentClient:
+    """gRPC implementation of `swarmpy.worker.containers.joining.AttachmentClient`."""
 
     def __init__(self, managers: ManagerConnection, random_bytes: RandomBytes) -> None:
         self._managers = managers
         self._random_bytes = random_bytes
 
-    async def attach(self, container: ContainerAttachment) -> tuple[OnNetwork, ...]:
+    async def attach(self, container: ContainerAttachment) -> tuple[TaskNetworkAttachment, ...]:
         request = pb.AttachRequest(request_id=new_id(self._random_bytes), container=_message(container))
         answer = await self._managers.ask(
             lambda channel: pb_grpc.AttachmentsStub(channel).Attach(request, timeout=CALL_DEADLINE_S)
         )
         addresses = {one.network_id: one.address for one in answer.container.addresses}
         rows = (from_proto(network, NetworkRow) for network in answer.networks)
-        return tuple(OnNetwork(row=row, address=addresses[row.id]) for row in rows)
+        return tuple(TaskNetworkAttachment(row=row, address=addresses[row.id]) for row in rows)
 
-    async def keep(self, containers: Sequence[ContainerAttachment], revision: int) -> Kept:
+    async def keep(self, containers: Sequence[ContainerAttachment], revision: int) -> KeepAttachedResult:
         request = pb.KeepAttachedRequest(
             request_id=new_id(self._random_bytes), containers=map(_message, containers), revision=revision
         )
         answer = await self._managers.ask(
             lambda channel: pb_grpc.AttachmentsStub(channel).KeepAttached(request, timeout=CALL_DEADLINE_S)
         )
-        return Kept(answer.revision, answer.again, tuple(answer.unknown))
+        return KeepAttachedResult(answer.revision, answer.again, tuple(answer.unknown))
 
 
 def _message(container: ContainerAttachment) -> types.ContainerAttachment:

@@ -18,7 +18,7 @@ from swarmpy.worker.containerd.types import Exited, ProcessStatus
 from swarmpy.worker.containers.api import ContainerApi
 from swarmpy.worker.containers.life import EXIT_NOT_EXECUTABLE, start_code
 from swarmpy.worker.containers.pipes import Input, Output
-from swarmpy.worker.containers.sessions import End, Event, Send, Session, Settled
+from swarmpy.worker.containers.sessions import Event, PipeHandoff, Send, Session, SessionResult
 from swarmpy.worker.executor.container.failures import start_failure
 from swarmpy.worker.executor.exit import signal_number
 from swarmpy.worker.logs.format import Stream
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Executing:
+class ExecParams:
     """Parameters of an exec. `env` holds `KEY=value`; an empty `workdir` or `user` means the container's."""
 
     ref: str
@@ -48,7 +48,7 @@ class Executing:
     privileged: bool = False
 
 
-class Command:
+class ExecProcess:
     """An exec process in a container. It keeps running if its client disconnects."""
 
     def __init__(self, api: ContainerApi, container_id: str, exec_id: str) -> None:
@@ -60,7 +60,7 @@ class Command:
         self.output: Output | None = None
         self.stdin: Input | None = None
 
-    async def start(self, process: Mapping[str, Any], asked: Executing) -> None:
+    async def start(self, process: Mapping[str, Any], asked: ExecParams) -> None:
         """Create the FIFOs and start the process.
 
         Raises:
@@ -163,11 +163,11 @@ async def answered(call: Callable[[], Awaitable[T]]) -> T | None:
 
 async def execute(
     api: ContainerApi,
-    asked: Executing,
+    asked: ExecParams,
     events: AsyncIterator[Event],
     begin: Callable[[bool, int, str], Awaitable[None]],
     send: Send,
-) -> End:
+) -> SessionResult:
     """Run a command in a running container and return its result.
 
     Raises:
@@ -179,14 +179,14 @@ async def execute(
     if not asked.command:
         raise invalid("a command is needed: give the program and its arguments")
     process = await _process(api, container, asked)
-    command = Command(api, container.id, f"{PREFIX}{new_id(os.urandom)}")
+    command = ExecProcess(api, container.id, f"{PREFIX}{new_id(os.urandom)}")
     told = partial(api.keeper.news.done, container, execID=asked.id or command.id)
     for step in ("exec_create", "exec_start"):
         told(f"{step}: {' '.join(asked.command)}")
     try:
         await command.start(process, asked)
     except SwarmError as error:
-        return End(start_code(error.message, EXIT_NOT_EXECUTABLE), error.message)
+        return SessionResult(start_code(error.message, EXIT_NOT_EXECUTABLE), error.message)
     ended: asyncio.Future[Exited] = asyncio.get_running_loop().create_future()
 
     async def see_to_the_end() -> None:
@@ -197,13 +197,13 @@ async def execute(
 
     api.keeper.spawn(see_to_the_end())
     if command.output is None or command.output.tap is None:
-        return End()
+        return SessionResult()
     try:
         await begin(asked.tty, command.pid, command.pipes if asked.lend_pipes else "")
         if await Session(command, command.stdin, _settling(command.output, events)).serve(command.output.tap, send):
             told("exec_detach")
-            return End()
-        return End((await ended).status)
+            return SessionResult()
+        return SessionResult((await ended).status)
     finally:
         command.output.leave()
         if command.stdin is not None and not asked.tty and not ended.done():
@@ -213,15 +213,15 @@ async def execute(
 
 
 async def _settling(output: Output, events: AsyncIterator[Event]) -> AsyncIterator[Event]:
-    """Pass `Settled` events, which decide who reads the FIFOs, to `output`. Yield all other events."""
+    """Pass `PipeHandoff` events, which decide who reads the FIFOs, to `output`. Yield all other events."""
     async for event in events:
-        if isinstance(event, Settled):
+        if isinstance(event, PipeHandoff):
             output.settle(has_pipes=event.has_pipes)
         else:
             yield event
 
 
-async def _process(api: ContainerApi, container: Container, asked: Executing) -> dict[str, Any]:
+async def _process(api: ContainerApi, container: Container, asked: ExecParams) -> dict[str, Any]:
     """Build the OCI process spec for an exec."""
     spec = await asyncio.to_thread(api.files(container.id).spec)
     if spec is None:

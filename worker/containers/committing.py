@@ -13,7 +13,7 @@ from swarmpy.model.container import ContainerStatus
 from swarmpy.model.states import word
 from swarmpy.worker.containers.api import ContainerApi
 from swarmpy.worker.containers.commands import answered
-from swarmpy.worker.image.amending import Amendment
+from swarmpy.worker.image.amending import CommitSettings
 
 
 async def commit(
@@ -31,7 +31,7 @@ async def commit(
     base = api.files(container.id).image()
     if base is None:
         raise precondition(f"container {ref} has no files yet")
-    amendment = Amendment(
+    amendment = CommitSettings(
         container=api.assignment(container.id).version.task.container,
         ports=[f"{binding.target}/{word(binding.transport)}" for binding in container.config.ports],
         command=container.command,

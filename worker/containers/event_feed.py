@@ -15,13 +15,13 @@ from swarmpy.worker.containers import attachment_events
 from swarmpy.worker.containers.attachment_events import NOWHERE, Networks
 from swarmpy.worker.containers.events import (
     PLAIN,
-    Manner,
+    StopDetails,
     done_to,
     happenings,
     health_happenings,
     task_happenings,
 )
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.events import Events
 
 _STARTED: Final = "start"
@@ -44,18 +44,18 @@ class EventFeed:
         self.events = events
         self._clock = clock
         self._mounts = mounts
-        self._manners: dict[str, Manner] = {}
+        self._manners: dict[str, StopDetails] = {}
 
     def ends_by(self, container_id: str, signal: str, *, removes: bool = False) -> None:
         """Record how a container is about to be stopped, for the events that follow."""
-        self._manners[container_id] = Manner(signal, removes)
+        self._manners[container_id] = StopDetails(signal, removes)
 
-    def changed(self, before: Record | None, after: Record | None) -> None:
+    def changed(self, before: ContainerRecord | None, after: ContainerRecord | None) -> None:
         """Publish the events implied by a change to a container's record."""
         record = after or before
         assert record is not None, "a change is of something"
         if before is not None and after is not None and after.run > before.run:
-            self._manners[record.id] = Manner(restarts=before.starts_again)
+            self._manners[record.id] = StopDetails(restarts=before.starts_again)
         manner = self._manners.get(record.id, PLAIN)
         asked = record.config.task.container.mounts
         self._tell(record.id, asked, happenings(before, after, self._clock.now(), manner), _networks(after or record))
@@ -93,5 +93,5 @@ class EventFeed:
             self.events.tell(event)
 
 
-def _networks(record: Record) -> Networks:
+def _networks(record: ContainerRecord) -> Networks:
     return attachment_events.networks_of(record.config.task.networks, record.networks)

@@ -14,11 +14,11 @@ from swarmpy.notation.images import without_digest
 from swarmpy.signals import number_of
 from swarmpy.worker.assignments import Assignment, swarm_labels
 from swarmpy.worker.containers.life import EXIT_UNKNOWN
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 
 
 @dataclass(frozen=True, slots=True)
-class Manner:
+class StopDetails:
     """Details of a stop that the record does not hold.
 
     `signal` is the stop signal, empty for the container's default. `removes` and `restarts` say whether the stop is
@@ -30,10 +30,12 @@ class Manner:
     restarts: bool = False
 
 
-PLAIN: Final = Manner()
+PLAIN: Final = StopDetails()
 
 
-def happenings(before: Record | None, after: Record | None, at: float, manner: Manner = PLAIN) -> Iterator[NodeEvent]:
+def happenings(
+    before: ContainerRecord | None, after: ContainerRecord | None, at: float, manner: StopDetails = PLAIN
+) -> Iterator[NodeEvent]:
     """Yield the events between two versions of a record. `before` is None on creation, `after` on removal."""
     record = after or before
     assert record is not None, "a change is of something"
@@ -50,7 +52,9 @@ def done_to(container: Container, action: str, at: float, **more: str) -> NodeEv
     return NodeEvent(kind="container", action=action, id=container.id, at=at, attributes=told)
 
 
-def _actions(before: Record | None, after: Record | None, manner: Manner) -> Iterator[tuple[str, dict[str, str]]]:
+def _actions(
+    before: ContainerRecord | None, after: ContainerRecord | None, manner: StopDetails
+) -> Iterator[tuple[str, dict[str, str]]]:
     if before is None or after is None:
         yield ("create" if before is None else "destroy"), {}
         return
@@ -107,6 +111,6 @@ def _task_actions(before: TaskStatus, after: TaskStatus | None) -> Iterator[tupl
         yield "die", {"exitCode": str(EXIT_UNKNOWN if after.exit_code is None else after.exit_code)}
 
 
-def container_signal(record: Record) -> str:
+def container_signal(record: ContainerRecord) -> str:
     """Return the number of the container's configured stop signal, SIGTERM by default."""
     return str(number_of(record.config.task.container.stop_signal or "SIGTERM"))

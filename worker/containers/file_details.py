@@ -13,7 +13,7 @@ from typing import Final
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.containers.view import Seen
+from swarmpy.worker.containers.view import RuntimeDetails
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.logs.layouts import JSON
 from swarmpy.worker.logs.options import log_options
@@ -22,10 +22,10 @@ from swarmpy.worker.oci.command import program
 _SETTLED_NS: Final = 1_000_000_000
 """File timestamps are coarse: two changes can have the same mtime, so newer files are not cached."""
 _MOST_KEPT: Final = 1024
-_kept: Final[OrderedDict[str, tuple[object, Seen]]] = OrderedDict()
+_kept: Final[OrderedDict[str, tuple[object, RuntimeDetails]]] = OrderedDict()
 
 
-def see(driver: LogDriver, logs: Path) -> Seen:
+def see(driver: LogDriver, logs: Path) -> RuntimeDetails:
     """Return the details in a container's files. The result is cached until the files change.
 
     Args:
@@ -54,14 +54,14 @@ def _changed_ns(path: str) -> int:
         return 0
 
 
-def _read(driver: LogDriver, logs: Path) -> Seen:
+def _read(driver: LogDriver, logs: Path) -> RuntimeDetails:
     files = ContainerFiles(logs.parent)
     attachment = files.attachment()  # differs for each run
     kept = log_options(driver)
     image, image_id = None, ""
     with contextlib.suppress(SwarmError):  # the file is corrupt
         image, image_id = files.image_config(), files.image_id()
-    return Seen(
+    return RuntimeDetails(
         address=attachment.address if attachment is not None else "",
         log_path=str(logs / JSON.file_name) if kept.keep and kept.layout is JSON and logs.is_dir() else "",
         gateway=attachment.node if attachment is not None else "",
@@ -71,7 +71,7 @@ def _read(driver: LogDriver, logs: Path) -> Seen:
     )
 
 
-def see_task(task: Assignment, logs: Path) -> Seen:
+def see_task(task: Assignment, logs: Path) -> RuntimeDetails:
     """Like `see`, for a service container. Adds its creation time and command."""
     seen = replace(see(task.version.task.log_driver, logs), created_at=ContainerFiles(logs.parent).prepared_at())
     if seen.image is not None:

@@ -15,12 +15,12 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.spec import NetworkAttachment
-from swarmpy.worker.assignments import Assignment, OnNetwork
+from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.backoff import full_jitter_s
 from swarmpy.worker.containers import life, networks
-from swarmpy.worker.containers.keeper import Keeper
+from swarmpy.worker.containers.keeper import ContainerManager
 from swarmpy.worker.containers.local.networks import LocalNetworks
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 
 _RETRY_BASE_S: Final = 0.1
 _RETRY_CAP_S: Final = 10.0
@@ -29,7 +29,7 @@ _log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class KeepAttachedResult:
     """The managers' response to the full list of attached containers. See `KeepAttachedResponse`."""
 
     revision: int = 0
@@ -37,17 +37,17 @@ class Kept:
     unknown: tuple[str, ...] = ()
 
 
-class Managers(Protocol):
+class AttachmentClient(Protocol):
     """Manager RPCs for network attachments. Calls raise UNAVAILABLE if no manager responds."""
 
-    async def attach(self, container: ContainerAttachment) -> tuple[OnNetwork, ...]:
+    async def attach(self, container: ContainerAttachment) -> tuple[TaskNetworkAttachment, ...]:
         """Set a container's cluster networks. Return them in the same order, with its address on each."""
 
-    async def keep(self, containers: Sequence[ContainerAttachment], revision: int) -> Kept:
+    async def keep(self, containers: Sequence[ContainerAttachment], revision: int) -> KeepAttachedResult:
         """Report all attached containers. `revision` is the latest one received from the managers."""
 
 
-class Joining:
+class NetworkAttacher:
     """Manages the network attachments of standalone containers. Changes are serialized by a lock.
 
     The managers are only needed to allocate new addresses on cluster networks. Disconnecting, restarting and using
@@ -56,7 +56,7 @@ class Joining:
 
     def __init__(
         self,
-        keeper: Keeper,
+        keeper: ContainerManager,
         local: LocalNetworks,
         rewire: Callable[[Assignment], Awaitable[None]],
         clock: Clock,
@@ -72,7 +72,7 @@ class Joining:
         self._rewire = rewire
         self._clock = clock
         self._rng = rng
-        self._managers: Managers | None = None
+        self._managers: AttachmentClient | None = None
         self._said: list[ContainerAttachment] | None = None
         self._revision = 0
         self._to_join: set[str] = set()
@@ -105,7 +105,7 @@ class Joining:
             async with self._lock:
                 await self._wire_quietly(container_id)
 
-    async def run(self, managers: Managers) -> None:
+    async def run(self, managers: AttachmentClient) -> None:
         """Keep containers attached and the managers informed, for as long as the node is in the cluster."""
         await self._keeper.ready.wait()
         self._managers = managers
@@ -135,7 +135,7 @@ class Joining:
         self._said, self._revision = None, 0
         self._changed.set()
 
-    async def settle(self, container_id: str, *, starts: bool = False) -> Record:
+    async def settle(self, container_id: str, *, starts: bool = False) -> ContainerRecord:
         """Ensure that a container has an address on each of its networks, and return the updated record.
 
         Args:
@@ -151,11 +151,11 @@ class Joining:
         async with self._lock:
             return await self._join(self._keeper.get(container_id), starts=starts)
 
-    def _places(self, record: Record, *, starts: bool) -> dict[str, OnNetwork]:
+    def _places(self, record: ContainerRecord, *, starts: bool) -> dict[str, TaskNetworkAttachment]:
         others = (other for other in self._keeper.records.values() if other.id != record.id)
         return self._local.places(record, others, starts=starts or record.is_live)
 
-    def _has_places(self, record: Record, own: Mapping[str, OnNetwork]) -> bool:
+    def _has_places(self, record: ContainerRecord, own: Mapping[str, TaskNetworkAttachment]) -> bool:
         return set(own.values()).issubset(record.networks)
 
     def name_anew(self, container_id: str) -> None:
@@ -163,10 +163,10 @@ class Joining:
         self._to_wire.add(container_id)
         self._unwired.set()
 
-    async def connect(self, container_id: str, joined: NetworkAttachment) -> Record:
+    async def connect(self, container_id: str, joined: NetworkAttachment) -> ContainerRecord:
         """Connect a container to another network, immediately if it is running."""
 
-        async def change() -> Record:
+        async def change() -> ContainerRecord:
             async with self._lock:
                 before = self._keeper.get(container_id)
                 wanted = networks.with_one(before, joined)
@@ -183,10 +183,10 @@ class Joining:
         # Shielded, so that the change completes or rolls back even if the caller disconnects.
         return await asyncio.shield(change())
 
-    async def disconnect(self, container_id: str, name: str) -> Record:
+    async def disconnect(self, container_id: str, name: str) -> ContainerRecord:
         """Disconnect a container from a network, immediately if it is running. With none left it uses the bridge."""
 
-        async def change() -> Record:
+        async def change() -> ContainerRecord:
             async with self._lock:
                 left = self._write(networks.without(self._keeper.get(container_id), name))
                 if not networks.has_joined(left):
@@ -210,7 +210,7 @@ class Joining:
             except (SwarmError, TimeoutError) as error:
                 _log.warning("managers are not told that containers have left their networks", error=str(error))
 
-    async def _catch_up(self, managers: Managers) -> None:
+    async def _catch_up(self, managers: AttachmentClient) -> None:
         """Run pending attachments and interface changes, then report to the managers until they are up to date.
 
         Raises:
@@ -225,7 +225,7 @@ class Joining:
             if await self._tell(managers):
                 return
 
-    async def _tell(self, managers: Managers) -> bool:
+    async def _tell(self, managers: AttachmentClient) -> bool:
         """Report the attached containers if they have changed. Return True if there was nothing to report."""
         # Holding the lock ensures that no address allocation is in flight and missing from the list. The RPC needs no
         # lock: whatever the managers write after it starts is newer than its revision.
@@ -242,7 +242,7 @@ class Joining:
             networks.attachment(record) for record in records if networks.cluster_places(record) and not record.removing
         ]
 
-    async def _say(self, managers: Managers, present: list[ContainerAttachment]) -> None:
+    async def _say(self, managers: AttachmentClient, present: list[ContainerAttachment]) -> None:
         self._said = present
         kept = await managers.keep(present, self._revision)
         self._revision = kept.revision
@@ -250,7 +250,7 @@ class Joining:
         if kept.again:
             self._said = None
 
-    async def _join(self, wanted: Record, *, starts: bool = False, anew: bool = False) -> Record:
+    async def _join(self, wanted: ContainerRecord, *, starts: bool = False, anew: bool = False) -> ContainerRecord:
         """Allocate addresses on the networks in `wanted`, and return the saved record.
 
         Args:
@@ -272,7 +272,7 @@ class Joining:
                 return await self._join(expanded, starts=starts, anew=anew)
         return self._write(networks.joined(wanted, own, given))
 
-    async def _ask(self, asked: Record) -> tuple[OnNetwork, ...]:
+    async def _ask(self, asked: ContainerRecord) -> tuple[TaskNetworkAttachment, ...]:
         """Ask the managers to attach a container to its cluster networks."""
         if self._managers is None:
             raise not_found(
@@ -296,7 +296,7 @@ class Joining:
             self._said = None  # report again, so that the managers release addresses we did not keep
             self._changed.set()
 
-    def _write(self, wanted: Record) -> Record:
+    def _write(self, wanted: ContainerRecord) -> ContainerRecord:
         """Save the networks of `wanted` into the current record, leaving all other fields as they are now.
 
         Raises:

@@ -17,7 +17,7 @@ from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Changes
 from swarmpy.worker.containers.event_feed import EventFeed
 from swarmpy.worker.containers.life import assignment, begun, told
-from swarmpy.worker.containers.record import Record, Records
+from swarmpy.worker.containers.record import ContainerRecord, ContainerRecordStore
 from swarmpy.worker.containers.restart import comes_back, due_in_s, retry_delay_s
 from swarmpy.worker.containers.view import no_such
 from swarmpy.worker.task.runner import TaskRunner
@@ -27,20 +27,20 @@ _log = structlog.get_logger()
 START_WITHIN_S: Final = 60.0
 
 
-class Keeper:
+class ContainerManager:
     """Holds all standalone containers by id. Updates go through `change`, which persists them first."""
 
     def __init__(
         self,
         *,
-        records: Records,
+        records: ContainerRecordStore,
         runner: TaskRunner,
         timers: Timers,
         clock: Clock,
         rng: random.Random,
         news: EventFeed,
         delete: Callable[[str], Awaitable[None]],
-        release_volumes: Callable[[Record], Awaitable[None]],
+        release_volumes: Callable[[ContainerRecord], Awaitable[None]],
         is_new_life: bool,
     ) -> None:
         """
@@ -59,7 +59,7 @@ class Keeper:
         self._release_volumes = release_volumes
         self.news = news
         self.rng = rng
-        self._held: dict[str, Record] = {}
+        self._held: dict[str, ContainerRecord] = {}
         self._due: dict[str, Timer] = {}
         self._waiting: dict[str, set[asyncio.Event]] = {}
         self._group: asyncio.TaskGroup | None = None
@@ -72,7 +72,7 @@ class Keeper:
             self._held[record.id] = record
 
     @property
-    def records(self) -> Mapping[str, Record]:
+    def records(self) -> Mapping[str, ContainerRecord]:
         return self._held
 
     def status(self, container_id: str) -> TaskStatus | None:
@@ -81,7 +81,7 @@ class Keeper:
         held = self._runner.local_run(container_id) == record.run
         return self._runner.status(container_id) if held else None
 
-    def get(self, container_id: str) -> Record:
+    def get(self, container_id: str) -> ContainerRecord:
         """Return a container's record.
 
         Raises:
@@ -105,7 +105,7 @@ class Keeper:
             finally:
                 self._group = None
 
-    def _take_over(self, record: Record) -> None:
+    def _take_over(self, record: ContainerRecord) -> None:
         if record.is_unmade:
             self.note(record, removing=True)
             self._spawn_removal(record.id)
@@ -122,7 +122,7 @@ class Keeper:
         if self._runner.may_run_again(record.id):
             self._follow(record.id)
 
-    def _put(self, record: Record, *, stop: bool, grace_s: float | None = None, stop_signal: str = "") -> None:
+    def _put(self, record: ContainerRecord, *, stop: bool, grace_s: float | None = None, stop_signal: str = "") -> None:
         """Submit a container's current run to the task runner, or with `stop` ask it to stop the run.
 
         If the runner does not know the run, a worker died while starting it. The previous run must then be cleaned up
@@ -132,7 +132,7 @@ class Keeper:
             put = assignment(record, stop=stop or self._goes_down, grace_s=grace_s, stop_signal=stop_signal)
             self._runner.apply(Changes(put=(put,)))
 
-    def _comes_back(self, record: Record) -> bool:
+    def _comes_back(self, record: ContainerRecord) -> bool:
         return bool(record.run) and comes_back(
             record.config.restart,
             exit_code=record.exit_code or 0,
@@ -140,7 +140,7 @@ class Keeper:
             in_a_row=record.in_a_row,
         )
 
-    def add(self, record: Record) -> None:
+    def add(self, record: ContainerRecord) -> None:
         """Persist and register a new container.
 
         Raises:
@@ -149,7 +149,7 @@ class Keeper:
         self._records.save(record)
         self._hold(record)
 
-    def change(self, record: Record, **changes: object) -> Record:
+    def change(self, record: ContainerRecord, **changes: object) -> ContainerRecord:
         """Apply `changes` to a record, persist it and notify waiters.
 
         Raises:
@@ -161,11 +161,11 @@ class Keeper:
         self._notify(record.id)
         return changed
 
-    def _hold(self, record: Record) -> None:
+    def _hold(self, record: ContainerRecord) -> None:
         before, self._held[record.id] = self._held.get(record.id), record
         self.news.changed(before, record)
 
-    def note(self, record: Record, **changes: object) -> Record:
+    def note(self, record: ContainerRecord, **changes: object) -> ContainerRecord:
         """Like `change`, but only log a warning if the record cannot be persisted.
 
         A full disk must not block stopping or removal, since removal frees space. The next worker does not see an
@@ -180,7 +180,7 @@ class Keeper:
         self._notify(record.id)
         return changed
 
-    def begin(self, container_id: str, *, by_user: bool) -> Record:
+    def begin(self, container_id: str, *, by_user: bool) -> ContainerRecord:
         """Start a container's next run. The previous run must have ended and been cleaned up.
 
         Raises:
@@ -194,7 +194,7 @@ class Keeper:
 
     def withdraw(
         self, container_id: str, *, grace_s: float | None = None, stop_signal: str = "", removes: bool = False
-    ) -> Record:
+    ) -> ContainerRecord:
         """Stop a container's run and disable restarts until the user starts it again.
 
         Args:
@@ -208,7 +208,7 @@ class Keeper:
         self._notify(container_id)
         return record
 
-    def end_with_node(self, most_grace_s: float) -> list[Record]:
+    def end_with_node(self, most_grace_s: float) -> list[ContainerRecord]:
         """Stop all live containers for node shutdown and return them.
 
         Nothing restarts until the node starts again and applies their restart policies.
@@ -222,7 +222,7 @@ class Keeper:
             self._put(record, stop=True, grace_s=min(own_s, most_grace_s) if own_s >= 0 else most_grace_s)
         return live
 
-    def restart(self, container_id: str, *, grace_s: float | None = None, stop_signal: str = "") -> Record:
+    def restart(self, container_id: str, *, grace_s: float | None = None, stop_signal: str = "") -> ContainerRecord:
         """Stop a container's current run and schedule another. The request survives a worker restart.
 
         Raises:
@@ -256,7 +256,7 @@ class Keeper:
         await self.until(container_id, decided)
         self._staying(container_id)
 
-    def _staying(self, container_id: str) -> Record:
+    def _staying(self, container_id: str) -> ContainerRecord:
         record = self.get(container_id)
         if record.goes:
             raise precondition(f"container {record.name} is being removed")

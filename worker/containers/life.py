@@ -15,7 +15,7 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.units import is_whole_number
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.containers.restart import LASTED_S, delay_s, runs_again
 
 EXIT_UNKNOWN: Final = 255
@@ -31,7 +31,7 @@ _START_CODES: Final = (
 )
 
 
-def begun(record: Record, *, by_user: bool) -> Record:
+def begun(record: ContainerRecord, *, by_user: bool) -> ContainerRecord:
     """Return the record advanced to its next run."""
     fresh = {"restarts": 0, "in_a_row": 0} if by_user else {"restarts": record.restarts + 1}
     return msgspec.structs.replace(
@@ -48,7 +48,7 @@ def begun(record: Record, *, by_user: bool) -> Record:
     )
 
 
-def told(record: Record, status: TaskStatus, now: float) -> Record:
+def told(record: ContainerRecord, status: TaskStatus, now: float) -> ContainerRecord:
     """Return the record updated with the task runner's status, or the same object if nothing changed.
 
     Args:
@@ -67,7 +67,7 @@ def told(record: Record, status: TaskStatus, now: float) -> Record:
     return _ended(record, status, now) if status.state.is_stopped else record
 
 
-def _ended(record: Record, status: TaskStatus, now: float) -> Record:
+def _ended(record: ContainerRecord, status: TaskStatus, now: float) -> ContainerRecord:
     started = record.started_run == record.run
     code = status.exit_code if status.exit_code is not None else EXIT_UNKNOWN if started else start_code(status.error)
     plain = started and status.exit_code is not None
@@ -132,7 +132,7 @@ def exposed(texts: Iterable[str]) -> tuple[tuple[int, Transport], ...]:
 
 
 def assignment(
-    record: Record, *, stop: bool = False, grace_s: float | None = None, stop_signal: str = ""
+    record: ContainerRecord, *, stop: bool = False, grace_s: float | None = None, stop_signal: str = ""
 ) -> Assignment:
     """Return a container's current run as an `Assignment` for the task runner.
 

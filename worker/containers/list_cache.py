@@ -9,8 +9,8 @@ from swarmpy.api.v1 import containers_pb2 as pb
 from swarmpy.model.container import Container
 from swarmpy.model.task import TaskStatus
 from swarmpy.wire.convert import to_proto
-from swarmpy.worker.containers.record import Record
-from swarmpy.worker.containers.view import Seen, of_user
+from swarmpy.worker.containers.record import ContainerRecord
+from swarmpy.worker.containers.view import RuntimeDetails, of_user
 
 MOST: Final = 1024
 _T = TypeVar("_T")
@@ -20,10 +20,12 @@ class ListCache:
     """Caches standalone containers by id. Entries are checked against their inputs, so need no invalidation."""
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[str, tuple[tuple[Record, TaskStatus | None, Seen], Container]] = OrderedDict()
+        self._kept: OrderedDict[str, tuple[tuple[ContainerRecord, TaskStatus | None, RuntimeDetails], Container]] = (
+            OrderedDict()
+        )
         self._messages: OrderedDict[str, tuple[Container, pb.Container]] = OrderedDict()
 
-    def of_user(self, record: Record, status: TaskStatus | None, seen: Seen) -> Container:
+    def of_user(self, record: ContainerRecord, status: TaskStatus | None, seen: RuntimeDetails) -> Container:
         """Return `view.of_user(...)`, reusing the cached object if the arguments are unchanged."""
         made_of = (record, status, seen)
         known = self._kept.get(record.id)

@@ -1,8 +1,8 @@
 """Rules for a container's desired and actual network attachments. Pure.
 
 The desired networks are in its config: by name until it is attached, then by id. The actual ones, with addresses, are
-in `Record.networks`. A network is either local to this node (see `local`) or a cluster network, whose addresses the
-managers allocate.
+in `ContainerRecord.networks`. A network is either local to this node (see `local`) or a cluster network, whose
+addresses the managers allocate.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from swarmpy.model.network import BRIDGE, NONE, NetworkAddress, excludes_others,
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.task import TaskStatus
 from swarmpy.model.validate.network import check_local_choices, check_networks
-from swarmpy.worker.assignments import OnNetwork
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.assignments import TaskNetworkAttachment
+from swarmpy.worker.containers.record import ContainerRecord
 
 Networks = tuple[NetworkAttachment, ...]
 
 
-def has_joined(record: Record) -> bool:
+def has_joined(record: ContainerRecord) -> bool:
     """Return whether a container has an address on each of its configured networks."""
     on = {one.row.id for one in record.networks}
     return all(one.target in on or is_mode(one.target) for one in record.config.task.networks)
 
 
-def excluding(record: Record) -> str:
+def excluding(record: ContainerRecord) -> str:
     """Return the container's network mode if it rules out other networks, otherwise an empty string."""
     return next((one.target for one in record.config.task.networks if excludes_others(one.target)), "")
 
@@ -94,7 +94,7 @@ def _with_linked_ids(config: ContainerConfig, find: Callable[[str], str]) -> Con
     return msgspec.structs.replace(config, task=task)
 
 
-def with_one(record: Record, joined: NetworkAttachment) -> Record:
+def with_one(record: ContainerRecord, joined: NetworkAttachment) -> ContainerRecord:
     """Return the record with a network added. For a stopped container, an existing attachment is replaced.
 
     Raises:
@@ -117,7 +117,7 @@ def with_one(record: Record, joined: NetworkAttachment) -> Record:
     return msgspec.structs.replace(changed, networks=tuple(one for one in record.networks if one.row.id != target))
 
 
-def without(record: Record, name: str) -> Record:
+def without(record: ContainerRecord, name: str) -> ContainerRecord:
     """Return the record with a network removed. A stopped container may leave its last network, to join another.
 
     Raises:
@@ -138,7 +138,9 @@ def without(record: Record, name: str) -> Record:
     return msgspec.structs.replace(left, networks=tuple(one for one in record.networks if one.row.id != target))
 
 
-def joined(record: Record, own: Mapping[str, OnNetwork], given: Iterable[OnNetwork]) -> Record:
+def joined(
+    record: ContainerRecord, own: Mapping[str, TaskNetworkAttachment], given: Iterable[TaskNetworkAttachment]
+) -> ContainerRecord:
     """Return the record with the allocated addresses for all its networks filled in.
 
     Args:
@@ -159,7 +161,7 @@ def joined(record: Record, own: Mapping[str, OnNetwork], given: Iterable[OnNetwo
     )
 
 
-def of_cluster(record: Record, own: Container[str]) -> Record:
+def of_cluster(record: ContainerRecord, own: Container[str]) -> ContainerRecord:
     """Return the record with only its cluster networks, for reporting to the managers.
 
     Args:
@@ -169,19 +171,19 @@ def of_cluster(record: Record, own: Container[str]) -> Record:
     return msgspec.structs.replace(_to_be_on(record, there), networks=cluster_places(record))
 
 
-def cluster_places(record: Record) -> tuple[OnNetwork, ...]:
+def cluster_places(record: ContainerRecord) -> tuple[TaskNetworkAttachment, ...]:
     """Return a container's attachments to cluster networks."""
     return tuple(one for one in record.networks if not one.own)
 
 
-def has_predecessor(record: Record, others: Iterable[Record]) -> bool:
+def has_predecessor(record: ContainerRecord, others: Iterable[ContainerRecord]) -> bool:
     """Return whether another container holds one of this container's static addresses on a cluster network."""
     places = [place for other in others for place in cluster_places(other)]
     held = {(name, place.address) for place in places for name in (place.row.id, place.row.name)}
     return any((one.target, one.address) in held for one in record.config.task.networks)
 
 
-def taken_off(record: Record) -> Record:
+def taken_off(record: ContainerRecord) -> ContainerRecord:
     """Return the record detached from all cluster networks.
 
     Its config then refers to them by name, so it can reattach later, even in another cluster.
@@ -194,14 +196,14 @@ def taken_off(record: Record) -> Record:
     return msgspec.structs.replace(_to_be_on(record, networks), networks=own)
 
 
-def as_linked(record: Record) -> Record:
+def as_linked(record: ContainerRecord) -> ContainerRecord:
     """Return the record with its configured networks limited to those on which it has an address."""
     on = {one.row.id for one in record.networks}
     networks = (one for one in record.config.task.networks if one.target in on or is_mode(one.target))
     return _to_be_on(record, tuple(networks))
 
 
-def attachment(record: Record) -> ContainerAttachment:
+def attachment(record: ContainerRecord) -> ContainerAttachment:
     """Return the `ContainerAttachment` to report to the managers. It lists cluster networks only."""
     seen = of_cluster(record, {one.row.id for one in record.networks if one.own})
     return ContainerAttachment(
@@ -213,17 +215,17 @@ def attachment(record: Record) -> ContainerAttachment:
     )
 
 
-def _networks(record: Record) -> Networks:
+def _networks(record: ContainerRecord) -> Networks:
     return record.config.task.networks or (NetworkAttachment(target=BRIDGE),)
 
 
-def _id_of(record: Record, name: str) -> str:
+def _id_of(record: ContainerRecord, name: str) -> str:
     """Resolve `name` to a network id if the container is attached to that network; otherwise return `name`."""
     return next(
         (one.row.id for one in record.networks if name in (one.row.name, one.row.id, short_id(one.row.id))), name
     )
 
 
-def _to_be_on(record: Record, networks: Networks) -> Record:
+def _to_be_on(record: ContainerRecord, networks: Networks) -> ContainerRecord:
     task = msgspec.structs.replace(record.config.task, networks=networks)
     return msgspec.structs.replace(record, config=msgspec.structs.replace(record.config, task=task))

@@ -11,7 +11,7 @@ import structlog
 from swarmpy.files import write_atomic
 from swarmpy.model.base import Model
 from swarmpy.model.container import ContainerConfig, PortBinding
-from swarmpy.worker.assignments import OnNetwork
+from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.machine.shortages import read_record
 
 _SUFFIX: Final = ".msgpack"
@@ -19,7 +19,7 @@ _ENCODER: Final = msgspec.msgpack.Encoder()
 _log = structlog.get_logger()
 
 
-class Record(Model, frozen=True):
+class ContainerRecord(Model, frozen=True):
     """The persistent state of a standalone container. Times are Unix timestamps.
 
     Attributes:
@@ -49,7 +49,7 @@ class Record(Model, frozen=True):
     has_check: bool = False
     bindings: tuple[PortBinding, ...] = ()
     ports: tuple[PortBinding, ...] = ()
-    networks: tuple[OnNetwork, ...] = ()
+    networks: tuple[TaskNetworkAttachment, ...] = ()
     run: int = 0
     started_run: int = 0
     ended_run: int = 0
@@ -92,10 +92,10 @@ class Record(Model, frozen=True):
         return self.removing or (self.config.auto_remove and spent)
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(Record)
+_DECODER: Final = msgspec.msgpack.Decoder(ContainerRecord)
 
 
-class Records:
+class ContainerRecordStore:
     """Stores container records in `<directory>/<id>.msgpack`."""
 
     def __init__(self, directory: Path) -> None:
@@ -106,7 +106,7 @@ class Records:
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
 
-    def load(self) -> list[Record]:
+    def load(self) -> list[ContainerRecord]:
         """Load all records. An unreadable one is logged and left in place, since a later release may read it."""
         records = []
         for path in sorted(self._directory.glob(f"*{_SUFFIX}")):
@@ -125,7 +125,7 @@ class Records:
         """Return whether a container has a record file, even an unreadable one. If so, its data must be kept."""
         return self._path(container_id).exists()
 
-    def save(self, record: Record) -> None:
+    def save(self, record: ContainerRecord) -> None:
         """
         Raises:
             SwarmError: RESOURCE_EXHAUSTED, the disk is full or cannot be written.

@@ -29,7 +29,7 @@ async def _nobody_asks() -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Typed:
+class StdinChunk:
     """A chunk of stdin; empty `data` means EOF. `taken` is called once the chunk has been forwarded."""
 
     data: bytes
@@ -53,17 +53,17 @@ class Detached:
 
 
 @dataclass(frozen=True, slots=True)
-class Settled:
+class PipeHandoff:
     """The client's report of whether it opened the exec's FIFOs to read them directly."""
 
     has_pipes: bool
 
 
-Event = Typed | Resized | Signalled | Detached | Settled
+Event = StdinChunk | Resized | Signalled | Detached | PipeHandoff
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class SessionResult:
     """The result of a session. `exit_code` is None if the client detached."""
 
     exit_code: int | None = None
@@ -71,7 +71,7 @@ class End:
 
 
 @dataclass(frozen=True, slots=True)
-class Attaching:
+class AttachParams:
     """Parameters of an attach. With `awaits`, a stopped container is attached for its next run, started elsewhere."""
 
     ref: str
@@ -101,7 +101,7 @@ class Session:
         self._process = process
         self._stdin = stdin
         self._events = events
-        self._typed: asyncio.Queue[Typed | Detached] = asyncio.Queue(MOST_TYPED)
+        self._typed: asyncio.Queue[StdinChunk | Detached] = asyncio.Queue(MOST_TYPED)
         self._left = False
 
     async def serve(self, tap: Tap, send: Send) -> bool:
@@ -124,12 +124,12 @@ class Session:
                     await _quietly(self._process.resize(width, height))
                 case Signalled(name=name):
                     await _quietly(self._process.signal(name))
-                case Typed() | Detached():
+                case StdinChunk() | Detached():
                     await self._typed.put(event)
 
     async def _type(self, tap: Tap) -> None:
         """Forward queued input as fast as the process reads it, until the client detaches."""
-        while isinstance(event := await self._typed.get(), Typed):
+        while isinstance(event := await self._typed.get(), StdinChunk):
             if self._stdin is not None and event.data:
                 await self._stdin.write(event.data)
             elif self._stdin is not None:
@@ -140,7 +140,7 @@ class Session:
         tap.end()
 
 
-class OwnProgram:
+class MainProcess:
     """The `Process` implementation for a container's main process."""
 
     def __init__(self, api: ContainerApi, container_id: str, config: ContainerConfig) -> None:
@@ -163,11 +163,11 @@ class OwnProgram:
 
 async def attach(
     api: ContainerApi,
-    asked: Attaching,
+    asked: AttachParams,
     events: AsyncIterator[Event],
     begin: Callable[[bool], Awaitable[None]],
     send: Send,
-) -> End:
+) -> SessionResult:
     """Attach to a container, optionally starting it, and return the result after it exits and any auto-removal.
 
     Args:
@@ -189,7 +189,7 @@ async def attach(
     if asked.stdin and not config.open_stdin and not asked.start:
         asked = replace(asked, stdin=False)
     stdin = Input(api.files(container.id).stdin()) if asked.stdin and config.open_stdin else None
-    program = OwnProgram(api, container.id, config)
+    program = MainProcess(api, container.id, config)
 
     async def pass_on(stream: Stream, data: bytes) -> None:
         if stream in wanted:
@@ -204,15 +204,15 @@ async def attach(
             await begin(config.task.container.tty)
             await _bring_up(api, asked, program)
             if asked.start and not wanted and stdin is None:
-                return End()
+                return SessionResult()
             left = await Session(program, stdin, events).serve(tap, pass_on)
         if left:
             if wanted or stdin is not None:
                 api.keeper.news.done(container, "detach")
-            return End()
+            return SessionResult()
         end = await ended if not container.service_id else _of_task(api, asked)
     except NotStartedError as error:
-        end = End(error.exit_code, str(error))
+        end = SessionResult(error.exit_code, str(error))
     finally:
         ended.cancel()
         if stdin is not None:
@@ -237,7 +237,7 @@ class NotStartedError(Exception):
         self.exit_code = EXIT_OURS if code == EXIT_NOT_STARTED else code
 
 
-async def _bring_up(api: ContainerApi, asked: Attaching, program: OwnProgram) -> None:
+async def _bring_up(api: ContainerApi, asked: AttachParams, program: MainProcess) -> None:
     """Set the terminal size and, if requested, start the container."""
     container = api.get(asked.ref)
     size = asked.size if container.config.task.container.tty else None
@@ -253,18 +253,18 @@ async def _bring_up(api: ContainerApi, asked: Attaching, program: OwnProgram) ->
         raise NotStartedError(error) from error
 
 
-async def _end_of(api: ContainerApi, container_id: str, *, starts: bool) -> End:
+async def _end_of(api: ContainerApi, container_id: str, *, starts: bool) -> SessionResult:
     """Wait for the result of a standalone container's current run, or with `starts` of the one about to start."""
     record = api.keeper.records.get(container_id)
     if record is None:
-        return End()
+        return SessionResult()
     follows = starts and not api.keeper.goes_on(container_id)
     code, _ = await api.keeper.end_of(container_id, record.run + 1 if follows else record.run)
-    return End(code)
+    return SessionResult(code)
 
 
-def _of_task(api: ContainerApi, asked: Attaching) -> End:
-    return End(api.get(asked.ref).state.exit_code or 0)
+def _of_task(api: ContainerApi, asked: AttachParams) -> SessionResult:
+    return SessionResult(api.get(asked.ref).state.exit_code or 0)
 
 
 async def _quietly(work: Awaitable[None]) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 
 from swarmpy.model.container import ContainerConfig
-from swarmpy.worker.containers.keeper import START_WITHIN_S, Keeper
+from swarmpy.worker.containers.keeper import START_WITHIN_S, ContainerManager
 from swarmpy.worker.containers.networks import linked
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 
 
-def comes_back(record: Record | None) -> bool:
+def comes_back(record: ContainerRecord | None) -> bool:
     """Return whether a container is starting or restarting."""
     if record is None:
         return False
@@ -19,7 +19,7 @@ def comes_back(record: Record | None) -> bool:
     )
 
 
-async def until_back(keeper: Keeper, config: ContainerConfig) -> None:
+async def until_back(keeper: ContainerManager, config: ContainerConfig) -> None:
     """Wait for starting containers that this one shares a namespace with or links to, up to the start timeout."""
     others = {config.task.neighbour, config.fitting.pid_of, config.fitting.ipc_of, *linked(config)} - {""}
     for other in sorted(others):

@@ -32,21 +32,21 @@ _TRAFFIC: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class MetricsSample:
     """A sample of container metrics by id, taken at monotonic time `at_s`."""
 
     at_s: float
     metrics: Mapping[str, TaskMetrics]
 
 
-async def look(api: ContainerApi, containers: Sequence[Container], clock: Clock) -> Look:
+async def look(api: ContainerApi, containers: Sequence[Container], clock: Clock) -> MetricsSample:
     """Sample the metrics of those containers that are running."""
     running = [one.id for one in containers if one.state.pid]
     metrics = await api.containers.client.tasks.metrics(*running) if running else {}
-    return Look(clock.monotonic(), metrics)
+    return MetricsSample(clock.monotonic(), metrics)
 
 
-def figures(container: Container, before: Look, now: Look, memory_bytes: int) -> ContainerFigures:
+def figures(container: Container, before: MetricsSample, now: MetricsSample, memory_bytes: int) -> ContainerFigures:
     """Compute a container's stats from two samples. They are all zero if it is not running.
 
     Args:
@@ -98,7 +98,7 @@ def traffic(pid: int) -> dict[str, int]:
 
 
 @dataclass(frozen=True, slots=True)
-class Running:
+class ContainerProcessInfo:
     """A process in a container, with host pids. `started_at` is Unix time."""
 
     pid: int
@@ -109,7 +109,7 @@ class Running:
     command: str
 
 
-def processes(pids: Sequence[int], now: float) -> list[Running]:
+def processes(pids: Sequence[int], now: float) -> list[ContainerProcessInfo]:
     """Read details of the given processes from /proc, skipping those that have exited.
 
     Args:
@@ -120,7 +120,7 @@ def processes(pids: Sequence[int], now: float) -> list[Running]:
     return [process for process in found if process is not None]
 
 
-def _process(pid: int, booted_at: float) -> Running | None:
+def _process(pid: int, booted_at: float) -> ContainerProcessInfo | None:
     folder = Path(f"/proc/{pid}")
     try:
         text = (folder / "stat").read_text("utf-8", "replace")
@@ -131,7 +131,7 @@ def _process(pid: int, booted_at: float) -> Running | None:
     head, _, tail = text.rpartition(")")
     fields = tail.split()
     command = b" ".join(words).decode("utf-8", "replace").strip() or f"[{head.partition('(')[2]}]"
-    return Running(
+    return ContainerProcessInfo(
         pid=pid,
         parent_pid=int(fields[1]),
         user=_user(uid),

@@ -12,22 +12,22 @@ from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.container import Container
 from swarmpy.wire.convert import to_proto
 from swarmpy.worker.containers.api import ContainerApi
-from swarmpy.worker.containers.commands import Executing, execute
+from swarmpy.worker.containers.commands import ExecParams, execute
 from swarmpy.worker.containers.sessions import (
     MOST_TYPED,
-    Attaching,
+    AttachParams,
     Detached,
-    End,
     Event,
+    PipeHandoff,
     Resized,
-    Settled,
+    SessionResult,
     Signalled,
-    Typed,
+    StdinChunk,
     attach,
     window,
 )
 from swarmpy.worker.containers.stats import figures, look
-from swarmpy.worker.logs.following import Extent, read_log
+from swarmpy.worker.logs.following import LogRange, read_log
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.loop_turns import spread
 
@@ -78,15 +78,15 @@ async def stream(api: ContainerApi, requests: AsyncIterator[pb.StreamRequest], w
     await api.clock.sleep(LEAVING_S)
 
 
-def _end(end: End) -> pb.StreamEnd:
+def _end(end: SessionResult) -> pb.StreamEnd:
     message = pb.StreamEnd(error=end.error)
     if end.exit_code is not None:
         message.exit_code = end.exit_code
     return message
 
 
-def _attaching(begin: pb.AttachBegin) -> Attaching:
-    return Attaching(
+def _attaching(begin: pb.AttachBegin) -> AttachParams:
+    return AttachParams(
         begin.ref,
         start=begin.start,
         awaits=begin.awaits,
@@ -97,8 +97,8 @@ def _attaching(begin: pb.AttachBegin) -> Attaching:
     )
 
 
-def _executing(begin: pb.ExecBegin) -> Executing:
-    return Executing(
+def _executing(begin: pb.ExecBegin) -> ExecParams:
+    return ExecParams(
         begin.ref,
         tuple(begin.command),
         env=tuple(begin.env),
@@ -121,9 +121,9 @@ async def _events(
         match request.WhichOneof("request"):
             case "stdin":
                 if request.stdin:
-                    yield Typed(request.stdin, taken)
+                    yield StdinChunk(request.stdin, taken)
             case "stdin_closed":
-                yield Typed(b"")
+                yield StdinChunk(b"")
             case "size":
                 size = window(request.size.width, request.size.height)
                 if size is not None:
@@ -133,7 +133,7 @@ async def _events(
             case "detach":
                 yield Detached()
             case "has_pipes":
-                yield Settled(request.has_pipes)
+                yield PipeHandoff(request.has_pipes)
 
 
 async def logs(api: ContainerApi, request: pb.ContainerLogsRequest) -> AsyncGenerator[pb.ContainerLogsResponse]:
@@ -141,7 +141,7 @@ async def logs(api: ContainerApi, request: pb.ContainerLogsRequest) -> AsyncGene
     container_id = api.find(request.ref)
     changed = asyncio.Event()
     tail = request.tail if request.HasField("tail") else None
-    extent = Extent(request.follow, tail, request.since, request.until)
+    extent = LogRange(request.follow, tail, request.since, request.until)
     if not request.follow:
         await _last_words(api, container_id)
     reading = read_log(api.logs, container_id, extent, api.is_live, changed)

@@ -8,8 +8,8 @@ from typing import Final
 
 from swarmpy.worker.containerd.types import ProcessStatus
 from swarmpy.worker.containers.api import ContainerApi
-from swarmpy.worker.containers.commands import PREFIX, Command, answered
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.commands import PREFIX, ExecProcess, answered
+from swarmpy.worker.containers.record import ContainerRecord
 
 _FROZEN: Final = (ProcessStatus.PAUSED, ProcessStatus.PAUSING)
 
@@ -23,12 +23,12 @@ async def take_over(api: ContainerApi) -> None:
     await api.keeper.ready.wait()
     for container_id, exec_id in found:
         if exec_id.startswith(PREFIX):
-            api.keeper.spawn(Command(api, container_id, exec_id).outlive())
+            api.keeper.spawn(ExecProcess(api, container_id, exec_id).outlive())
     await _settle_pauses(api, before)
     api.thawed.set()
 
 
-async def _settle_pauses(api: ContainerApi, before: Mapping[str, Record]) -> None:
+async def _settle_pauses(api: ContainerApi, before: Mapping[str, ContainerRecord]) -> None:
     """Resume containers frozen by an interrupted commit, and clear `paused` where the pause never took effect."""
     tasks = api.containers.client.tasks
     for process in await answered(tasks.list) or ():

@@ -24,16 +24,16 @@ from swarmpy.model.endpoints import published_on_node
 from swarmpy.model.spec import Healthcheck, Mount, NetworkAttachment
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
-from swarmpy.worker.assignments import Assignment, OnNetwork, swarm_labels
+from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment, swarm_labels
 from swarmpy.worker.containers.life import EXIT_UNKNOWN
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.executor.container.mounts import named_mounts
 from swarmpy.worker.health.checks import plan
 from swarmpy.worker.image.config import ImageConfig
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class RuntimeDetails:
     """Container details that are read from the node on demand, such as address, gateway, image and log path.
 
     For a service container, `created_at` is when it was prepared (0 before that) and `command` is what it runs.
@@ -51,7 +51,7 @@ class Seen:
     hostname: str = ""
 
 
-def of_user(record: Record, status: TaskStatus | None, seen: Seen) -> Container:
+def of_user(record: ContainerRecord, status: TaskStatus | None, seen: RuntimeDetails) -> Container:
     """Build the API view of a standalone container.
 
     Args:
@@ -117,7 +117,9 @@ def inherited(image: ImageConfig | None) -> Inherited:
     )
 
 
-def _networks(given: Iterable[OnNetwork], joined: Iterable[NetworkAttachment]) -> tuple[ContainerNetwork, ...]:
+def _networks(
+    given: Iterable[TaskNetworkAttachment], joined: Iterable[NetworkAttachment]
+) -> tuple[ContainerNetwork, ...]:
     aliases = {one.target: one.aliases for one in joined}
     return tuple(
         ContainerNetwork(
@@ -132,7 +134,7 @@ def _networks(given: Iterable[OnNetwork], joined: Iterable[NetworkAttachment]) -
     )
 
 
-def status_of(record: Record) -> ContainerStatus:
+def status_of(record: ContainerRecord) -> ContainerStatus:
     """Return the Docker status of a container."""
     if record.removing:
         return ContainerStatus.REMOVING
@@ -161,7 +163,7 @@ def health_of(
     return HealthState.HEALTHY if passes else HealthState.STARTING, ""
 
 
-def of_service(task: Assignment, status: TaskStatus, seen: Seen) -> Container:
+def of_service(task: Assignment, status: TaskStatus, seen: RuntimeDetails) -> Container:
     """Build the API view of a service task's container."""
     ended = status.state.is_stopped and bool(status.pid)  # without a pid it was rejected or stopped before it ran
     running = not status.state.is_stopped and bool(status.pid)

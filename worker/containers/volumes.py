@@ -12,7 +12,7 @@ from swarmpy.errors import invalid
 from swarmpy.model.container import Container, ContainerConfig
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.executor.container.mounts import named_mounts, with_image_volumes
 
 
@@ -60,7 +60,7 @@ def with_volumes(
     return replace(config, task=replace(config.task, container=replace(container, mounts=mounts))), names
 
 
-def removed_with(record: Record, image_volumes: Sequence[str]) -> list[str]:
+def removed_with(record: ContainerRecord, image_volumes: Sequence[str]) -> list[str]:
     """Return the names of the volumes to delete with a container, unless another container uses them."""
     config = record.config
     asked = with_image_volumes(config.task.container.mounts, image_volumes)

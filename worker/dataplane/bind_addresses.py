@@ -14,7 +14,7 @@ from swarmpy.worker.dataplane.sockets import Port, SocketProvider
 LOOPBACK: Final = "127.0.0.1"
 
 
-class Bound(NamedTuple):
+class ListenerSockets(NamedTuple):
     """The sockets of one listener and the addresses they are bound to, both keyed by the address clients connect to.
 
     `note` is a warning for the user. It is empty if the listener is bound as requested.
@@ -25,7 +25,7 @@ class Bound(NamedTuple):
     note: str = ""
 
 
-async def bind(sockets: SocketProvider, key: ListenKey, data_address: str) -> Bound:
+async def bind(sockets: SocketProvider, key: ListenKey, data_address: str) -> ListenerSockets:
     """Bind a published port and return its sockets, which the caller owns.
 
     If the wildcard bind fails because another program holds the port on one address, bind to `data_address` and
@@ -49,9 +49,9 @@ async def bind(sockets: SocketProvider, key: ListenKey, data_address: str) -> Bo
     return bound(found, f"port {key.port} is published on {where} alone: another program has it on another address")
 
 
-def bound(sockets: dict[ListenKey, socket.socket], note: str = "") -> Bound:
-    """Return a `Bound` for sockets that are bound directly to the addresses clients connect to."""
-    return Bound(sockets, {key: port_of(key) for key in sockets}, note)
+def bound(sockets: dict[ListenKey, socket.socket], note: str = "") -> ListenerSockets:
+    """Return a `ListenerSockets` for sockets that are bound directly to the addresses clients connect to."""
+    return ListenerSockets(sockets, {key: port_of(key) for key in sockets}, note)
 
 
 def port_of(key: ListenKey) -> Port:

@@ -39,7 +39,7 @@ BUSY_INTERVAL_S: Final = 0.02
 log = structlog.get_logger()
 
 
-class Served(Protocol):
+class ControlHandler(Protocol):
     """The data plane operations that a worker can invoke."""
 
     def configure(self, message: Configure) -> None: ...
@@ -69,9 +69,9 @@ class ControlServer:
         self._open: set[_Connection] = set()
         self._current: _Connection | None = None
         self._naming: _Connection | None = None
-        self._served: Served | None = None
+        self._served: ControlHandler | None = None
 
-    async def start(self, path: Path, served: Served) -> None:
+    async def start(self, path: Path, served: ControlHandler) -> None:
         """Listen at `path` (mode 0660), replacing any stale socket file."""
         self._served = served
         sock = _listening(path)
@@ -126,7 +126,7 @@ class ControlServer:
 class _Connection(asyncio.Protocol):
     def __init__(
         self,
-        served: Served,
+        served: ControlHandler,
         arrived: Callable[[_Connection], None],
         names: Callable[[_Connection], None],
         lost: Callable[[_Connection], None],

@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import Final
 
 from swarmpy.model.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
-from swarmpy.worker.dataplane.neighbours import NO_MOVES, Moves, NeighbourTable
+from swarmpy.worker.dataplane.neighbours import NO_MOVES, NeighbourChanges, NeighbourTable
 
 _ORDER: Final = attrgetter("slot", "task_id")
 
@@ -33,7 +33,7 @@ class Change:
     removed: frozenset[str] = frozenset()
     withdrawn: frozenset[str] = frozenset()
     added: frozenset[str] = frozenset()
-    moves: Moves = NO_MOVES
+    moves: NeighbourChanges = NO_MOVES
 
     def __bool__(self) -> bool:
         return self.serving or any(self.moves)

@@ -16,7 +16,7 @@ import structlog
 from swarmpy.clock import Clock, wait_at_most
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import PublishMode, ServiceEndpoint, ServicePort
-from swarmpy.worker.dataplane.bind_addresses import Bound, bind, port_of
+from swarmpy.worker.dataplane.bind_addresses import ListenerSockets, bind, port_of
 from swarmpy.worker.dataplane.dns.zone import render_vip
 from swarmpy.worker.dataplane.proxy.api import TRANSPORT_NAMES, ListenKey
 from swarmpy.worker.dataplane.sockets import Port, SocketProvider
@@ -30,7 +30,7 @@ ABSENT_RETRY_S: Final = 1.0
 log = structlog.get_logger()
 
 
-class Listening(Protocol):
+class ListenerHost(Protocol):
     """The subset of the load balancer that this module uses. `listen` takes ownership of the socket."""
 
     async def listen(self, key: ListenKey, sock: socket.socket, service_id: str, port: ServicePort) -> None: ...
@@ -38,7 +38,7 @@ class Listening(Protocol):
     async def unlisten(self, key: ListenKey) -> None: ...
 
 
-class Want(NamedTuple):
+class ListenerSpec(NamedTuple):
     """The service port that a listener should serve. `vip` is whether it listens on the service's VIP."""
 
     service_id: str
@@ -46,7 +46,7 @@ class Want(NamedTuple):
     vip: bool = False
 
 
-Wants = Mapping[ListenKey, Want]
+Wants = Mapping[ListenKey, ListenerSpec]
 
 
 def wanted_listeners(
@@ -55,7 +55,7 @@ def wanted_listeners(
     published_on: Sequence[str],
     vip_prefix: str,
     has_vip: Callable[[str], bool],
-) -> dict[ListenKey, Want]:
+) -> dict[ListenKey, ListenerSpec]:
     """Return the desired listeners: one per published port and address, and one per target port on the VIP.
 
     The allocator never gives a port to two services. If it happens anyway, the lower service ID wins.
@@ -64,12 +64,12 @@ def wanted_listeners(
         published_on: the bind addresses for ports that do not specify one.
         has_vip: returns whether the service with this ID needs listeners on its VIP.
     """
-    wanted: dict[ListenKey, Want] = {}
+    wanted: dict[ListenKey, ListenerSpec] = {}
     for service in sorted(services, key=lambda s: s.service_id):
         at_vip = bool(vip_prefix and service.vip_index and not service.dnsrr) and has_vip(service.service_id)
         for port in service.ports:
             transport = TRANSPORT_NAMES[port.transport]
-            want = Want(service.service_id, port)
+            want = ListenerSpec(service.service_id, port)
             if port.published and port.mode is PublishMode.INGRESS:
                 for address in (port.address,) if port.address else published_on:
                     wanted.setdefault(ListenKey(address, port.published, transport), want)
@@ -111,7 +111,7 @@ class Listeners:
         clock: Clock,
         sockets: SocketProvider,
         data_address: str,
-        balancer: Listening,
+        balancer: ListenerHost,
         vips: VipPorts,
         wanted: Callable[[], Wants],
         on_problem: Callable[[Port, str], None],
@@ -133,7 +133,7 @@ class Listeners:
         self._on_cleared = on_cleared
         self._vips = vips
         self._wanted = wanted
-        self._held: dict[ListenKey, Want] = {}
+        self._held: dict[ListenKey, ListenerSpec] = {}
         self._places: dict[ListenKey, Mapping[ListenKey, Port]] = {}
         self._retries: dict[ListenKey, _Retry] = {}
         self._to_free: list[Port] = []
@@ -185,11 +185,11 @@ class Listeners:
                 self.is_behind = False
                 self._on_followed()
 
-    async def _start(self, key: ListenKey, want: Want) -> None:
+    async def _start(self, key: ListenKey, want: ListenerSpec) -> None:
         try:
             if want.vip:
                 port, sock = await self._vips.bind(key)
-                bound = Bound({key: sock}, {key: port})
+                bound = ListenerSockets({key: sock}, {key: port})
             else:
                 bound = await bind(self._sockets, key, self._data_address)
         except SwarmError as error:
@@ -218,7 +218,7 @@ class Listeners:
             self._on_cleared(port_of(key))
         return places.values()
 
-    def _fail(self, key: ListenKey, want: Want, error: SwarmError) -> None:
+    def _fail(self, key: ListenKey, want: ListenerSpec, error: SwarmError) -> None:
         before = self._retries.get(key)
         absent = error.code is Code.UNAVAILABLE and key.address == want.port.address
         delay_s = FIRST_RETRY_S if before is None else min(LAST_RETRY_S, before.delay_s * 2)
@@ -249,6 +249,6 @@ class Listeners:
         await wait_at_most(self._clock, max(0.0, due_s - now_s), self._changed.wait())
 
 
-def _is_beside(key: ListenKey, want: Want) -> bool:
+def _is_beside(key: ListenKey, want: ListenerSpec) -> bool:
     """Return whether this is the implicit IPv6 twin of an IPv4 listener, which may fail on hosts without IPv6."""
     return key.address == EVERY_IPV6_ADDRESS and not want.port.address

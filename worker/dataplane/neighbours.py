@@ -11,7 +11,7 @@ from swarmpy.model.endpoints import EndpointsUpdate, Neighbour
 from swarmpy.model.network import NetworkRow
 
 
-class Moves(NamedTuple):
+class NeighbourChanges(NamedTuple):
     """The diff of one update: IDs of added, removed or modified tasks, of their services, and of changed networks."""
 
     tasks: frozenset[str] = frozenset()
@@ -19,7 +19,7 @@ class Moves(NamedTuple):
     networks: frozenset[str] = frozenset()
 
 
-NO_MOVES: Final = Moves()
+NO_MOVES: Final = NeighbourChanges()
 
 
 class NeighbourTable:
@@ -48,7 +48,7 @@ class NeighbourTable:
         """Return the IDs of the tasks with this hostname."""
         return frozenset(self._hosts.get(hostname, ()))
 
-    def apply(self, update: EndpointsUpdate) -> Moves:
+    def apply(self, update: EndpointsUpdate) -> NeighbourChanges:
         """Apply an update and return the diff. The caller has already checked its revision."""
         networks = {} if update.complete else self._networks.copy()
         for network_id in update.removed_networks:
@@ -64,7 +64,7 @@ class NeighbourTable:
         known, self._networks = self._networks, networks
         changed = {n for n in (known.keys() | networks.keys()) if known.get(n) != networks.get(n)}
         services = {row.service_id for row in (*before.values(), *coming.values())}
-        return Moves(frozenset(before.keys() | coming.keys()), frozenset(services), frozenset(changed))
+        return NeighbourChanges(frozenset(before.keys() | coming.keys()), frozenset(services), frozenset(changed))
 
     def _leaving(self, update: EndpointsUpdate) -> Iterable[str]:
         """Return the known tasks that an update removes. A task that it both removes and adds is kept."""

@@ -27,7 +27,7 @@ from swarmpy.worker.dataplane.dns.tasks import Namespaces, TaskServers
 from swarmpy.worker.dataplane.dns.zone import Zone
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.dataplane.lag import LagMeter
-from swarmpy.worker.dataplane.listeners import Listeners, Listening, Wants, wanted_listeners
+from swarmpy.worker.dataplane.listeners import ListenerHost, Listeners, Wants, wanted_listeners
 from swarmpy.worker.dataplane.protocol import (
     Applied,
     Configure,
@@ -42,7 +42,7 @@ from swarmpy.worker.dataplane.protocol import (
 )
 from swarmpy.worker.dataplane.proxy.api import CounterRow
 from swarmpy.worker.dataplane.sockets import Port, SocketProvider
-from swarmpy.worker.dataplane.task_ports import Leading, TaskPorts
+from swarmpy.worker.dataplane.task_ports import BackendRegistry, TaskPorts
 from swarmpy.worker.dataplane.vip_ports import VipPorts
 
 CLAIM_RETRY_S: Final = 5.0
@@ -51,7 +51,7 @@ NO_VIPS: Final = Port("tcp", "127.0.0.0", 0)
 log = structlog.get_logger()
 
 
-class Balancing(Listening, Leading, Protocol):
+class DataPlaneBalancer(ListenerHost, BackendRegistry, Protocol):
     """The load balancer interface that the data plane uses (see `swarmpy.worker.dataplane.proxy`)."""
 
     def busy(self) -> frozenset[str]: ...
@@ -84,7 +84,7 @@ class DataPlane:
         dns_ports: tuple[int, ...],
         clock: Clock,
         sockets: SocketProvider,
-        balancer: Balancing,
+        balancer: DataPlaneBalancer,
         namespaces: Namespaces,
         rng: random.Random,
         resolv_conf: Path,
@@ -285,8 +285,8 @@ class DataPlane:
         self._listeners.changed()
         self._store.changed()
 
-    def _saved(self) -> store.Saved:
-        return store.Saved(
+    def _saved(self) -> store.SavedDataPlaneState:
+        return store.SavedDataPlaneState(
             endpoints=self._table.snapshot(),
             node_id=self._node_id,
             cluster_id=self._cluster_id,

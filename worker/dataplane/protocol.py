@@ -49,7 +49,7 @@ class GetCounters(Message, frozen=True):
 # ---- worker to data plane, on a separate connection that needs no `Configure`
 
 
-class LocalPlace(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class LocalNetworkEndpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A task's names and address on a node-local network. Managers know neither."""
 
     network_id: str
@@ -86,7 +86,7 @@ class TaskNamespace(Message, frozen=True):
     forward: bool = True
     networks: tuple[str, ...] = ()
     port: int = 53
-    places: tuple[LocalPlace, ...] = ()
+    places: tuple[LocalNetworkEndpoint, ...] = ()
     nicknames: dict[str, str] = {}
     ports: tuple[NodePort, ...] = ()
 

@@ -26,7 +26,7 @@ _ENCODER: Final = msgspec.msgpack.Encoder()
 log = structlog.get_logger()
 
 
-class Saved(Model, frozen=True):
+class SavedDataPlaneState(Model, frozen=True):
     """The contents of the state file. `endpoints` is a complete update.
 
     `asked` lists the services whose VIPs local programs use. It is None in files from earlier releases, which opened
@@ -42,14 +42,14 @@ class Saved(Model, frozen=True):
     asked: tuple[str, ...] | None = None
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(Saved)
-EMPTY: Final = Saved(endpoints=EndpointsUpdate(revision=0, complete=True))
+_DECODER: Final = msgspec.msgpack.Decoder(SavedDataPlaneState)
+EMPTY: Final = SavedDataPlaneState(endpoints=EndpointsUpdate(revision=0, complete=True))
 
 
 class EndpointStore:
     """Writes the state file at `path`. `changed` requests a write, and `run` writes at most once per `INTERVAL_S`."""
 
-    def __init__(self, path: Path, *, clock: Clock, take: Callable[[], Saved]) -> None:
+    def __init__(self, path: Path, *, clock: Clock, take: Callable[[], SavedDataPlaneState]) -> None:
         self._path = path
         self._clock = clock
         self._take = take
@@ -100,7 +100,7 @@ class EndpointStore:
             log.info("the endpoints are saved again", path=str(self._path))
         return max(INTERVAL_S, len(saved.endpoints.backends) / BACKENDS_A_SECOND)
 
-    async def _in_thread(self, saved: Saved) -> None:
+    async def _in_thread(self, saved: SavedDataPlaneState) -> None:
         # Use a short-lived thread, not the loop's executor. While a process has a second thread, even an idle one,
         # every system call on a descriptor pays for reference counting.
         executor = ThreadPoolExecutor(1, thread_name_prefix="endpoints")
@@ -109,7 +109,7 @@ class EndpointStore:
         finally:
             executor.shutdown(wait=False)
 
-    def _replace(self, number: int, saved: Saved) -> None:
+    def _replace(self, number: int, saved: SavedDataPlaneState) -> None:
         """Write the file unless a newer write has finished. Runs in a thread, and may overlap one cancelled write."""
         with self._lock:
             if number > self._replaced:
@@ -117,7 +117,7 @@ class EndpointStore:
                 self._replaced = number
 
 
-def load(path: Path) -> Saved:
+def load(path: Path) -> SavedDataPlaneState:
     """Return the saved state, or `EMPTY` if there is none. An unreadable file is renamed and logged."""
     try:
         saved = _DECODER.decode(path.read_bytes())
@@ -132,7 +132,7 @@ def load(path: Path) -> Saved:
     return saved
 
 
-def _replace(path: Path, saved: Saved) -> None:
+def _replace(path: Path, saved: SavedDataPlaneState) -> None:
     # No fsync: after a power failure the worker sends a complete update anyway, and the rename is atomic.
     temporary = path.with_suffix(".tmp")
     temporary.write_bytes(_ENCODER.encode(saved))

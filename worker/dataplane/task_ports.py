@@ -10,13 +10,13 @@ from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 from swarmpy.model.endpoints import Backend, HostPort, PublishMode, ServiceEndpoint, ServicePort, Transport
-from swarmpy.worker.dataplane.listeners import Want, Wants
+from swarmpy.worker.dataplane.listeners import ListenerSpec, Wants
 from swarmpy.worker.dataplane.protocol import NodePort, TaskNamespace
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.machine.published import EVERY_IPV6_ADDRESS
 
 
-class Leading(Protocol):
+class BackendRegistry(Protocol):
     """The subset of the load balancer that this module uses."""
 
     def apply(
@@ -31,7 +31,7 @@ class Leading(Protocol):
 class TaskPorts:
     """Registers each node port with the load balancer as a pseudo-service whose only backend is the node itself."""
 
-    def __init__(self, balancer: Leading, data_address: str) -> None:
+    def __init__(self, balancer: BackendRegistry, data_address: str) -> None:
         self._balancer = balancer
         self._data_address = data_address
         self._ports: frozenset[NodePort] = frozenset()
@@ -49,7 +49,9 @@ class TaskPorts:
 
     def wanted(self) -> Wants:
         """Return the desired IPv6 listeners. On a host without IPv6 they are never bound."""
-        return {ListenKey(EVERY_IPV6_ADDRESS, p.port, p.transport): Want(_name(p), _served(p)) for p in self._ports}
+        return {
+            ListenKey(EVERY_IPV6_ADDRESS, p.port, p.transport): ListenerSpec(_name(p), _served(p)) for p in self._ports
+        }
 
     def _behind(self, port: NodePort) -> Backend:
         there = HostPort(target=port.port, port=port.port, transport=_served(port).transport)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.dataplane.dns.zone import Front
+from swarmpy.worker.dataplane.dns.zone import ServiceNameTarget
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.sockets import NODE, Port, SocketProvider
@@ -69,11 +69,15 @@ class VipPorts:
 
     # -- names
 
-    def front(self, service_id: str) -> Front:
+    def front(self, service_id: str) -> ServiceNameTarget:
         """Return what a service's name resolves to for local programs."""
         if service_id not in self._open:
-            return Front.UNOPENED
-        return Front.NODES if self._kernel is None and self._listens_itself(service_id) else Front.VIP
+            return ServiceNameTarget.UNOPENED
+        return (
+            ServiceNameTarget.NODES
+            if self._kernel is None and self._listens_itself(service_id)
+            else ServiceNameTarget.VIP
+        )
 
     def ask(self, service_id: str) -> None:
         """Request that a service's VIP ports be opened."""

@@ -14,7 +14,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.backoff import full_jitter_s
 from swarmpy.worker.executor.exit import Exit
-from swarmpy.worker.executor.protocol import Found, Listener, Started
+from swarmpy.worker.executor.protocol import InventoryEntry, Listener, Started
 from swarmpy.worker.taskhost.client import ExecRequest, ExecResult, StartRequest, TaskExit, TaskRow
 from swarmpy.worker.taskhost.client import Started as HostStarted
 
@@ -117,9 +117,9 @@ class HostLink:
             await host.close()
 
 
-def _found(row: TaskRow, describe: Callable[[str, TaskExit], Exit]) -> Found:
+def _found(row: TaskRow, describe: Callable[[str, TaskExit], Exit]) -> InventoryEntry:
     ended = describe(row.id, row.exit) if row.exit is not None else None
-    return Found(Started(row.pid, row.start_time), ended)
+    return InventoryEntry(Started(row.pid, row.start_time), ended)
 
 
 def plain_exit(ended: TaskExit) -> Exit:

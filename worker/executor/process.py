@@ -16,7 +16,7 @@ from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.ids import short_id
 from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.brief_turns import BriefTurns
+from swarmpy.worker.brief_turns import ExpiringSemaphore
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.parts import Networks
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
@@ -78,7 +78,7 @@ class ProcessExecutor:
         self._node = node
         self._may_switch = may_switch
         self._networks = networks
-        self._probing = BriefTurns(MOST_BRIEF_PROBES, BRIEF_S)
+        self._probing = ExpiringSemaphore(MOST_BRIEF_PROBES, BRIEF_S)
 
     async def run(self, listener: Listener) -> None:
         try:

@@ -22,7 +22,7 @@ class Started:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class InventoryEntry:
     """An entry in an executor's inventory: a process that is running, or has exited and is not yet released."""
 
     started: Started
@@ -32,7 +32,7 @@ class Found:
 class Listener(Protocol):
     """Receives an executor's process events. Its methods must not block or raise."""
 
-    def inventory(self, found: Mapping[str, Found]) -> None:
+    def inventory(self, found: Mapping[str, InventoryEntry]) -> None:
         """Report all processes by task ID. Called after each (re)connection, before any `exited`."""
 
     def exited(self, task_id: str, ended: Exit) -> None:

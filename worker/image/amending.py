@@ -33,7 +33,7 @@ _OF_A_BUILD: Final = ("container", "container_config", "id", "parent")
 
 
 @dataclass(frozen=True, slots=True)
-class Amendment:
+class CommitSettings:
     """The inputs for the config of a committed image.
 
     Args:
@@ -53,7 +53,7 @@ class Amendment:
     ports: Sequence[str] = ()
 
 
-def amended(raw: bytes, diff_id: str, amendment: Amendment) -> bytes:
+def amended(raw: bytes, diff_id: str, amendment: CommitSettings) -> bytes:
     """Return the image config with the amendment applied and one layer added.
 
     Args:

@@ -1,4 +1,4 @@
-"""User-facing image operations (list, inspect, pull, load) built on `ImageRoom`."""
+"""User-facing image operations (list, inspect, pull, load) built on `ImageComponents`."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import parse_reference
 from swarmpy.worker.containerd.client import Containerd
-from swarmpy.worker.image.assembly import ImageRoom
-from swarmpy.worker.image.catalog import Listed
-from swarmpy.worker.image.file_tree import Tree
-from swarmpy.worker.image.local import Parts
+from swarmpy.worker.image.assembly import ImageComponents
+from swarmpy.worker.image.catalog import ImageEntry
+from swarmpy.worker.image.file_tree import RootfsImportOptions
+from swarmpy.worker.image.local import ImageDocuments
 from swarmpy.worker.image.types import Image, Watch, chain_ids
 from swarmpy.worker.loop_turns import spread
 
@@ -28,7 +28,7 @@ MAX_SIZES: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
-class Detail:
+class ImageDetails:
     """An inspected image: its raw config, its layers from the bottom up, and the storage driver."""
 
     image: LocalImage
@@ -38,7 +38,7 @@ class Detail:
 
 
 @dataclass(frozen=True, slots=True)
-class Pulled:
+class PullResult:
     """The result of a pull. `is_new` is true if the name was absent or pointed to another image before."""
 
     image: Image
@@ -48,10 +48,10 @@ class Pulled:
 class ImageApi:
     """User operations on a node's images."""
 
-    def __init__(self, client: Containerd, room: Callable[[], Awaitable[ImageRoom]], scratch: Path) -> None:
+    def __init__(self, client: Containerd, room: Callable[[], Awaitable[ImageComponents]], scratch: Path) -> None:
         """
         Args:
-            room: returns the `ImageRoom`; raises SwarmError while containerd is unavailable.
+            room: returns the `ImageComponents`; raises SwarmError while containerd is unavailable.
             scratch: directory for the temporary file of an archive being loaded.
         """
         self.room = room
@@ -64,7 +64,7 @@ class ImageApi:
         room = await self.room()
         return [await self._described(room, row) async for row in spread(await room.catalog.list())]
 
-    async def get(self, text: str, platform: Platform | None = None) -> Detail:
+    async def get(self, text: str, platform: Platform | None = None) -> ImageDetails:
         """Inspect an image by name, digest or ID prefix.
 
         Raises:
@@ -78,21 +78,21 @@ class ImageApi:
         _, parts = await room.exporter.find(text, platform)
         row = replace(row, image=parts.image(row.image.name))
         layers = await self._layers(room, parts)
-        return Detail(await self._described(room, row), parts.raw_config, layers, room.images.snapshotter)
+        return ImageDetails(await self._described(room, row), parts.raw_config, layers, room.images.snapshotter)
 
     async def pull(
         self, reference: str, *, platform: Platform | None, auth: Credentials | None, watch: Watch | None
-    ) -> Pulled:
+    ) -> PullResult:
         """Pull the registry's current image for a reference, even if a local one exists."""
         room = await self.room()
         name = parse_reference(reference)
         record = str(name.at(name.digest) if name.digest else name)
         before = await room.images.local.record(record)
         image = await room.images.ensure(reference, platform=platform, auth=auth, refresh=True, watch=watch)
-        return Pulled(image, before is None or before.target.digest != image.digest)
+        return PullResult(image, before is None or before.target.digest != image.digest)
 
     async def load(
-        self, pieces: AsyncIterator[bytes], *, name: str, called: str, tree: Tree | None = None
+        self, pieces: AsyncIterator[bytes], *, name: str, called: str, tree: RootfsImportOptions | None = None
     ) -> list[Image]:
         """Import an archive and return its images.
 
@@ -108,7 +108,7 @@ class ImageApi:
             path = Path(f"/proc/self/fd/{file.fileno()}")
             return list(await room.importer.load(path, name=name, called=called, tree=tree))
 
-    async def _described(self, room: ImageRoom, row: Listed) -> LocalImage:
+    async def _described(self, room: ImageComponents, row: ImageEntry) -> LocalImage:
         image = row.image
         if image is None:
             return LocalImage(
@@ -132,7 +132,7 @@ class ImageApi:
             used_by=row.used_by,
         )
 
-    async def _layers(self, room: ImageRoom, parts: Parts) -> tuple[ImageLayer, ...]:
+    async def _layers(self, room: ImageComponents, parts: ImageDocuments) -> tuple[ImageLayer, ...]:
         diff_ids = parts.config.diff_ids
         return tuple(
             [
@@ -146,7 +146,7 @@ class ImageApi:
             ]
         )
 
-    async def _size_bytes(self, room: ImageRoom, chain_id: str) -> int:
+    async def _size_bytes(self, room: ImageComponents, chain_id: str) -> int:
         """Return the size of an unpacked layer (cached, since it never changes), or 0 if it is not unpacked."""
         known = self._sizes.get(chain_id)
         if known is not None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from swarmpy.clock import Clock
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.image.catalog import Catalog
 from swarmpy.worker.image.committing import Committer
@@ -20,7 +20,7 @@ from swarmpy.worker.image.task_images import TaskImages
 
 
 @dataclass(frozen=True, slots=True)
-class ImageRoom:
+class ImageComponents:
     """A node's image components. The executor uses `images` and `tasks`; the others serve user commands."""
 
     images: Images
@@ -40,13 +40,13 @@ def image_room(
     clock: Clock,
     rng: random.Random,
     platform: Platform | None = None,
-    patience: Patience | None = None,
-) -> ImageRoom:
+    patience: RegistryRetryPolicy | None = None,
+) -> ImageComponents:
     """Build the image components for storage driver `driver`. The caller remains responsible for closing `client`."""
     images = Images(client, driver, settings, clock=clock, rng=rng, platform=platform, patience=patience)
     exporter = Exporter(client, images.local, images.catalog, images.platform)
     importer = Importer(client, driver, images.unpacker, clock, images.platform, images.catalog.holds)
-    return ImageRoom(
+    return ImageComponents(
         images=images,
         catalog=images.catalog,
         importer=importer,

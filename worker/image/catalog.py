@@ -22,7 +22,7 @@ IMAGE_ID: Final = re.compile("(?:sha256:)?([0-9a-f]{4,64})")  # or an ID prefix
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ImageEntry:
     """An image with all its names, in short form and sorted. `created_at_s` is the Unix time it reached this node.
 
     `image` is None if it is corrupt or incomplete, and `problem` then gives the reason. `for_service` is set if all its
@@ -49,7 +49,7 @@ class Listed:
 
 
 @dataclass(frozen=True, slots=True)
-class Removed:
+class ImageRemovalResult:
     """The result of a removal: the removed names, and the IDs of images that have no names left.
 
     `ids` holds the image ID for each name in `untagged`, in the same order.
@@ -70,14 +70,14 @@ class Catalog:
         self._local = local
         self._platform = platform
 
-    async def list(self) -> tuple[Listed, ...]:
+    async def list(self) -> tuple[ImageEntry, ...]:
         """Return all images, the newest first."""
         users = users_of(await self._client.containers.list())
         groups = by_digest(await self._client.images.list())
         found = [await self._listed(group, users) async for group in spread(groups)]
         return tuple(sorted(_by_id(found), key=lambda row: (-row.created_at_s, row.names)))
 
-    async def find(self, text: str) -> Listed:
+    async def find(self, text: str) -> ImageEntry:
         """Look up an image by name, digest or ID prefix.
 
         Raises:
@@ -126,7 +126,7 @@ class Catalog:
                 await self._client.images.put(ImageRecord(str(exact), record.target))
         return str(name), row.id
 
-    async def remove(self, text: str, *, force: bool = False) -> Removed:
+    async def remove(self, text: str, *, force: bool = False) -> ImageRemovalResult:
         """Remove one name of an image, or all its names if given an ID. Removing the last name deletes the image.
 
         Args:
@@ -148,7 +148,7 @@ class Catalog:
             raise precondition(f"image {text} is used by {_some(row.used_by)}: remove those first")
         return await self._delete([(row, names, not left)])
 
-    async def prune(self, asked: Pruning, *, every: bool = False) -> Removed:
+    async def prune(self, asked: Pruning, *, every: bool = False) -> ImageRemovalResult:
         """Remove images that no container uses: those without a tag, or with `every` all of them.
 
         With `every`, an image in use also loses the tags that no container was created from, except its last one.
@@ -165,7 +165,7 @@ class Catalog:
                 chosen.append((row, tuple(tag for tag in row.tags if tag not in kept), False))
         return await self._delete(chosen)
 
-    async def collectable(self) -> tuple[Listed, ...]:
+    async def collectable(self) -> tuple[ImageEntry, ...]:
         """Return the images that were pulled only for services and that nothing on this node uses."""
         rows = await self.list()
         held = self.holds.held()
@@ -173,7 +173,7 @@ class Catalog:
             row for row in rows if row.for_service and not row.used_by and held.isdisjoint((row.id, *row.names))
         )
 
-    async def collect(self, row: Listed) -> bool:
+    async def collect(self, row: ImageEntry) -> bool:
         """Remove an image if it is still collectable and unchanged; return whether it was removed."""
         async with self.holds.lock:
             if row not in await self.collectable():
@@ -181,13 +181,13 @@ class Catalog:
             await self._delete_names(row.names)
         return True
 
-    async def _delete(self, chosen: Sequence[tuple[Listed, tuple[str, ...], bool]]) -> Removed:
+    async def _delete(self, chosen: Sequence[tuple[ImageEntry, tuple[str, ...], bool]]) -> ImageRemovalResult:
         names = [name for _, found, _ in chosen for name in found]
         ids = tuple(row.id for row, found, _ in chosen for _ in found)
         before_bytes = await self._stored_bytes() if names else 0
         await self._delete_names(names)
         freed = max(0, before_bytes - await self._stored_bytes()) if names else 0
-        return Removed(tuple(names), tuple(row.id for row, _, whole in chosen if whole), freed, ids)
+        return ImageRemovalResult(tuple(names), tuple(row.id for row, _, whole in chosen if whole), freed, ids)
 
     async def _delete_names(self, names: Sequence[str]) -> None:
         for place, name in enumerate(names, 1):
@@ -201,7 +201,7 @@ class Catalog:
     async def _stored_bytes(self) -> int:
         return sum(info.size_bytes for info in await self._client.content.list())
 
-    async def _listed(self, group: Sequence[ImageRecord], users: Mapping[str, tuple[str, ...]]) -> Listed:
+    async def _listed(self, group: Sequence[ImageRecord], users: Mapping[str, tuple[str, ...]]) -> ImageEntry:
         target = as_registry(group[0].target)
         names = tuple(sorted(_familiar(record.name) for record in group))
         problem, image = "", None
@@ -214,7 +214,9 @@ class Catalog:
         keys = {record.name for record in group} | ({image.manifest_digest} if image else set())
         used_by = tuple(sorted({user for key in keys for user in users.get(key, ())}))
         for_service = all(SERVICE_LABEL in record.labels for record in group)
-        return Listed(target.digest, names, max(r.updated_at_s for r in group), image, problem, used_by, for_service)
+        return ImageEntry(
+            target.digest, names, max(r.updated_at_s for r in group), image, problem, used_by, for_service
+        )
 
 
 def by_digest(records: Iterable[ImageRecord]) -> list[list[ImageRecord]]:
@@ -225,9 +227,9 @@ def by_digest(records: Iterable[ImageRecord]) -> list[list[ImageRecord]]:
     return [groups[digest] for digest in sorted(groups)]
 
 
-def _by_id(rows: Iterable[Listed]) -> list[Listed]:
+def _by_id(rows: Iterable[ImageEntry]) -> list[ImageEntry]:
     """Merge rows with the same image ID, such as one for an index and one for a manifest in that index."""
-    groups: dict[str, list[Listed]] = {}
+    groups: dict[str, list[ImageEntry]] = {}
     for row in sorted(rows, key=lambda row: (not row.tags, row.digest)):
         groups.setdefault(row.id, []).append(row)
     return [
@@ -265,7 +267,7 @@ def new_name(text: str) -> Reference:
     return name
 
 
-def _by_name(rows: Iterable[Listed], text: str) -> Listed | None:
+def _by_name(rows: Iterable[ImageEntry], text: str) -> ImageEntry | None:
     name = _familiar(text)
     return next((row for row in rows if name in row.names), None)
 
@@ -279,12 +281,12 @@ def _familiar(text: str) -> str:
     return found.decided().familiar()
 
 
-def _digests(row: Listed) -> tuple[str, ...]:
+def _digests(row: ImageEntry) -> tuple[str, ...]:
     image = row.image
     return (row.digest, *((image.config_digest, image.manifest_digest) if image else ()))
 
 
-def _labels(row: Listed) -> Mapping[str, str]:
+def _labels(row: ImageEntry) -> Mapping[str, str]:
     return row.image.config.labels if row.image is not None else {}
 
 

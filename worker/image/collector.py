@@ -18,7 +18,7 @@ from swarmpy.node_file import ImageGc
 from swarmpy.registry.reference import parse_reference
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.events import Events
-from swarmpy.worker.image.catalog import Listed
+from swarmpy.worker.image.catalog import ImageEntry
 from swarmpy.worker.image.images import Images
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 
@@ -105,7 +105,7 @@ class ImageCollector:
             " added by users: free space, for example with `swarmpy image prune -a`"
         )
 
-    async def _remove(self, images: Images, row: Listed, reason: str) -> None:
+    async def _remove(self, images: Images, row: ImageEntry, reason: str) -> None:
         # Checked for each image, because a pass can take long and services change meanwhile.
         if await self._service_images(row.names) or not await images.catalog.collect(row):
             return
@@ -122,7 +122,7 @@ class ImageCollector:
         self._problem = problem
 
 
-def excess_history(rows: Sequence[Listed], keep: int, before_s: float) -> list[Listed]:
+def excess_history(rows: Sequence[ImageEntry], keep: int, before_s: float) -> list[ImageEntry]:
     """Return the untagged images beyond the newest `keep` of their repository that were pulled before a wall time."""
     seen: Counter[str] = Counter()
     excess = []

@@ -18,11 +18,11 @@ from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import parse_reference
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import LAYER_GZIP
-from swarmpy.worker.image.amending import Amendment, amended
+from swarmpy.worker.image.amending import CommitSettings, amended
 from swarmpy.worker.image.catalog import new_name
 from swarmpy.worker.image.importing import Importer
 from swarmpy.worker.image.leasing import leased, left_behind
-from swarmpy.worker.image.local import Parts, check_config
+from swarmpy.worker.image.local import ImageDocuments, check_config
 from swarmpy.worker.image.types import Image, manifest_labels, understood
 
 UNCOMPRESSED_LABEL: Final = "containerd.io/uncompressed"
@@ -41,7 +41,7 @@ class Committer:
         self._platform = platform
         self._one_at_a_time = asyncio.Lock()
 
-    async def commit(self, key: str, base: Image, name: str, amendment: Amendment, still: Still) -> Image:
+    async def commit(self, key: str, base: Image, name: str, amendment: CommitSettings, still: Still) -> Image:
         """Store the changes in container snapshot `key` as a new image on top of `base`.
 
         Args:
@@ -101,10 +101,12 @@ class Committer:
         kind = DOCKER_LAYER_GZIP if manifest.media_type == DOCKER_MANIFEST else LAYER_GZIP
         return Descriptor(kind, made.digest, made.size_bytes), diff_id
 
-    def _parts(self, below: Manifest, layer: Descriptor, raw_config: bytes, what: str) -> Parts:
+    def _parts(self, below: Manifest, layer: Descriptor, raw_config: bytes, what: str) -> ImageDocuments:
         config = Descriptor(below.config.media_type, digest_of(raw_config), len(raw_config))
         kind = below.media_type or OCI_MANIFEST
         manifest = Manifest(config, (*below.layers, layer), media_type=kind)
         raw = msgspec.json.encode(manifest)
         target = Descriptor(kind, digest_of(raw), len(raw))
-        return Parts(target, target, manifest, check_config(manifest, raw_config, self._platform, what), raw_config)
+        return ImageDocuments(
+            target, target, manifest, check_config(manifest, raw_config, self._platform, what), raw_config
+        )

@@ -16,12 +16,12 @@ from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference, parse_reference, tags_in
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.image.catalog import Catalog
-from swarmpy.worker.image.local import LocalImages, Parts
+from swarmpy.worker.image.local import ImageDocuments, LocalImages
 from swarmpy.worker.image.types import as_registry
 
 BLOCK: Final = 512
 END: Final = bytes(2 * BLOCK)
-Named = tuple[Parts, list[Reference]]
+Named = tuple[ImageDocuments, list[Reference]]
 
 
 class Exporter:
@@ -58,7 +58,7 @@ class Exporter:
                 yield bytes(-blob.size % BLOCK)
             yield END
 
-    def holding(self, images: Iterable[Parts]) -> AbstractContextManager[None]:
+    def holding(self, images: Iterable[ImageDocuments]) -> AbstractContextManager[None]:
         """Return a context in which garbage collection leaves these images alone."""
         return self._catalog.holds.holding(parts.manifest.config.digest for parts in images)
 
@@ -78,7 +78,7 @@ class Exporter:
             return [text]
         return tags_in(text, (tag for row in await self._catalog.list() for tag in row.tags)) or [text]
 
-    async def find(self, text: str, platform: Platform | None = None) -> tuple[Reference, Parts]:
+    async def find(self, text: str, platform: Platform | None = None) -> tuple[Reference, ImageDocuments]:
         """Look up a local image. Return a name for it, preferably the requested one, and its documents."""
         row = await self._catalog.find(text)
         name = parse_reference(row.tags[0] if row.tags else row.names[0])
@@ -103,7 +103,7 @@ def _decided(text: str) -> Reference | None:
     return found.decided()
 
 
-def blobs_of(parts: Parts) -> tuple[Descriptor, ...]:
+def blobs_of(parts: ImageDocuments) -> tuple[Descriptor, ...]:
     """Return an image's blobs: its distinct layers, its config and finally its manifest."""
     layers = dict.fromkeys(layer.digest for layer in parts.manifest.layers)
     by_digest = {layer.digest: layer for layer in parts.manifest.layers}
@@ -125,7 +125,7 @@ def _index(chosen: Sequence[Named]) -> bytes:
     return msgspec.json.encode({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": rows})
 
 
-def _marks(found: Reference, parts: Parts) -> dict[str, str]:
+def _marks(found: Reference, parts: ImageDocuments) -> dict[str, str]:
     # A multi-platform image is named by its index digest, but only one platform's manifest is saved.
     name = found.at(parts.chosen.digest) if found.digest else found
     return {"io.containerd.image.name": str(name), "org.opencontainers.image.ref.name": name.tag or str(name)}

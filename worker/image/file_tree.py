@@ -15,14 +15,14 @@ from swarmpy.errors import invalid
 from swarmpy.model.spec import ContainerSpec
 from swarmpy.registry.manifests import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, Descriptor, Manifest, digest_of
 from swarmpy.registry.platforms import Platform
-from swarmpy.worker.image.amending import Amendment, amended
-from swarmpy.worker.image.tarball import PIECE_BYTES, Found
+from swarmpy.worker.image.amending import CommitSettings, amended
+from swarmpy.worker.image.tarball import PIECE_BYTES, ArchivedImage
 
 _FROM_TREE: Final = "Imported from a file tree"
 
 
 @dataclass(frozen=True, slots=True)
-class Tree:
+class RootfsImportOptions:
     """Settings for an imported root file system. `changes` are Dockerfile instructions; `created` is RFC 3339."""
 
     platform: Platform
@@ -38,7 +38,7 @@ class FileTree:
         SwarmError: INVALID_ARGUMENT if it is not a tar archive or a change cannot be parsed.
     """
 
-    def __init__(self, path: Path, tree: Tree, called: str) -> None:
+    def __init__(self, path: Path, tree: RootfsImportOptions, called: str) -> None:
         try:
             if path.stat().st_size:  # an empty file is an empty layer, as in Docker
                 tarfile.open(path, "r:").close()
@@ -50,15 +50,17 @@ class FileTree:
         bare = {"architecture": tree.platform.architecture, "os": tree.platform.os, "config": {}}
         if tree.platform.variant:
             bare["variant"] = tree.platform.variant
-        asked = Amendment(ContainerSpec(), (), tree.changes, message=tree.message or _FROM_TREE, created=tree.created)
+        asked = CommitSettings(
+            ContainerSpec(), (), tree.changes, message=tree.message or _FROM_TREE, created=tree.created
+        )
         config = amended(msgspec.json.encode(bare), layer.digest, asked)
         described = Descriptor(OCI_CONFIG, digest_of(config), len(config))
         manifest = msgspec.json.encode(Manifest(described, (layer,), media_type=OCI_MANIFEST))
         self._target = Descriptor(OCI_MANIFEST, digest_of(manifest), len(manifest))
         self._made = {described.digest: config, self._target.digest: manifest}
 
-    def images(self) -> tuple[Found, ...]:
-        return (Found(self._target, ()),)
+    def images(self) -> tuple[ArchivedImage, ...]:
+        return (ArchivedImage(self._target, ()),)
 
     def has(self, digest: str) -> bool:
         """Return whether `read` can return this digest."""

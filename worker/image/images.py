@@ -16,7 +16,7 @@ from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.platforms import Platform, host_platform
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import Mount, Usage
 from swarmpy.worker.image.catalog import Catalog
@@ -24,7 +24,7 @@ from swarmpy.worker.image.fetch import Source
 from swarmpy.worker.image.local import LocalImages
 from swarmpy.worker.image.pull import Job, Puller
 from swarmpy.worker.image.single_flight import SingleFlight
-from swarmpy.worker.image.types import ROOT_LABEL, Image, PullEvent, Root, Stage, Watch, as_registry
+from swarmpy.worker.image.types import ROOT_LABEL, Image, PullEvent, RootSnapshot, Stage, Watch, as_registry
 from swarmpy.worker.image.unpack import Limits, Unpacker
 
 OWNER_LABEL: Final = "swarmpy.snapshot"
@@ -40,7 +40,7 @@ class _PullRequest:
     auth: Credentials | None
     refresh: bool
     for_service: bool
-    patience: Patience | None
+    patience: RegistryRetryPolicy | None
 
 
 class Images:
@@ -58,7 +58,7 @@ class Images:
         clock: Clock,
         rng: random.Random,
         platform: Platform | None = None,
-        patience: Patience | None = None,
+        patience: RegistryRetryPolicy | None = None,
     ) -> None:
         self.snapshotter = snapshotter
         self.platform = platform or host_platform()
@@ -100,7 +100,7 @@ class Images:
         refresh: bool = False,
         watch: Watch | None = None,
         for_service: bool = False,
-        patience: Patience | None = None,
+        patience: RegistryRetryPolicy | None = None,
     ) -> Image:
         """Return the image, pulling and unpacking it if it is missing. Concurrent identical requests share one pull.
 
@@ -144,7 +144,7 @@ class Images:
         async with self._holds.lock:
             return await self.local.ready(record, wanted)
 
-    def registry(self, name: Reference, auth: Credentials | None, patience: Patience | None) -> Registry:
+    def registry(self, name: Reference, auth: Credentials | None, patience: RegistryRetryPolicy | None) -> Registry:
         """Return a client for the registry in `name`. The caller must close it."""
         keychain = FixedKeychain({name.domain: auth} if auth else {})
         return Registry(self._settings, keychain, clock=self._clock, rng=self._rng, patience=patience)
@@ -155,7 +155,7 @@ class Images:
         record = str(name.decided())
         return await self.local.ready(record, self.platform) is not None
 
-    async def snapshot(self, key: str, image: Image) -> Root:
+    async def snapshot(self, key: str, image: Image) -> RootSnapshot:
         """Create the writable snapshot `key` on an image, or return the existing one.
 
         It is exempt from garbage collection until `drop` is called.
@@ -190,20 +190,20 @@ class Images:
         """Measure the bytes and inodes that a container's snapshot uses."""
         return await self._snapshots.usage(key)
 
-    async def _prepare(self, key: str, image: Image, *, writable: bool) -> Root:
+    async def _prepare(self, key: str, image: Image, *, writable: bool) -> RootSnapshot:
         labels = {ROOT_LABEL: datetime.fromtimestamp(self._clock.now(), UTC).isoformat(), OWNER_LABEL: "container"}
         make = self._snapshots.prepare if writable else self._snapshots.view
         try:
-            return Root(await make(key, image.chain_id, labels), is_new=True)
+            return RootSnapshot(await make(key, image.chain_id, labels), is_new=True)
         except SwarmError as error:
             if error.code is not Code.ALREADY_EXISTS:
                 raise
         found = await self._snapshots.stat(key)
         if found.parent == image.chain_id:
-            return Root(await self._snapshots.mounts(key), is_new=False)
+            return RootSnapshot(await self._snapshots.mounts(key), is_new=False)
         # An earlier attempt created it from an older image. Nothing has run in it, so recreate it.
         await self._remove(key)
-        return Root(await make(key, image.chain_id, labels), is_new=True)
+        return RootSnapshot(await make(key, image.chain_id, labels), is_new=True)
 
     async def _in_turn(self, request: _PullRequest) -> Image:
         turn = self._turns.setdefault(str(request.name), asyncio.Lock())

@@ -16,11 +16,11 @@ from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import ImageRecord
 from swarmpy.worker.image.fetch import forget, when_free
-from swarmpy.worker.image.file_tree import FileTree, Tree
+from swarmpy.worker.image.file_tree import FileTree, RootfsImportOptions
 from swarmpy.worker.image.holds import ImageHolds
 from swarmpy.worker.image.leasing import leased, left_behind
-from swarmpy.worker.image.local import Parts, available_platform, check_config, find_manifest
-from swarmpy.worker.image.tarball import Found, Tarball, open_tarball
+from swarmpy.worker.image.local import ImageDocuments, available_platform, check_config, find_manifest
+from swarmpy.worker.image.tarball import ArchivedImage, Tarball, open_tarball
 from swarmpy.worker.image.types import Image, as_containerd, manifest_labels, snapshot_labels, understood
 from swarmpy.worker.image.unpack import Unpacker
 
@@ -47,7 +47,7 @@ class Importer:
         self._one_at_a_time = asyncio.Lock()
 
     async def load(
-        self, path: Path, *, name: str = "", called: str = "", tree: Tree | None = None
+        self, path: Path, *, name: str = "", called: str = "", tree: RootfsImportOptions | None = None
     ) -> tuple[Image, ...]:
         """Import all images from an OCI layout or `docker save` archive, which may be compressed.
 
@@ -80,7 +80,9 @@ class Importer:
         finally:
             await asyncio.to_thread(tarball.close)
 
-    async def _load(self, tarball: Tarball | FileTree, found: Found, names: Sequence[Reference], where: str) -> Image:
+    async def _load(
+        self, tarball: Tarball | FileTree, found: ArchivedImage, names: Sequence[Reference], where: str
+    ) -> Image:
         what = f"{names[0].familiar()} in {where}"
         lease = f"swarmpy-import-{found.target.digest}"
         # Serialized: imports of the same image would share a lease, and imports with a common layer an ingest ref.
@@ -93,7 +95,7 @@ class Importer:
             except SwarmError as error:
                 raise understood(error, what) from error
 
-    async def adopt(self, client: Containerd, parts: Parts, names: Sequence[Reference], what: str) -> Image:
+    async def adopt(self, client: Containerd, parts: ImageDocuments, names: Sequence[Reference], what: str) -> Image:
         """Unpack and name an image whose content is already stored. `client` must have a lease."""
         chain = await self._unpacker.unpack(
             client,
@@ -111,7 +113,9 @@ class Importer:
                 await self._client.images.put(ImageRecord(str(each), as_containerd(parts.target)))
         return parts.image(str(names[0]))
 
-    async def _documents(self, client: Containerd, tarball: Tarball | FileTree, target: Descriptor, what: str) -> Parts:
+    async def _documents(
+        self, client: Containerd, tarball: Tarball | FileTree, target: Descriptor, what: str
+    ) -> ImageDocuments:
         async def read(row: Descriptor) -> bytes:
             return await asyncio.to_thread(tarball.read, row.digest)
 
@@ -127,7 +131,7 @@ class Importer:
         config = check_config(manifest, raw_config, platform, what)
         await keep(raw_config, {})
         await keep(raw, manifest_labels(manifest))
-        return Parts(target, chosen, manifest, config, raw_config)
+        return ImageDocuments(target, chosen, manifest, config, raw_config)
 
     async def _blob(self, client: Containerd, tarball: Tarball | FileTree, blob: Descriptor) -> None:
         # Not the ref that pulls use, so that imports and pulls neither block nor resume each other.
@@ -153,7 +157,7 @@ class Importer:
             raise
 
 
-def _names(found: Found, given: str, where: str) -> tuple[Reference, ...]:
+def _names(found: ArchivedImage, given: str, where: str) -> tuple[Reference, ...]:
     """Return the names to give an image from an archive.
 
     Raises:

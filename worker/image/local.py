@@ -24,7 +24,7 @@ MAX_DOCUMENTS: Final = 256
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class ImageDocuments:
     """An image's manifest and config for one platform.
 
     `target` describes what the name points to (an index or a manifest); `chosen` describes the selected manifest.
@@ -56,7 +56,7 @@ class LocalImages:
     def __init__(self, client: Containerd, driver: str) -> None:
         self._client = client
         self._snapshots = client.snapshots(driver)
-        self._known: OrderedDict[tuple[str, Platform], Parts] = OrderedDict()
+        self._known: OrderedDict[tuple[str, Platform], ImageDocuments] = OrderedDict()
 
     async def record(self, name: str) -> ImageRecord | None:
         """Return an image's record, or None if there is none."""
@@ -67,7 +67,7 @@ class LocalImages:
                 return None
             raise
 
-    async def parts(self, target: Descriptor, wanted: Platform, where: str) -> Parts | None:
+    async def parts(self, target: Descriptor, wanted: Platform, where: str) -> ImageDocuments | None:
         """Return the manifest and config of `target` for a platform, or None if content is missing.
 
         Raises:
@@ -88,7 +88,7 @@ class LocalImages:
             self._known.popitem(last=False)
         return found
 
-    async def any_parts(self, target: Descriptor, preferred: Platform, where: str) -> Parts | None:
+    async def any_parts(self, target: Descriptor, preferred: Platform, where: str) -> ImageDocuments | None:
         """Like `parts`, but fall back to another platform whose image is stored locally."""
         if (known := self._known.get((target.digest, preferred))) is not None:
             return known
@@ -112,7 +112,7 @@ class LocalImages:
         image = parts.image(name)
         return image if not image.chain_id or await self._snapshots.exists(image.chain_id) else None
 
-    async def _read(self, target: Descriptor, wanted: Platform, where: str) -> Parts:
+    async def _read(self, target: Descriptor, wanted: Platform, where: str) -> ImageDocuments:
         async def read(row: Descriptor) -> bytes:
             return await self._client.content.read_all(row.digest)
 
@@ -121,7 +121,7 @@ class LocalImages:
 
         chosen, manifest, _ = await find_manifest(target, await read(target), wanted, where, read, keep)
         raw = await read(manifest.config)
-        return Parts(target, chosen, manifest, check_config(manifest, raw, wanted, where), raw)
+        return ImageDocuments(target, chosen, manifest, check_config(manifest, raw, wanted, where), raw)
 
 
 async def find_manifest(

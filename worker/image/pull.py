@@ -17,7 +17,7 @@ from swarmpy.worker.containerd.types import ImageRecord, content_resource
 from swarmpy.worker.image.fetch import Source, fetch_blob
 from swarmpy.worker.image.holds import ImageHolds
 from swarmpy.worker.image.leasing import leased
-from swarmpy.worker.image.local import LocalImages, Parts, check_config, find_manifest
+from swarmpy.worker.image.local import ImageDocuments, LocalImages, check_config, find_manifest
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import (
     SERVICE_LABEL,
@@ -141,7 +141,7 @@ class Puller:
         if await self._local.record(exact) is None:
             await self._client.images.put(ImageRecord(exact, old.target, old.labels))
 
-    async def _documents(self, job: Job, client: Containerd, lease: str) -> Parts:
+    async def _documents(self, job: Job, client: Containerd, lease: str) -> ImageDocuments:
         """Fetch and store the index, manifest and config with their garbage collection labels. Return them parsed."""
         source = job.source
         target, raw = await source.registry.manifest(source.name)
@@ -158,9 +158,9 @@ class Puller:
         config = check_config(manifest, raw_config, job.platform, job.where)
         await keep(raw_config, {})
         await keep(raw, manifest_labels(manifest))
-        return Parts(target, chosen, manifest, config, raw_config)
+        return ImageDocuments(target, chosen, manifest, config, raw_config)
 
-    async def _layers(self, job: Job, client: Containerd, lease: str, parts: Parts) -> None:
+    async def _layers(self, job: Job, client: Containerd, lease: str, parts: ImageDocuments) -> None:
         """Download layers with limited concurrency, unpacking each as soon as it and those below it are available."""
         slots = asyncio.Semaphore(self._at_once)
         labels = source_labels(job.source.name.domain, job.source.name.path)

@@ -13,11 +13,11 @@ from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.registry.upload import Upload
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.image.exporting import Exporter, blobs_of
-from swarmpy.worker.image.local import Parts
+from swarmpy.worker.image.local import ImageDocuments
 from swarmpy.worker.image.types import SOURCE_LABEL, PullEvent, Stage, Watch, source_labels
 
 
@@ -32,7 +32,7 @@ class Pusher:
         *,
         clock: Clock,
         rng: random.Random,
-        patience: Patience | None = None,
+        patience: RegistryRetryPolicy | None = None,
     ) -> None:
         self._client = client
         self._exporter = exporter
@@ -52,7 +52,7 @@ class Pusher:
         with self._exporter.holding([parts]):
             return await self._push(name, parts, auth, watch)
 
-    async def _push(self, name: Reference, parts: Parts, auth: Credentials | None, watch: Watch | None) -> str:
+    async def _push(self, name: Reference, parts: ImageDocuments, auth: Credentials | None, watch: Watch | None) -> str:
         keychain = FixedKeychain({name.domain: auth} if auth else {})
         slots = asyncio.Semaphore(self._settings.layers_at_once)
         *content, manifest = blobs_of(parts)

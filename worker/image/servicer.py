@@ -21,13 +21,13 @@ from swarmpy.registry.manifests import Index, decode
 from swarmpy.registry.platforms import Platform, host_platform, parse_platform
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.search import search
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.wire.convert import to_proto
 from swarmpy.worker.events import Events
 from swarmpy.worker.image.api import ImageApi
-from swarmpy.worker.image.catalog import Removed
+from swarmpy.worker.image.catalog import ImageRemovalResult
 from swarmpy.worker.image.config import ImageConfig
-from swarmpy.worker.image.file_tree import Tree
+from swarmpy.worker.image.file_tree import RootfsImportOptions
 from swarmpy.worker.image.settings import node_settings
 from swarmpy.worker.image.steps import told
 from swarmpy.worker.image.types import PullEvent
@@ -36,7 +36,7 @@ from swarmpy.worker.loop_turns import spread
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
 PIECE_BYTES: Final = 1 << 20
-QUESTION: Final = Patience(connect_s=5.0, idle_s=10.0, call_s=10.0, attempts=2)
+QUESTION: Final = RegistryRetryPolicy(connect_s=5.0, idle_s=10.0, call_s=10.0, attempts=2)
 """Short timeouts for interactive registry queries."""
 T = TypeVar("T")
 
@@ -189,12 +189,12 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
             )
         )
 
-    def _tree(self, asked: pb.FileTree) -> Tree:
+    def _tree(self, asked: pb.FileTree) -> RootfsImportOptions:
         platform = parse_platform(asked.platform) if asked.platform else host_platform()
         created = timestamp(self._clock.now())
-        return Tree(platform, created, tuple(asked.changes), asked.message)
+        return RootfsImportOptions(platform, created, tuple(asked.changes), asked.message)
 
-    def _removed(self, removed: Removed) -> pb.RemoveImagesResponse:
+    def _removed(self, removed: ImageRemovalResult) -> pb.RemoveImagesResponse:
         for name, image_id in zip(removed.untagged, removed.ids, strict=True):
             self._happened("untag", name, image_id)
         for image_id in removed.deleted:

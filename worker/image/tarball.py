@@ -15,7 +15,7 @@ from typing import IO, Final
 import msgspec
 
 from swarmpy import foreign_json
-from swarmpy.archive import ForeignTar
+from swarmpy.archive import UntrustedTar
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.registry.manifests import (
     MAX_MANIFEST_BYTES,
@@ -38,7 +38,7 @@ MAGIC: Final = ((b"\x1f\x8b", "+gzip"), (b"\x28\xb5\x2f\xfd", "+zstd"))
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ArchivedImage:
     """An image in an archive: its root descriptor and the names that the archive gives it."""
 
     target: Descriptor
@@ -63,7 +63,7 @@ class Tarball:
         self._made: dict[str, bytes] = {}
         self._places: dict[str, tarfile.TarInfo] = {}
         try:
-            self._archive = ForeignTar.open(fileobj=file, mode="r:*")
+            self._archive = UntrustedTar.open(fileobj=file, mode="r:*")
             self._members = self._listed()
         except (tarfile.TarError, OSError, EOFError, zlib.error, lzma.LZMAError) as error:
             raise self._damaged(error) from error
@@ -71,7 +71,7 @@ class Tarball:
     def close(self) -> None:
         self._archive.close()
 
-    def images(self) -> tuple[Found, ...]:
+    def images(self) -> tuple[ArchivedImage, ...]:
         if "oci-layout" in self._members and "index.json" in self._members:
             return self._layout()
         if "manifest.json" in self._members:
@@ -104,7 +104,7 @@ class Tarball:
             return
         yield from self._member(place, offset)
 
-    def _layout(self) -> tuple[Found, ...]:
+    def _layout(self) -> tuple[ArchivedImage, ...]:
         index = decode(
             self._small("index.json"), "application/vnd.oci.image.index.v1+json", f"index.json of {self._name}"
         )
@@ -115,15 +115,15 @@ class Tarball:
             name = next((row.annotations[key] for key in NAME_ANNOTATIONS if row.annotations.get(key)), "")
             target = Descriptor(row.media_type, row.digest, row.size)
             found.setdefault(row.digest, (target, []))[1].extend([name] if name else [])
-        return tuple(Found(target, tuple(names)) for target, names in found.values())
+        return tuple(ArchivedImage(target, tuple(names)) for target, names in found.values())
 
-    def _saved(self) -> tuple[Found, ...]:
+    def _saved(self) -> tuple[ArchivedImage, ...]:
         """Read a legacy `docker save` archive, generating an OCI manifest for each image since the format has none."""
         try:
             rows = foreign_json.decode(self._small("manifest.json"), tuple[_SavedRow, ...])
         except msgspec.MsgspecError as error:
             raise SwarmError(Code.CORRUPT, f"manifest.json of {self._name} cannot be read: {error}") from error
-        return tuple(Found(self._manifest(row), row.repo_tags) for row in rows)
+        return tuple(ArchivedImage(self._manifest(row), row.repo_tags) for row in rows)
 
     def _manifest(self, row: _SavedRow) -> Descriptor:
         config = self._blob(row.config, OCI_CONFIG)

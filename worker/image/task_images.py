@@ -12,7 +12,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.failure_groups import ungrouped
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.reference import Reference, parse_reference
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.image.images import Images
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import Image, Watch
@@ -23,8 +23,10 @@ RECHECK_S: Final = 300.0
 """After a failed check, tasks of the same version start from the local image for this long without another one."""
 MAX_VERSIONS: Final = 4096
 
-_CHECK: Final = Patience(connect_s=2.0, call_s=4.0, attempts=1)
-_PULL: Final = Patience(connect_s=5.0, answer_s=10.0, idle_s=10.0, call_s=10.0, attempts=2, longest_retry_after_s=5.0)
+_CHECK: Final = RegistryRetryPolicy(connect_s=2.0, call_s=4.0, attempts=1)
+_PULL: Final = RegistryRetryPolicy(
+    connect_s=5.0, answer_s=10.0, idle_s=10.0, call_s=10.0, attempts=2, longest_retry_after_s=5.0
+)
 """Shorter than for other pulls, because the task has an image to fall back on."""
 _UNKNOWN_TO_REGISTRY: Final = (Code.NOT_FOUND, Code.UNAUTHENTICATED)
 """The normal responses for an image that was only built or loaded locally."""

@@ -23,7 +23,7 @@ MOST_PIECES: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
-class Extent:
+class LogRange:
     """The range of lines to read. `tail` is None for all; `since` and `until` are Unix times, 0 for no bound."""
 
     follow: bool = False
@@ -32,11 +32,11 @@ class Extent:
     until: float = 0.0
 
 
-EVERYTHING: Final = Extent()
+EVERYTHING: Final = LogRange()
 
 
 async def read_log(
-    store: LogStore, task_id: str, extent: Extent, is_live: Callable[[str], bool], changed: asyncio.Event
+    store: LogStore, task_id: str, extent: LogRange, is_live: Callable[[str], bool], changed: asyncio.Event
 ) -> AsyncGenerator[tuple[LogLine, ...]]:
     """Yield a task's log lines in batches that fit in one message. With `follow`, continue until the log ends.
 

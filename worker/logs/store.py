@@ -25,8 +25,8 @@ from swarmpy.worker.logs.sending.drivers import COPYING, LogDrivers
 from swarmpy.worker.logs.sending.sender import Sender
 from swarmpy.worker.logs.sending.source import LogSource
 from swarmpy.worker.logs.tap import Tap
-from swarmpy.worker.logs.turns import Turns
-from swarmpy.worker.own_process import OwnProcesses
+from swarmpy.worker.logs.turns import LogReadExecutor
+from swarmpy.worker.own_process import ForkServerClient
 
 # With 500 busy tasks, one loop iteration reads 16 MiB in about 20 ms. A single task still gets 300 MB/s.
 READ_BYTES: Final = 32 * 1024
@@ -163,7 +163,7 @@ class LogStore:
         clock: Clock,
         reading: Executor | None = None,
         drivers: LogDrivers | None = None,
-        processes: OwnProcesses | None = None,
+        processes: ForkServerClient | None = None,
     ) -> None:
         """
         Args:
@@ -171,8 +171,8 @@ class LogStore:
             processes: subprocesses for reading long logs.
             drivers: forwards lines to log receivers while `run` runs; None uses the host's default sockets.
         """
-        self.turns = Turns(reading)
-        self.processes = processes or OwnProcesses()
+        self.turns = LogReadExecutor(reading)
+        self.processes = processes or ForkServerClient()
         self.drivers = drivers or LogDrivers(clock, random.Random())
         self._tasks = tasks_directory
         self._clock = clock

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import structlog
 
-from swarmpy.worker.logs.following import EVERYTHING, Extent, read_log
+from swarmpy.worker.logs.following import EVERYTHING, LogRange, read_log
 from swarmpy.worker.logs.format import LogLine
 from swarmpy.worker.logs.store import LogStore
 
@@ -24,10 +24,10 @@ class Subscription:
 
     id: str
     task_ids: tuple[str, ...]
-    extent: Extent = EVERYTHING
+    extent: LogRange = EVERYTHING
     since: Mapping[str, float] = field(default_factory=dict)
 
-    def extent_of(self, task_id: str) -> Extent:
+    def extent_of(self, task_id: str) -> LogRange:
         since = self.since.get(task_id, 0.0)
         return replace(self.extent, tail=None, since=since) if since else self.extent
 
@@ -44,7 +44,7 @@ class Chunk:
 
 
 @dataclass(slots=True)
-class _Reading:
+class _ActiveSubscription:
     """An active subscription: its task ids, the task group of their readers, and the asyncio task that runs it."""
 
     task_ids: set[str]
@@ -72,7 +72,7 @@ class Subscriptions:
         self._is_live = is_live
         self._send = send
         self._group = group
-        self._running: dict[str, _Reading] = {}
+        self._running: dict[str, _ActiveSubscription] = {}
         self._tasks: set[asyncio.Task[None]] = set()  # includes those still waiting to send their last chunk
 
     def start(self, subscription: Subscription) -> None:
@@ -81,7 +81,7 @@ class Subscriptions:
         if reading is None and len(self._running) >= MOST_SUBSCRIPTIONS:
             self._begin(self._refuse(subscription.id))
         elif reading is None:
-            reading = self._running[subscription.id] = _Reading(set(), None)
+            reading = self._running[subscription.id] = _ActiveSubscription(set(), None)
             reading.runner = self._begin(self._serve(subscription, reading))
         elif reading.group is not None:
             self._read_all(subscription, reading, reading.group)
@@ -108,7 +108,7 @@ class Subscriptions:
         problem = f"this node serves {MOST_SUBSCRIPTIONS} log readers already; end some of them"
         await self._send(Chunk(subscription_id, done=True, problem=problem))
 
-    async def _serve(self, subscription: Subscription, reading: _Reading) -> None:
+    async def _serve(self, subscription: Subscription, reading: _ActiveSubscription) -> None:
         try:
             async with asyncio.TaskGroup() as group:
                 reading.group = group
@@ -119,7 +119,7 @@ class Subscriptions:
                 self._running.pop(subscription.id)
         await self._send(Chunk(subscription.id, done=True))
 
-    def _read_all(self, subscription: Subscription, reading: _Reading, group: asyncio.TaskGroup) -> None:
+    def _read_all(self, subscription: Subscription, reading: _ActiveSubscription, group: asyncio.TaskGroup) -> None:
         for task_id in subscription.task_ids:
             if task_id not in reading.task_ids:
                 reading.task_ids.add(task_id)

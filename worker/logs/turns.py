@@ -10,7 +10,7 @@ from typing import TypeVar
 _T = TypeVar("_T")
 
 
-class Turns:
+class LogReadExecutor:
     """A single thread shared by all log readers. The event loop gets an iteration to itself after each job.
 
     With two busy threads, the loop would lose the GIL at each of its system calls.

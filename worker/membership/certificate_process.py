@@ -52,7 +52,7 @@ class CertificateRequest(Model, frozen=True):
     own_manager: str = ""
 
 
-class Outcome(Model, frozen=True):
+class CertificateResult(Model, frozen=True):
     """The subprocess's result: an admission, a renewed identity, or an error's code, message and retryability."""
 
     admission: Admission | None = None
@@ -91,11 +91,11 @@ class CertificateProcess:
         assert outcome.identity is not None, "an outcome without an error holds what was asked for"
         return outcome.identity
 
-    async def _send(self, request: CertificateRequest) -> Outcome:
+    async def _send(self, request: CertificateRequest) -> CertificateResult:
         packed = base64.b64encode(msgspec.msgpack.encode(request)).decode()
         output = await self._run({**os.environ, VARIABLE: packed})
         try:
-            outcome = msgspec.msgpack.decode(base64.b64decode(output), type=Outcome)
+            outcome = msgspec.msgpack.decode(base64.b64decode(output), type=CertificateResult)
         except (ValueError, msgspec.DecodeError) as error:
             raise SwarmError(Code.INTERNAL, "the process that was to see to a certificate left no outcome") from error
         if outcome.code:
@@ -121,12 +121,12 @@ class CertificateProcess:
         return last
 
 
-async def run(request: CertificateRequest) -> Outcome:
+async def run(request: CertificateRequest) -> CertificateResult:
     """Execute a request. A `SwarmError` is returned in the result instead of being raised."""
     try:
         if request.renew is not None:
             own_manager = Path(request.own_manager) if request.own_manager else None
-            return Outcome(identity=await request_renewal(request.renew, SystemClock(), own_manager))
+            return CertificateResult(identity=await request_renewal(request.renew, SystemClock(), own_manager))
         admission = await request_admission(
             Address(request.address, request.port),
             request.token,
@@ -134,9 +134,9 @@ async def run(request: CertificateRequest) -> Outcome:
             availability=request.availability,
             request_id=request.request_id,
         )
-        return Outcome(admission=admission)
+        return CertificateResult(admission=admission)
     except SwarmError as error:
-        return Outcome(code=error.code.value, message=error.message, retryable=error.retryable)
+        return CertificateResult(code=error.code.value, message=error.message, retryable=error.retryable)
 
 
 def main() -> None:

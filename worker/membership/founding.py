@@ -18,7 +18,7 @@ from swarmpy.security.unlock_key import new_unlock_key
 
 
 @dataclass(frozen=True)
-class Founding:
+class NewClusterState:
     """The first manager's identity and the initial state of a new cluster."""
 
     identity: Identity
@@ -36,7 +36,7 @@ def found_cluster(
     listen_addr: str,
     node_addr: str,
     feature_level: int = features.LEVEL,
-) -> Founding:
+) -> NewClusterState:
     """Generate a new cluster's root CA, join tokens and first manager identity, without storing anything."""
     # Imported lazily: it takes 12 MB that a running node does not need.
     from swarmpy.security.x509 import issue, new_csr_pem, new_key_pem, new_root
@@ -81,7 +81,7 @@ def found_cluster(
         issued_at=now_s,
         expires_at=now_s + spec.node_cert_expiry_s,
     )
-    return Founding(identity, ClusterSeed(cluster=cluster, node=node))
+    return NewClusterState(identity, ClusterSeed(cluster=cluster, node=node))
 
 
 def restored_identity(

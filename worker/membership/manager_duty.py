@@ -27,7 +27,7 @@ class ManagerControl(Protocol):
         """Stop the manager and delete any state that it has stored."""
 
 
-class ManagerDuty:
+class ManagerRoleReconciler:
     """Starts or stops the manager process to match the node's role.
 
     It also reconciles at start-up, because the previous worker may have died before it notified swarmpyd.

@@ -30,18 +30,18 @@ from swarmpy.worker.machine import routes
 from swarmpy.worker.machine.host import Place
 from swarmpy.worker.membership.certificate_process import CertificateProcess
 from swarmpy.worker.membership.node_lock import NodeLock
-from swarmpy.worker.membership.renewal import Renewal
+from swarmpy.worker.membership.renewal import NodeCertificateRenewer
 from swarmpy.worker.session.endpoints import EndpointsLink
-from swarmpy.worker.session.introduction import Introduction
+from swarmpy.worker.session.introduction import SessionHelloInfo
 from swarmpy.worker.session.listeners import Listeners
-from swarmpy.worker.session.role import RoleWatch, ToldRole
-from swarmpy.worker.session.security import WantedSecurity
+from swarmpy.worker.session.role import AssignedRole, RoleWatch
+from swarmpy.worker.session.security import DesiredNodeSecurity
 from swarmpy.worker.session.session import Session
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry
 
-    from swarmpy.worker.containers.attachments import ManagerCalls
+    from swarmpy.worker.containers.attachments import GrpcAttachmentClient
     from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
     from swarmpy.worker.volume.store import Volumes
 
@@ -89,7 +89,7 @@ class Member:
         self._on_renewed = on_renewed
         self._role_watch = role_watch
         self._keys = keys
-        self._wanted: WantedSecurity | None = None
+        self._wanted: DesiredNodeSecurity | None = None
         self._leaving = False
         self._lag = LoopLag()
         self._counters: Counters | None = None
@@ -104,7 +104,7 @@ class Member:
             self.endpoints.on_opened = engine.networks.publishing.opened
         self.session = self._make_session(rng, engine)
         self.session.name_server = self._name_server_of
-        self._renewal = Renewal(
+        self._renewal = NodeCertificateRenewer(
             clock,
             rng,
             lambda: self.identity,
@@ -121,7 +121,7 @@ class Member:
             timers=engine.timers,
             clock=self._clock,
             rng=rng,
-            introduction=Introduction(
+            introduction=SessionHelloInfo(
                 describe=self.describe,
                 addr=self._place.addr,
                 data_addr=self._place.data_addr,
@@ -171,12 +171,12 @@ class Member:
     async def _count(self) -> None:
         self._counters = await self.endpoints.counters()
 
-    def _managers(self) -> ManagerCalls:
+    def _managers(self) -> GrpcAttachmentClient:
         """Return the client that standalone containers use for network requests to the managers."""
         # Imported only on nodes that run containers.
-        from swarmpy.worker.containers.attachments import ManagerCalls
+        from swarmpy.worker.containers.attachments import GrpcAttachmentClient
 
-        return ManagerCalls(self._engine.connection, os.urandom)
+        return GrpcAttachmentClient(self._engine.connection, os.urandom)
 
     def _session_opened(self) -> None:
         if self._engine.api is not None:
@@ -302,7 +302,7 @@ class Member:
     def _keep_managers(self, managers: Sequence[str]) -> None:
         self._keep_identity(msgspec.structs.replace(self.identity, managers=tuple(managers)))
 
-    def _take_role(self, told: ToldRole) -> None:
+    def _take_role(self, told: AssignedRole) -> None:
         """Handle a role update: renew the certificate if its role differs, and check the manager's Raft membership."""
         self._role = told.role
         self._role_watch.tell(told)
@@ -312,7 +312,7 @@ class Member:
         is_of_the_root = self._wanted is None or self._wanted.is_met_by(self.identity)
         return self.identity.role is not self._role or not is_of_the_root
 
-    def _take_security(self, wanted: WantedSecurity) -> None:
+    def _take_security(self, wanted: DesiredNodeSecurity) -> None:
         """Handle a security update: apply the unlock key, and renew the certificate if required."""
         self._wanted = wanted
         self._follow_security()

@@ -25,7 +25,7 @@ from swarmpy.worker.machine.host import Place
 from swarmpy.worker.membership.addresses import Addresses, check_data_path, control_addresses, readdressed
 from swarmpy.worker.membership.certificate_process import CertificateProcess
 from swarmpy.worker.membership.founding import found_cluster, restored_identity
-from swarmpy.worker.membership.manager_duty import ManagerDuty
+from swarmpy.worker.membership.manager_duty import ManagerRoleReconciler
 from swarmpy.worker.membership.manager_process import ManagerProcess
 from swarmpy.worker.membership.member import Member, connect_data_plane
 from swarmpy.worker.membership.node_lock import NodeLock
@@ -90,7 +90,7 @@ class Membership:
 
     async def _belong(self, identity: Identity) -> None:
         """Run a `Member` for this identity until the membership changes."""
-        duty = ManagerDuty(self._manager, self._role, self._clock, self._lock)
+        duty = ManagerRoleReconciler(self._manager, self._role, self._clock, self._lock)
         role_watch = RoleWatch(self._clock, self._manager.member_id, duty.begin_anew)
 
         async def renewed(before: Identity, after: Identity) -> None:

@@ -22,7 +22,7 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.model.recovery import ORDER_FILE, REPORT_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.rpc.status import to_error
-from swarmpy.snapshot.draft import Draft
+from swarmpy.snapshot.draft import SnapshotFileWriter
 from swarmpy.snapshot.format import Header
 from swarmpy.worker.machine.host import Place
 from swarmpy.worker.membership.manager_process import ManagerProcess
@@ -85,7 +85,7 @@ class Recovery:
             SwarmError: CORRUPT, FAILED_PRECONDITION or RESOURCE_EXHAUSTED if it is unusable or cannot be stored.
         """
         self._manager.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with Draft(self._manager.directory / STATE_FILE) as draft:
+        with SnapshotFileWriter(self._manager.directory / STATE_FILE) as draft:
             async for chunk in chunks:
                 await asyncio.to_thread(draft.write, chunk)
             verified = await asyncio.to_thread(draft.finish)

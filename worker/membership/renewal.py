@@ -47,7 +47,7 @@ def in_turn(identity: Identity) -> list[str]:
     return sorted(identity.managers, key=lambda address: address == identity.advertise_addr)
 
 
-class Renewal:
+class NodeCertificateRenewer:
     """Renews the node's certificate when it is due."""
 
     def __init__(

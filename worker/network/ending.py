@@ -13,7 +13,7 @@ from swarmpy.daemon.publishing import LED
 from swarmpy.errors import SwarmError
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
-from swarmpy.worker.network.esp.protection import Protection
+from swarmpy.worker.network.esp.protection import IpsecManager
 from swarmpy.worker.network.link import names, routing
 from swarmpy.worker.network.link.ability import why_unsupported
 from swarmpy.worker.network.link.links import Links
@@ -55,7 +55,7 @@ def _end_links(place: Place) -> None:
 
 
 def _end_protection(place: Place) -> None:
-    protection = Protection(place)
+    protection = IpsecManager(place)
     try:
         protection.clear()
     finally:

@@ -14,12 +14,12 @@ from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.network.link.paths import Place as NodePlace
 from swarmpy.worker.network.nft import host_rules
 from swarmpy.worker.network.nft.conntrack import Conntrack
-from swarmpy.worker.network.nft.firewalls import Objections, objections
+from swarmpy.worker.network.nft.firewalls import FirewallConflicts, objections
 from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS
 from swarmpy.worker.network.nft.host_table import HostTable
 from swarmpy.worker.network.nft.ingress import Entry, IngressTable, Target
 from swarmpy.worker.network.nft.legacy_iptables import LegacyTables
-from swarmpy.worker.network.publishing import Way
+from swarmpy.worker.network.publishing import DnatRoute
 from swarmpy.worker.network.task_liveness import Place
 from swarmpy.worker.network.udp_flows import UdpFlows
 
@@ -55,7 +55,7 @@ class KernelPorts:
         self._conntrack = conntrack
         self._table = IngressTable(sock, place.key, place.data_address)
         self._asked: Mapping[Place, tuple[Place, ...]] = {}
-        self._objections = Objections()
+        self._objections = FirewallConflicts()
         self._said = ""
         self._unanswered: frozenset[bytes] = frozenset()
         self._clients = UdpFlows(self._table, conntrack, clock_s)
@@ -67,7 +67,7 @@ class KernelPorts:
             SwarmError: the kernel rejects the change.
         """
         self._asked = ports
-        self._objections = self._look_for_objections() if ports else Objections()
+        self._objections = self._look_for_objections() if ports else FirewallConflicts()
         wanted: dict[Entry, tuple[Target, ...]] = {}
         said = ""
         for (address, port, transport), places in ports.items():
@@ -99,10 +99,10 @@ class KernelPorts:
         if self._asked and self._look_for_objections() != self._objections:
             self.lead(self._asked)
 
-    def _look_for_objections(self) -> Objections:
+    def _look_for_objections(self) -> FirewallConflicts:
         return objections(self._sock, legacy=self._legacy.are_used(), careful=self.respects_firewalls)
 
-    def connected(self, by: Iterable[Way]) -> frozenset[Way]:
+    def connected(self, by: Iterable[DnatRoute]) -> frozenset[DnatRoute]:
         """Return the routes in `by` that still have connections. Poll this until none are left.
 
         A TCP connection whose SYN is still unanswered at the second call is deleted from conntrack, so that its
@@ -112,18 +112,18 @@ class KernelPorts:
         Raises:
             SwarmError: conntrack cannot be read.
         """
-        ways: dict[Transport, list[Way]] = {transport: [] for transport in Transport}
+        ways: dict[Transport, list[DnatRoute]] = {transport: [] for transport in Transport}
         for way in by:
             ways[way.entry.transport].append(way)
         return self._connected(ways[Transport.TCP]) | self._clients.from_tasks(ways[Transport.UDP], self._target)
 
-    def _connected(self, by: Iterable[Way]) -> frozenset[Way]:
-        asked: dict[tuple[IPv4Address, int, IPv4Address, int], list[Way]] = {}
+    def _connected(self, by: Iterable[DnatRoute]) -> frozenset[DnatRoute]:
+        asked: dict[tuple[IPv4Address, int, IPv4Address, int], list[DnatRoute]] = {}
         for way in by:
             target = self._target(way.target)
             key = (IPv4Address(way.entry.address), way.entry.port, target.address, target.port)
             asked.setdefault(key, []).append(way)
-        found: set[Way] = set()
+        found: set[DnatRoute] = set()
         unanswered: set[bytes] = set()
         for backend in {(backend, port) for _, _, backend, port in asked}:
             for flow in self._conntrack.flows("tcp", backend):

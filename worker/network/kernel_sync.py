@@ -16,10 +16,10 @@ from swarmpy.clock import Clock, wait_at_most
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.worker.network.link.forwarding import Neighbour
-from swarmpy.worker.network.link.pool import Surroundings
-from swarmpy.worker.network.reach import Balance, Reach
+from swarmpy.worker.network.link.pool import SubnetConstraints
+from swarmpy.worker.network.reach import NetworkSnapshot, VipUpdate
 from swarmpy.worker.network.records import WiringRecords
-from swarmpy.worker.network.view import Dirt, NetworkView, ipv4_addresses
+from swarmpy.worker.network.view import NetworkView, PendingNetworkChanges, ipv4_addresses
 from swarmpy.worker.network.wiring import Wiring
 
 AGAIN_S: Final = 1.0
@@ -35,7 +35,7 @@ class Kernel(Protocol):
     async def follow(
         self,
         neighbours: Mapping[str, tuple[Neighbour, ...]],
-        balances: Iterable[Balance],
+        balances: Iterable[VipUpdate],
         nodes: frozenset[IPv4Address] | None,
     ) -> frozenset[str]:
         """Apply the changes, and return the IDs of tasks whose table could not be updated.
@@ -73,7 +73,7 @@ class KernelSync:
         """
         self._on_applied = on_applied
         self._view = NetworkView(self._data_address)
-        self._later, self._due_s = Dirt(), 0.0
+        self._later, self._due_s = PendingNetworkChanges(), 0.0
         self._whole = set(self._records.rows)
         self._everything = True
         self.applied = 0
@@ -89,7 +89,7 @@ class KernelSync:
 
     def surroundings(
         self, pools: tuple[IPv4Network, ...], peers: Iterable[str], reserved: Iterable[IPv4Network] = ()
-    ) -> Surroundings:
+    ) -> SubnetConstraints:
         """Return the currently known addresses and subnets that this node's task subnet must not overlap.
 
         Args:
@@ -97,15 +97,15 @@ class KernelSync:
             peers: additional manager and node addresses.
             reserved: the subnets of node-local networks.
         """
-        return Surroundings(pools, self._view.nodes | ipv4_addresses(peers), self._view.subnets.union(reserved))
+        return SubnetConstraints(pools, self._view.nodes | ipv4_addresses(peers), self._view.subnets.union(reserved))
 
-    def reach(self, wiring: Wiring) -> Reach | None:
+    def reach(self, wiring: Wiring) -> NetworkSnapshot | None:
         """Return the neighbours and VIPs of a task's networks. If not known yet, return None and sync it later."""
         if not self._view.is_known:
             self._whole.add(wiring.task_id)
             return None
         neighbours = {network_id: self._view.neighbours(network_id) for network_id in wiring.networks}
-        return Reach(neighbours, self._view.vips(wiring.networks), self._view.nodes)
+        return NetworkSnapshot(neighbours, self._view.vips(wiring.networks), self._view.nodes)
 
     def repeat(self) -> None:
         """Schedule a full resync, after the tables were reopened."""
@@ -144,7 +144,7 @@ class KernelSync:
         view = self._view
         revision = view.revision
         began_s = self._clock.monotonic()
-        dirt, self._later = self._later, Dirt()
+        dirt, self._later = self._later, PendingNetworkChanges()
         dirt.add(view.take_dirt())
         if not dirt.urgent and not self._whole and began_s < self._due_s:
             self._later.vips, dirt.vips = dirt.vips, self._later.vips
@@ -171,20 +171,20 @@ class KernelSync:
             self._on_applied()
         return not failed
 
-    def _balances(self, dirty: Mapping[str, set[IPv4Address]], whole: set[str]) -> list[Balance]:
+    def _balances(self, dirty: Mapping[str, set[IPv4Address]], whole: set[str]) -> list[VipUpdate]:
         """Return each task's VIP changes: a full sync for tasks in `whole`, otherwise only the changed VIPs."""
         found = []
         for wiring in self._records.rows.values():
             if not wiring.links:
                 continue
             if wiring.task_id in whole:
-                found.append(Balance(wiring.task_id, self._view.vips(wiring.networks), whole=True))
+                found.append(VipUpdate(wiring.task_id, self._view.vips(wiring.networks), whole=True))
                 continue
             pairs = [(n, address) for n in wiring.networks for address in dirty.get(n, ())]
             if pairs:
                 vips = [(address, self._view.vip(n, address)) for n, address in pairs]
                 found.append(
-                    Balance(
+                    VipUpdate(
                         wiring.task_id,
                         tuple(vip for _, vip in vips if vip is not None),
                         tuple(address for address, vip in vips if vip is None),

@@ -20,7 +20,7 @@ AGAIN_S: Final = 1.0
 _log = structlog.get_logger()
 
 
-class KeyFollowing:
+class NetworkKeySync:
     """Holds the latest key ring and applies it to IPsec. The ring is not persisted: the kernel keeps its own keys."""
 
     def __init__(self, thread: KernelThread, clock: Clock) -> None:

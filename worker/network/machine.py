@@ -18,24 +18,24 @@ from swarmpy.model.container import PortBinding
 from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.worker.machine import namespace
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
-from swarmpy.worker.network.esp.protection import Protection
+from swarmpy.worker.network.esp.protection import IpsecManager
 from swarmpy.worker.network.kernel_ports import TRANSPORTS, KernelPorts
 from swarmpy.worker.network.link import names, routing
 from swarmpy.worker.network.link.fabric import Segment
 from swarmpy.worker.network.link.forwarding import Neighbour, tunnel_port
-from swarmpy.worker.network.link.lan import Berth
+from swarmpy.worker.network.link.lan import MacvlanConfig
 from swarmpy.worker.network.link.leases import LeaseDirectory
 from swarmpy.worker.network.link.links import Links
 from swarmpy.worker.network.link.paths import Place
-from swarmpy.worker.network.link.pool import POOLS, Surroundings
-from swarmpy.worker.network.link.veth import Home, VethPair
+from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
+from swarmpy.worker.network.link.veth import LocalNetworkAddress, VethPair
 from swarmpy.worker.network.nft.conntrack import Conntrack
 from swarmpy.worker.network.nft.forwarding import Forwarding
 from swarmpy.worker.network.nft.host_rules import Links as TaskLinks
 from swarmpy.worker.network.nft.host_rules import Publication
 from swarmpy.worker.network.nft.host_table import HostTable
 from swarmpy.worker.network.nft.legacy_iptables import LegacyTables
-from swarmpy.worker.network.reach import Balance, Reach
+from swarmpy.worker.network.reach import NetworkSnapshot, VipUpdate
 from swarmpy.worker.network.task_tables import TaskTables
 from swarmpy.worker.network.wiring import Link, Wiring
 
@@ -45,7 +45,7 @@ _log = structlog.get_logger()
 class Machine:
     """Manages one node's links and nftables tables. Opening creates what is missing; closing leaves them in place."""
 
-    def __init__(self, place: Place, clock: Clock, rng: random.Random, surroundings: Surroundings) -> None:
+    def __init__(self, place: Place, clock: Clock, rng: random.Random, surroundings: SubnetConstraints) -> None:
         """Open the netlink sockets, and create or adopt the gateway and the host table.
 
         Args:
@@ -58,7 +58,7 @@ class Machine:
         self._place = place
         self._kernel_ports: KernelPorts | None = None
         self._tables = TaskTables(place.namespace, rng)
-        self.protection = Protection(place)
+        self.protection = IpsecManager(place)
         self.links = Links(place, clock=clock.monotonic, pools=surroundings.pools or POOLS, avoid=surroundings.avoid)
         try:
             self._sock = NetfilterSocket.open()
@@ -130,7 +130,7 @@ class Machine:
         self.links.hold_gateways(gateways)
         self._table.hold(gateway.ip for gateway in gateways)
 
-    def attach(self, wiring: Wiring, reach: Reach | None) -> VethPair | None:
+    def attach(self, wiring: Wiring, reach: NetworkSnapshot | None) -> VethPair | None:
         """Create a task's namespace and all its links. Return its egress link, or None if it has none.
 
         Args:
@@ -156,10 +156,10 @@ class Machine:
             self._sort(wiring)
         self._tables.open_task(wiring)
         if reach is not None:
-            self._tables.change([Balance(wiring.task_id, reach.vips, whole=True)])
+            self._tables.change([VipUpdate(wiring.task_id, reach.vips, whole=True)])
         return joint
 
-    def rewire(self, before: Wiring, wiring: Wiring, reach: Reach | None) -> VethPair:
+    def rewire(self, before: Wiring, wiring: Wiring, reach: NetworkSnapshot | None) -> VethPair:
         """Change a running task's links, leaving unchanged ones alone. Return its egress link."""
         for link in before.links:
             if link not in wiring.links:
@@ -266,7 +266,7 @@ class Machine:
     def follow(
         self,
         neighbours: Mapping[str, tuple[Neighbour, ...]],
-        balances: Iterable[Balance],
+        balances: Iterable[VipUpdate],
         nodes: Collection[IPv4Address] | None,
     ) -> frozenset[str]:
         """Apply endpoint changes, and return the IDs of tasks whose VIP table could not be updated."""
@@ -378,15 +378,15 @@ def _interface(link: Link) -> IPv4Interface:
     return IPv4Interface(f"{link.address}/{IPv4Network(link.row.subnet).prefixlen}")
 
 
-def _berth(link: Link, router: str) -> Berth:
+def _berth(link: Link, router: str) -> MacvlanConfig:
     row = link.row
     gateway = IPv4Address(row.gateway) if row.gateway and row.gateway == router else None
-    return Berth(link.inner, row.parent, _interface(link), gateway, row.macvlan_mode, link.mac, row.mtu)
+    return MacvlanConfig(link.inner, row.parent, _interface(link), gateway, row.macvlan_mode, link.mac, row.mtu)
 
 
-def _home(link: Link) -> Home:
+def _home(link: Link) -> LocalNetworkAddress:
     prefix_bits = IPv4Network(link.row.subnet).prefixlen
-    return Home(IPv4Address(link.address), IPv4Interface(f"{link.row.gateway}/{prefix_bits}"))
+    return LocalNetworkAddress(IPv4Address(link.address), IPv4Interface(f"{link.row.gateway}/{prefix_bits}"))
 
 
 def _segment(link: Link) -> Segment:

@@ -33,13 +33,13 @@ from swarmpy.worker.network.attachment import Attachment, attached
 from swarmpy.worker.network.connections import connections
 from swarmpy.worker.network.kernel_sync import KernelSync
 from swarmpy.worker.network.kernel_thread import KernelThread
-from swarmpy.worker.network.keys import KeyFollowing
+from swarmpy.worker.network.keys import NetworkKeySync
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.link.paths import VXLAN_PORT, Place, keep_told_port
-from swarmpy.worker.network.link.pool import POOLS, Surroundings
-from swarmpy.worker.network.publishing import Publishing, Way
-from swarmpy.worker.network.reach import Balance
-from swarmpy.worker.network.records import WayRecord, WiringRecords
+from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
+from swarmpy.worker.network.publishing import DnatRoute, Publishing
+from swarmpy.worker.network.reach import VipUpdate
+from swarmpy.worker.network.records import DnatRouteRecord, WiringRecords
 from swarmpy.worker.network.resolver import NO_RESOLVER, Resolver, read_resolver, task_resolver
 from swarmpy.worker.network.wiring import Wiring, led_everywhere, no_configuration, rewired, task_namespace, wire
 
@@ -103,10 +103,12 @@ class NodeNetworks:
         self._to_mend = asyncio.Event()
         self._led = place.state_dir / "run" / LED
         self.kernel_sync = KernelSync(str(place.data_address), self._records, clock)
-        self.keys = KeyFollowing(self._thread, clock)
+        self.keys = NetworkKeySync(self._thread, clock)
         self._respects_firewalls = respects_firewalls
         asking = partial(task_liveness.ask, source=str(place.data_address), clock=clock)
-        self.publishing = Publishing(leads_ports_on, clock, asking, WayRecord(self._led)) if leads_ports_on else None
+        self.publishing = (
+            Publishing(leads_ports_on, clock, asking, DnatRouteRecord(self._led)) if leads_ports_on else None
+        )
 
     @property
     def problems(self) -> tuple[str, ...]:
@@ -326,7 +328,7 @@ class NodeNetworks:
     async def follow(
         self,
         neighbours: Mapping[str, tuple[Neighbour, ...]],
-        balances: Iterable[Balance],
+        balances: Iterable[VipUpdate],
         nodes: frozenset[IPv4Address] | None,
     ) -> frozenset[str]:
         """Apply endpoint changes, and return the IDs of tasks whose VIP table could not be updated."""
@@ -340,7 +342,7 @@ class NodeNetworks:
         self._thread.want()
         await self._thread.submit(lambda machine: machine.kernel_ports.lead(ways))
 
-    async def connected(self, ways: Iterable[Way]) -> frozenset[Way]:
+    async def connected(self, ways: Iterable[DnatRoute]) -> frozenset[DnatRoute]:
         """Return those of the port routes `ways` that still have connections."""
         asked = tuple(ways)
         return await self._thread.submit(lambda machine: machine.kernel_ports.connected(asked))
@@ -369,7 +371,7 @@ class NodeNetworks:
             machine.kernel_ports.end()  # a killed worker may have left DNAT rules behind
         return machine
 
-    def _surroundings(self, pools: tuple[IPv4Network, ...]) -> Surroundings:
+    def _surroundings(self, pools: tuple[IPv4Network, ...]) -> SubnetConstraints:
         return self.kernel_sync.surroundings(pools, self._peers(), (one.network for one in self.gateways()))
 
     def _unused_after(self, task_id: str) -> list[str]:

@@ -35,7 +35,7 @@ _log = structlog.get_logger()
 
 
 @dataclass(frozen=True, order=True, slots=True)
-class Way:
+class DnatRoute:
     """A DNAT route: a published port (`entry`), one backend address (`target`), and the task behind it."""
 
     entry: Place
@@ -49,15 +49,15 @@ class Kernel(Protocol):
     async def lead(self, ways: Mapping[Place, tuple[Place, ...]]) -> None:
         """Set the full list of published ports and their backends."""
 
-    async def connected(self, ways: Iterable[Way]) -> frozenset[Way]:
+    async def connected(self, ways: Iterable[DnatRoute]) -> frozenset[DnatRoute]:
         """Return those of the routes that still have connections."""
 
 
 class Record(Protocol):
     """Persists the active DNAT routes across worker restarts (see `records.WayRecord`)."""
 
-    def read(self) -> frozenset[Way]: ...
-    def write(self, ways: frozenset[Way]) -> None: ...
+    def read(self) -> frozenset[DnatRoute]: ...
+    def write(self, ways: frozenset[DnatRoute]) -> None: ...
 
 
 class Publishing:
@@ -86,7 +86,7 @@ class Publishing:
         self._wake = asyncio.Event()
         self._liveness = TaskLiveness(ask, clock, self._wake.set)
         self._record = record
-        self._watched: dict[Way, float] = {}
+        self._watched: dict[DnatRoute, float] = {}
         self._in_force = record.read()
         self._left_out: frozenset[Place] = frozenset()
         self._is_fresh = True
@@ -101,7 +101,7 @@ class Publishing:
         """
         self._on_applied = on_applied
         self._table = EndpointTable()
-        self._known: dict[str, frozenset[Way]] = {}  # per service, so one change does not recompute thousands
+        self._known: dict[str, frozenset[DnatRoute]] = {}  # per service, so one change does not recompute thousands
         self._is_known = False
         self._opened = 0
         self._since: dict[Place, int] = {}
@@ -160,7 +160,7 @@ class Publishing:
     async def _round(self, kernel: Kernel) -> bool:
         """Sync the table, then check which removed routes still have connections. Return whether that succeeded."""
         table, revision = self._table, self._table.revision
-        known = frozenset[Way]().union(*self._known.values())
+        known = frozenset[DnatRoute]().union(*self._known.values())
         wanted = self._choose(known, revision)
         try:
             if wanted != self._in_force or self._is_fresh:
@@ -172,7 +172,7 @@ class Publishing:
                 self._in_force = wanted
             for way in wanted:
                 self._watched.pop(way, None)
-            connected = await kernel.connected(self._watched) if self._watched else frozenset[Way]()
+            connected = await kernel.connected(self._watched) if self._watched else frozenset[DnatRoute]()
         except SwarmError as error:
             if error.message != self._problem and error.code is not Code.UNAVAILABLE:  # the network thread logs that
                 _log.warning("published ports are left to the balancer", why=error.message)
@@ -189,7 +189,7 @@ class Publishing:
             self._tell(revision, frozenset(way.task_id for way in self._watched if way.task_id not in ready))
         return True
 
-    def _choose(self, known: frozenset[Way], revision: int) -> frozenset[Way]:
+    def _choose(self, known: frozenset[DnatRoute], revision: int) -> frozenset[DnatRoute]:
         """Return the routes to install: those with a conflict-free port and a task that passes its probe."""
         entries = {way.entry for way in known}
         self._since = {entry: self._since.get(entry, revision) for entry in entries}
@@ -203,21 +203,21 @@ class Publishing:
             self._on_applied()
 
 
-def ways(table: EndpointTable, service_id: str, published_on: Sequence[str]) -> frozenset[Way]:
+def ways(table: EndpointTable, service_id: str, published_on: Sequence[str]) -> frozenset[DnatRoute]:
     """Return a service's possible DNAT routes, from its plain IPv4 ingress ports to the tasks that serve them."""
     service = table.services.get(service_id)
-    found: set[Way] = set()
+    found: set[DnatRoute] = set()
     for port in filter(_is_plain, service.ports if service is not None else ()):
         addresses = filter(_is_ipv4, [port.address] if port.address else published_on)
         entries = [Place(address, port.published, port.transport) for address in addresses]
         for backend in backends_for(table.backends(service_id), TargetPort(port.target, port.transport)):
             target = backend_address(backend, port.target, port.transport)
             if target is not None and _is_ipv4(target[0]):
-                found.update(Way(entry, Place(*target, port.transport), backend.task_id) for entry in entries)
+                found.update(DnatRoute(entry, Place(*target, port.transport), backend.task_id) for entry in entries)
     return frozenset(found)
 
 
-def grouped(found: Iterable[Way]) -> dict[Place, tuple[Place, ...]]:
+def grouped(found: Iterable[DnatRoute]) -> dict[Place, tuple[Place, ...]]:
     """Return the backends of each published port."""
     ports: defaultdict[Place, list[Place]] = defaultdict(list)
     for way in sorted(found):

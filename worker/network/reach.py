@@ -11,7 +11,7 @@ from swarmpy.worker.network.nft.vip import Vip
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
+class NetworkSnapshot:
     """A snapshot of a task's networks: each network's neighbours, and all VIPs.
 
     `nodes` are the data addresses of the cluster's nodes, which may reach the task's private ports.
@@ -23,7 +23,7 @@ class Reach:
 
 
 @dataclass(frozen=True, slots=True)
-class Balance:
+class VipUpdate:
     """A VIP update for one task: set `vips` and delete `remove`. With `whole`, delete all other VIPs too."""
 
     task_id: str

@@ -19,7 +19,7 @@ import structlog
 
 from swarmpy.errors import SwarmError
 from swarmpy.files import make_directory, write_atomic
-from swarmpy.worker.network.publishing import Way
+from swarmpy.worker.network.publishing import DnatRoute
 from swarmpy.worker.network.wiring import Wiring
 
 _SUFFIX: Final = ".msgpack"
@@ -28,19 +28,19 @@ _DECODER: Final = msgspec.msgpack.Decoder(Wiring)
 _log = structlog.get_logger()
 
 
-class WayRecord:
+class DnatRouteRecord:
     """A file that lists the DNAT routes of published ports that may have connections. Never raises."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
-    def read(self) -> frozenset[Way]:
+    def read(self) -> frozenset[DnatRoute]:
         try:
-            return frozenset(msgspec.msgpack.decode(self._path.read_bytes(), type=tuple[Way, ...]))
+            return frozenset(msgspec.msgpack.decode(self._path.read_bytes(), type=tuple[DnatRoute, ...]))
         except (OSError, msgspec.DecodeError):
             return frozenset()  # no routes yet, or written by an earlier release
 
-    def write(self, ways: frozenset[Way]) -> None:
+    def write(self, ways: frozenset[DnatRoute]) -> None:
         if not ways and not self._path.exists():
             return
         try:

@@ -41,7 +41,7 @@ MACHINES_A_SECOND: Final = 20
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER: on, 0 s
 
 
-class Answer(enum.Enum):
+class TcpProbeResult(enum.Enum):
     """The result of a probe. REFUSED means that the machine is up but the task is not listening; NONE, no response."""
 
     ACCEPTED = enum.auto()
@@ -49,9 +49,12 @@ class Answer(enum.Enum):
     NONE = enum.auto()
 
 
-_ANSWERS: Final = {0: Answer.ACCEPTED, errno.ECONNREFUSED: Answer.REFUSED}
-_GOOD: Final = {Transport.TCP: {Answer.ACCEPTED}, Transport.UDP: {Answer.ACCEPTED, Answer.REFUSED}}
-Ask = Callable[[Sequence[Place]], Awaitable[Mapping[Place, Answer]]]
+_ANSWERS: Final = {0: TcpProbeResult.ACCEPTED, errno.ECONNREFUSED: TcpProbeResult.REFUSED}
+_GOOD: Final = {
+    Transport.TCP: {TcpProbeResult.ACCEPTED},
+    Transport.UDP: {TcpProbeResult.ACCEPTED, TcpProbeResult.REFUSED},
+}
+Ask = Callable[[Sequence[Place]], Awaitable[Mapping[Place, TcpProbeResult]]]
 
 
 class TaskLiveness:
@@ -107,10 +110,10 @@ class TaskLiveness:
         for start in range(0, len(places), AT_ONCE):
             self._take(await self._ask(places[start : start + AT_ONCE]))
 
-    def _take(self, answers: Mapping[Place, Answer]) -> None:
+    def _take(self, answers: Mapping[Place, TcpProbeResult]) -> None:
         before = self.ready
         there = {place for place, answer in answers.items() if answer in _GOOD[place.transport]}
-        silent = {place.address for place, answer in answers.items() if answer is Answer.NONE}
+        silent = {place.address for place, answer in answers.items() if answer is TcpProbeResult.NONE}
         self._silent = (self._silent - {place.address for place in answers}) | silent
         kept = {place for place in self.ready if place not in answers and place.address not in silent}
         self.ready = frozenset((kept | there) & self._wanted)
@@ -124,13 +127,13 @@ def one_of_each(places: Iterable[Place], turn: int) -> list[Place]:
     return [there[turn % len(there)] for _, there in ((address, [*group]) for address, group in rows)]
 
 
-async def ask(places: Sequence[Place], *, source: str, clock: Clock) -> dict[Place, Answer]:
+async def ask(places: Sequence[Place], *, source: str, clock: Clock) -> dict[Place, TcpProbeResult]:
     """Probe whether these ports are listening. The handshake is never completed, so the task does not notice.
 
     Args:
         source: the source address for probes to other machines.
     """
-    answers = dict.fromkeys(places, Answer.NONE)
+    answers = dict.fromkeys(places, TcpProbeResult.NONE)
     waiting: dict[int, tuple[socket.socket, Place]] = {}
     with select.epoll() as ready:
 
@@ -141,7 +144,7 @@ async def ask(places: Sequence[Place], *, source: str, clock: Clock) -> dict[Pla
                     sock, place = waiting.pop(descriptor)
                     error = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                     sock.close()
-                    answers[place] = _ANSWERS.get(error, Answer.NONE)
+                    answers[place] = _ANSWERS.get(error, TcpProbeResult.NONE)
 
         try:
             for place in places:

@@ -19,7 +19,7 @@ from swarmpy.worker.network.nft.internal_only import enclose, open_up
 from swarmpy.worker.network.nft.own_names import lead_names
 from swarmpy.worker.network.nft.vip import Withdrawn
 from swarmpy.worker.network.nft.vips import VipTable
-from swarmpy.worker.network.reach import Balance
+from swarmpy.worker.network.reach import VipUpdate
 from swarmpy.worker.network.wiring import DNS_PORT, Wiring
 
 _log = structlog.get_logger()
@@ -90,7 +90,7 @@ class TaskTables:
         The old VIPs stay until then, because a connection started without its VIP rule would never be established.
         """
         if not wiring.links:
-            self.change([Balance(wiring.task_id, whole=True)])
+            self.change([VipUpdate(wiring.task_id, whole=True)])
         self.close_task(wiring.task_id)
         if before.enclosed and not wiring.enclosed:
             with open_in(self._namespace(wiring.task_id), NetfilterSocket.open) as sock:
@@ -108,7 +108,7 @@ class TaskTables:
         for task_id in [t for t in self._tasks if t not in task_ids]:
             self.close_task(task_id)
 
-    def change(self, balances: Iterable[Balance]) -> frozenset[str]:
+    def change(self, balances: Iterable[VipUpdate]) -> frozenset[str]:
         """Apply VIP updates, and return the IDs of tasks whose update failed. Tasks without a table are skipped."""
         failed = set()
         for balance in balances:
@@ -141,7 +141,7 @@ class TaskTables:
         return bool(self._withdrawn)
 
 
-def _change(task: _Task, balance: Balance) -> Withdrawn:
+def _change(task: _Task, balance: VipUpdate) -> Withdrawn:
     if balance.whole:
         return task.table.sync(balance.vips)
     remove = [address for address in balance.remove if address in task.table.vips]

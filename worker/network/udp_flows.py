@@ -17,7 +17,7 @@ from swarmpy.worker.network.nft.conntrack import Conntrack, DatagramFlow
 from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS
 from swarmpy.worker.network.nft.ingress import Entry, IngressTable, Target
 from swarmpy.worker.network.nft.late_answers import PATIENCE_S
-from swarmpy.worker.network.publishing import Way
+from swarmpy.worker.network.publishing import DnatRoute
 from swarmpy.worker.network.task_liveness import Place
 
 ANSWER_S: Final = 0.1
@@ -37,9 +37,9 @@ class UdpFlows:
         self._table = table
         self._conntrack = conntrack
         self._clock_s = clock_s
-        self._until_s: dict[Way, float] = {}
+        self._until_s: dict[DnatRoute, float] = {}
 
-    def from_tasks(self, ways: Iterable[Way], target: Callable[[Place], Target]) -> frozenset[Way]:
+    def from_tasks(self, ways: Iterable[DnatRoute], target: Callable[[Place], Target]) -> frozenset[DnatRoute]:
         """Move clients off these removed routes, and return the routes on which responses may still arrive.
 
         Poll this until none are left.

@@ -16,7 +16,7 @@ from swarmpy.worker.network.nft.vip import Vip, VipPort
 
 
 @dataclass(slots=True)
-class Dirt:
+class PendingNetworkChanges:
     """Pending changes: VIPs by network, networks whose members changed, and whether any node changed.
 
     `urgent` is set if a VIP changed other than by gaining backends, because delaying that would affect clients.
@@ -27,7 +27,7 @@ class Dirt:
     nodes: bool = False
     urgent: bool = False
 
-    def add(self, later: Dirt) -> None:
+    def add(self, later: PendingNetworkChanges) -> None:
         """Merge later changes into this object."""
         for network_id, addresses in later.vips.items():
             self.vips[network_id] |= addresses
@@ -52,7 +52,7 @@ class NetworkView:
         self._beside: defaultdict[str, dict[str, tuple[str, str]]] = defaultdict(dict)  # addresses by network and task
         self._joined: dict[str, frozenset[str]] = {}
         self._nodes: dict[str, str] = {}
-        self._dirt = Dirt()
+        self._dirt = PendingNetworkChanges()
         self.is_known = False
 
     @property
@@ -76,9 +76,9 @@ class NetworkView:
             self._nodes = nodes
             self._dirt.nodes = True
 
-    def take_dirt(self) -> Dirt:
+    def take_dirt(self) -> PendingNetworkChanges:
         """Return and clear the changes since the last call."""
-        dirt, self._dirt = self._dirt, Dirt()
+        dirt, self._dirt = self._dirt, PendingNetworkChanges()
         return dirt
 
     @property

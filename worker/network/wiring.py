@@ -16,8 +16,8 @@ from swarmpy.model import network
 from swarmpy.model.base import Model
 from swarmpy.model.network import NetworkRow
 from swarmpy.model.spec import NetworkAttachment
-from swarmpy.worker.assignments import Assignment, OnNetwork
-from swarmpy.worker.dataplane.protocol import LocalPlace, NodePort, TaskNamespace
+from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
+from swarmpy.worker.dataplane.protocol import LocalNetworkEndpoint, NodePort, TaskNamespace
 
 if TYPE_CHECKING:
     from swarmpy.worker.network.nft.host_rules import Publication
@@ -60,7 +60,7 @@ class Wiring(Model, frozen=True):
     enclosed: bool = False
     servers: tuple[str, ...] = ()
     name_port: int = 0
-    places: tuple[LocalPlace, ...] = ()
+    places: tuple[LocalNetworkEndpoint, ...] = ()
     nicknames: dict[str, str] = msgspec.field(default_factory=dict)
     shared: bool = False
     bridged: bool = False
@@ -134,12 +134,12 @@ def wire(assignment: Assignment, parent_of: Callable[[str], str] = no_configurat
     )
 
 
-def _place(assignment: Assignment, joined: NetworkAttachment, on: OnNetwork) -> LocalPlace:
+def _place(assignment: Assignment, joined: NetworkAttachment, on: TaskNetworkAttachment) -> LocalNetworkEndpoint:
     """Return a container's address and DNS names on a node-local network, with its own name first."""
     hostname = assignment.version.task.container.hostname
     ids = short_id(assignment.id), task_host(assignment.id)
     names = (assignment.name, *joined.aliases, *ids, *([hostname] if hostname else ()))
-    return LocalPlace(
+    return LocalNetworkEndpoint(
         network_id=on.row.id,
         network=on.row.name,
         subnet=on.row.subnet,

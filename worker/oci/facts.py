@@ -11,7 +11,7 @@ from swarmpy.worker.oci.users import User
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Abilities:
+class NodeContainerFeatures:
     """The container features that this node's kernel and runtime support.
 
     Attributes:
@@ -71,7 +71,7 @@ class Bind:
 
 
 @dataclass(frozen=True, slots=True)
-class Memory:
+class TmpfsMountSpec:
     """A tmpfs mount at `target`, with mount(8) options such as `size=1048576`.
 
     If `mode` is None, it is the mode of the image's directory at that path, or else 1777.
@@ -101,7 +101,7 @@ class Bundle:
     env: Mapping[str, str]
     netns: str
     cgroup: str
-    mounts: tuple[Bind | Memory, ...] = ()
+    mounts: tuple[Bind | TmpfsMountSpec, ...] = ()
     devices: tuple[Device, ...] = ()
     fitting: Fitting = USUAL
     joined: Mapping[str, str] = field(default_factory=dict)

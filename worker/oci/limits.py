@@ -10,7 +10,7 @@ import msgspec
 
 from swarmpy.model.container import USUAL, Fitting
 from swarmpy.model.spec import Isolation, TaskSpec, Ulimit
-from swarmpy.worker.oci.facts import Abilities, Device
+from swarmpy.worker.oci.facts import Device, NodeContainerFeatures
 
 _CPU_PERIOD_US: Final = 100_000
 _SMALLEST_QUOTA_US: Final = 1_000
@@ -33,7 +33,7 @@ DEFAULT_SYSCTLS: Final[Mapping[str, str]] = MappingProxyType(
 
 
 def resources(
-    task: TaskSpec, abilities: Abilities, devices: Iterable[Device] = (), fitting: Fitting = USUAL
+    task: TaskSpec, abilities: NodeContainerFeatures, devices: Iterable[Device] = (), fitting: Fitting = USUAL
 ) -> dict[str, Any]:
     """Return `linux.resources`, omitting limits that this machine's cgroups do not support."""
     given = msgspec.structs.replace(fitting, **{name: getattr(USUAL, name) for name in _absent(fitting, abilities)})
@@ -49,7 +49,7 @@ def resources(
     return wanted
 
 
-def _absent(fitting: Fitting, abilities: Abilities) -> list[str]:
+def _absent(fitting: Fitting, abilities: NodeContainerFeatures) -> list[str]:
     return [name for name in fitting.__struct_fields__ if name in abilities.lacking]
 
 
@@ -71,7 +71,7 @@ def _cpu(task: TaskSpec, fitting: Fitting) -> dict[str, Any]:
     return cpu | {name: value for name, value in chosen.items() if value}
 
 
-def _memory(task: TaskSpec, fitting: Fitting, abilities: Abilities) -> dict[str, Any]:
+def _memory(task: TaskSpec, fitting: Fitting, abilities: NodeContainerFeatures) -> dict[str, Any]:
     """Return the memory limits. A reservation is a soft limit: memory below it is reclaimed last.
 
     As in Docker, a container may use as much swap as memory by default, so it survives the same usage peaks.

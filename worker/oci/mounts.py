@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from swarmpy.model.spec import DEFAULT_ISOLATION, SHM_BYTES, Isolation
 from swarmpy.model.states import NamespaceMode
-from swarmpy.worker.oci.facts import Bind, Memory
+from swarmpy.worker.oci.facts import Bind, TmpfsMountSpec
 
 _MASKED: Final = (
     *("/proc/acpi", "/proc/asound", "/proc/interrupts", "/proc/kcore", "/proc/keys", "/proc/latency_stats"),
@@ -30,7 +30,7 @@ def read_only_paths(*, privileged: bool) -> list[str]:
 
 
 def mounts(
-    wanted: Sequence[Bind | Memory], isolation: Isolation = DEFAULT_ISOLATION, *, has_rro: bool = False
+    wanted: Sequence[Bind | TmpfsMountSpec], isolation: Isolation = DEFAULT_ISOLATION, *, has_rro: bool = False
 ) -> list[dict[str, Any]]:
     """Return the spec's `mounts`, parents first. A requested mount replaces a default one at the same path.
 
@@ -49,7 +49,7 @@ def mounts(
     return sorted(chosen.values(), key=lambda m: depth(m["destination"]))  # stable, so equal depths keep their order
 
 
-def root_propagation(wanted: Iterable[Bind | Memory]) -> str:
+def root_propagation(wanted: Iterable[Bind | TmpfsMountSpec]) -> str:
     """Return the rootfs propagation that shared or slave bind mounts need to work, or "" if there are none."""
     asked = {mount.propagation.removeprefix("r") for mount in wanted if isinstance(mount, Bind)}
     return "shared" if "shared" in asked else "rslave" if "slave" in asked else ""
@@ -60,7 +60,7 @@ def depth(path: str) -> int:
     return 0 if path == "/" else path.count("/")
 
 
-def is_on_root(mount: Bind | Memory, wanted: Iterable[Bind | Memory]) -> bool:
+def is_on_root(mount: Bind | TmpfsMountSpec, wanted: Iterable[Bind | TmpfsMountSpec]) -> bool:
     """Return whether a mount point lies on the root file system rather than inside another mount."""
     others = (*(one["destination"] for one in _kernel(privileged=False)), *(_clean(one.target) for one in wanted))
     return not any(_clean(mount.target).startswith(f"{other}/") for other in others)
@@ -105,7 +105,7 @@ def _bind(bind: Bind, *, has_rro: bool = False) -> dict[str, Any]:
     return _mount(_clean(bind.target), "bind", bind.source, options)
 
 
-def _memory(memory: Memory) -> dict[str, Any]:
+def _memory(memory: TmpfsMountSpec) -> dict[str, Any]:
     mode = 0o1777 if memory.mode is None else memory.mode
     guarded = [f"no{switch}" for switch in ("suid", "dev", "exec") if switch not in memory.options]
     return _mount(_clean(memory.target), "tmpfs", "tmpfs", [*guarded, f"mode={mode:o}", *memory.options])

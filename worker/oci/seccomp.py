@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from swarmpy.errors import precondition
 from swarmpy.model.seccomp import Condition, Rule, kernel_version, parse_profile
-from swarmpy.worker.oci.facts import Abilities
+from swarmpy.worker.oci.facts import NodeContainerFeatures
 from swarmpy.worker.oci.syscalls import ALWAYS, BY_ARCHITECTURE, BY_CAPABILITY, SOCKET_FAMILIES
 
 _ALLOW: Final = "SCMP_ACT_ALLOW"
@@ -63,7 +63,7 @@ def profile(arch: str, capabilities: frozenset[str]) -> Mapping[str, Any] | None
     }
 
 
-def given_profile(text: str, abilities: Abilities, capabilities: frozenset[str]) -> dict[str, Any]:
+def given_profile(text: str, abilities: NodeContainerFeatures, capabilities: frozenset[str]) -> dict[str, Any]:
     """Convert a user's Docker seccomp profile to OCI form, evaluating its conditions for this node and container.
 
     Raises:
@@ -91,7 +91,9 @@ def given_profile(text: str, abilities: Abilities, capabilities: frozenset[str])
     return found
 
 
-def _holds(condition: Condition, abilities: Abilities, capabilities: frozenset[str], *, every: bool) -> bool:
+def _holds(
+    condition: Condition, abilities: NodeContainerFeatures, capabilities: frozenset[str], *, every: bool
+) -> bool:
     """Return whether all (with `every`) or any parts of a condition hold. Unset parts are ignored."""
     parts = []
     if condition.caps:

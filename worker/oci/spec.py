@@ -11,7 +11,7 @@ from swarmpy.model.spec import ContainerSpec, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode
 from swarmpy.worker.oci.capabilities import chosen, ordered
 from swarmpy.worker.oci.command import argv, workdir
-from swarmpy.worker.oci.facts import Abilities, Bundle
+from swarmpy.worker.oci.facts import Bundle, NodeContainerFeatures
 from swarmpy.worker.oci.image import ImageDefaults
 from swarmpy.worker.oci.limits import DEFAULT_SYSCTLS, device_nodes, resources, rlimits
 from swarmpy.worker.oci.mounts import masked_paths, mounts, read_only_paths, root_propagation
@@ -23,7 +23,9 @@ ROOT: Final = "rootfs"
 """The path of the root file system, relative to containerd's bundle directory."""
 
 
-def build_spec(task: TaskSpec, image: ImageDefaults, bundle: Bundle, abilities: Abilities) -> dict[str, Any]:
+def build_spec(
+    task: TaskSpec, image: ImageDefaults, bundle: Bundle, abilities: NodeContainerFeatures
+) -> dict[str, Any]:
     """Return the runtime spec as a JSON-ready dict.
 
     Raises:
@@ -69,7 +71,7 @@ def exec_process(
     return process
 
 
-def _process(task: TaskSpec, image: ImageDefaults, bundle: Bundle, abilities: Abilities) -> dict[str, Any]:
+def _process(task: TaskSpec, image: ImageDefaults, bundle: Bundle, abilities: NodeContainerFeatures) -> dict[str, Any]:
     container, isolation = task.container, task.container.isolation
     held = _capabilities(container, abilities)
     process: dict[str, Any] = {
@@ -93,12 +95,12 @@ def _process(task: TaskSpec, image: ImageDefaults, bundle: Bundle, abilities: Ab
     return process
 
 
-def _capabilities(container: ContainerSpec, abilities: Abilities) -> list[str]:
+def _capabilities(container: ContainerSpec, abilities: NodeContainerFeatures) -> list[str]:
     add = (ALL, *container.cap_add) if container.isolation.privileged else container.cap_add
     return list(chosen(add, container.cap_drop, abilities.capabilities))
 
 
-def _linux(task: TaskSpec, bundle: Bundle, abilities: Abilities) -> dict[str, Any]:
+def _linux(task: TaskSpec, bundle: Bundle, abilities: NodeContainerFeatures) -> dict[str, Any]:
     isolation = task.container.isolation
     linux: dict[str, Any] = {
         "cgroupsPath": bundle.cgroup,
@@ -120,7 +122,7 @@ def _linux(task: TaskSpec, bundle: Bundle, abilities: Abilities) -> dict[str, An
     return linux
 
 
-def _seccomp(isolation: Isolation, abilities: Abilities, held: frozenset[str]) -> Mapping[str, Any] | None:
+def _seccomp(isolation: Isolation, abilities: NodeContainerFeatures, held: frozenset[str]) -> Mapping[str, Any] | None:
     if isolation.seccomp not in ("", UNCONFINED):
         return given_profile(isolation.seccomp, abilities, held)
     if isolation.seccomp or isolation.privileged or not abilities.seccomp:
@@ -128,7 +130,7 @@ def _seccomp(isolation: Isolation, abilities: Abilities, held: frozenset[str]) -
     return profile(abilities.arch, held)
 
 
-def _namespaces(bundle: Bundle, isolation: Isolation, abilities: Abilities) -> list[dict[str, str]]:
+def _namespaces(bundle: Bundle, isolation: Isolation, abilities: NodeContainerFeatures) -> list[dict[str, str]]:
     modes = {"mount": NamespaceMode.PRIVATE, "pid": isolation.pid, "ipc": isolation.ipc, "uts": isolation.uts}
     made = [{"type": kind} for kind, mode in modes.items() if mode is not NamespaceMode.HOST]
     made = [{**one, "path": bundle.joined[one["type"]]} if one["type"] in bundle.joined else one for one in made]

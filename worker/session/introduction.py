@@ -9,7 +9,7 @@ from swarmpy.model.node import NodeDescription
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Introduction:
+class SessionHelloInfo:
     """The node details for a session's hello message.
 
     Attributes:

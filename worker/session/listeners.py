@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from swarmpy.model.network_keys import Ring
-from swarmpy.worker.session.role import ToldRole
-from swarmpy.worker.session.security import WantedSecurity
+from swarmpy.worker.session.role import AssignedRole
+from swarmpy.worker.session.security import DesiredNodeSecurity
 
 
 def _ignore(_said: object) -> None:
@@ -29,7 +29,7 @@ class Listeners:
 
     opened: Callable[[], None] = lambda: None
     managers: Callable[[Sequence[str]], None] = _ignore
-    role: Callable[[ToldRole], None] = _ignore
+    role: Callable[[AssignedRole], None] = _ignore
     network_keys: Callable[[Ring], None] = _ignore
     data_path_port: Callable[[int], None] = _ignore
-    security: Callable[[WantedSecurity], None] = _ignore
+    security: Callable[[DesiredNodeSecurity], None] = _ignore

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from swarmpy.errors import NotLeaderError, SwarmError
 
 
-class ManagerChoice:
+class ManagerSelector:
     """Picks managers round-robin, but follows a leader redirect first.
 
     The known addresses may all be stale, so addresses returned by a follower are added to the candidates.

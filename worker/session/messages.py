@@ -16,10 +16,10 @@ from swarmpy.model.states import NodeRole, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.wire.convert import from_proto, to_proto
 from swarmpy.worker.assignments import AssignedRow, Batch
-from swarmpy.worker.logs.following import Extent
+from swarmpy.worker.logs.following import LogRange
 from swarmpy.worker.logs.subscriptions import Chunk, Subscription
-from swarmpy.worker.session.role import ToldRole
-from swarmpy.worker.session.security import WantedSecurity
+from swarmpy.worker.session.role import AssignedRole
+from swarmpy.worker.session.security import DesiredNodeSecurity
 
 MAX_VOLUME_NAMES: Final = 10_000
 """This many names of 255 characters fit in one message."""
@@ -50,14 +50,14 @@ def ring_of(message: pb.NetworkKeys) -> Ring:
     return tuple(from_proto(key, NetworkKey) for key in message.keys)
 
 
-def told_role_of(message: pb.NodeUpdate) -> ToldRole:
+def told_role_of(message: pb.NodeUpdate) -> AssignedRole:
     """Convert a node update to the node's assigned role. Raise `ValueError` for an unknown role."""
-    return ToldRole(NodeRole(message.role), message.member_id, message.next_member_id)
+    return AssignedRole(NodeRole(message.role), message.member_id, message.next_member_id)
 
 
-def wanted_security_of(message: pb.SecurityUpdate) -> WantedSecurity:
+def wanted_security_of(message: pb.SecurityUpdate) -> DesiredNodeSecurity:
     """Convert a security update to the desired state of this node's certificate and keys."""
-    return WantedSecurity(message.issuer, message.trusted, message.within_s, message.unlock_key)
+    return DesiredNodeSecurity(message.issuer, message.trusted, message.within_s, message.unlock_key)
 
 
 def _row(task: pb.AssignedTask) -> AssignedRow:
@@ -147,7 +147,7 @@ def subscription_of(message: pb.LogSubscription) -> Subscription:
     return Subscription(
         id=message.id,
         task_ids=tuple(message.task_ids),
-        extent=Extent(message.follow, tail, message.since, message.until),
+        extent=LogRange(message.follow, tail, message.since, message.until),
         since=dict(zip(message.task_ids, message.task_since, strict=False)),
     )
 

@@ -14,7 +14,7 @@ from swarmpy.worker.session import messages
 MOST: Final = 16
 
 
-class Questions:
+class SessionDnsQueries:
     """Runs the DNS queries of one session. They are cancelled when the session ends.
 
     Args:

@@ -21,7 +21,7 @@ REMOVED_FOR_S: Final = 10.0
 
 
 @dataclass(frozen=True)
-class ToldRole:
+class AssignedRole:
     """This node's role according to the leader.
 
     `member_id` is the node's Raft member ID, or 0 if it is not a member. `next_member_id` is the ID that the next new
@@ -33,12 +33,12 @@ class ToldRole:
     next_member_id: int = 0
 
 
-def is_let_go(own_id: int, told: ToldRole) -> bool:
+def is_let_go(own_id: int, told: AssignedRole) -> bool:
     """Return whether Raft member `own_id` was removed. An ID newer than `told` joined later and does not count."""
     return 0 < own_id < told.next_member_id and own_id != told.member_id
 
 
-class Removal:
+class NodeRemovalDetector:
     """Decides whether this node was really removed from the cluster.
 
     A single NODE_REMOVED error is not enough, because it may come from a partitioned manager with stale state.
@@ -73,10 +73,10 @@ class RoleWatch:
         self, clock: Clock, own_id: Callable[[], Awaitable[int | None]], begin_anew: Callable[[], None]
     ) -> None:
         self._clock, self._own_id, self._begin_anew = clock, own_id, begin_anew
-        self._told_role = ToldRole(NodeRole.WORKER)
+        self._told_role = AssignedRole(NodeRole.WORKER)
         self._told = asyncio.Event()
 
-    def tell(self, told: ToldRole) -> None:
+    def tell(self, told: AssignedRole) -> None:
         """Record the latest role update from the leader."""
         self._told_role = told
         self._told.set()

@@ -24,7 +24,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import NodeDescription, NodeSecurity
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.status import to_error, why_unconnected
-from swarmpy.worker.assignments import Changes, Known, diff, resolve
+from swarmpy.worker.assignments import AssignmentReferences, Changes, diff, resolve
 from swarmpy.worker.backoff import full_jitter_s
 from swarmpy.worker.dataplane.asking import NameServer
 from swarmpy.worker.logs.store import LogStore
@@ -32,12 +32,12 @@ from swarmpy.worker.logs.subscriptions import Subscriptions
 from swarmpy.worker.session import messages
 from swarmpy.worker.session.endpoints import EndpointsLink
 from swarmpy.worker.session.heartbeat_thread import HeartbeatThread
-from swarmpy.worker.session.introduction import Introduction
+from swarmpy.worker.session.introduction import SessionHelloInfo
 from swarmpy.worker.session.listeners import Listeners
-from swarmpy.worker.session.manager_choice import ManagerChoice
+from swarmpy.worker.session.manager_choice import ManagerSelector
 from swarmpy.worker.session.outbox import Outbox
-from swarmpy.worker.session.questions import Questions
-from swarmpy.worker.session.role import Removal
+from swarmpy.worker.session.questions import SessionDnsQueries
+from swarmpy.worker.session.role import NodeRemovalDetector
 from swarmpy.worker.task.runner import TaskRunner
 from swarmpy.worker.timers import Timers
 
@@ -85,7 +85,7 @@ class Session:
         timers: Timers,
         clock: Clock,
         rng: random.Random,
-        introduction: Introduction,
+        introduction: SessionHelloInfo,
         managers: Sequence[str],
         listeners: Listeners | None = None,
         dial_blocking: Callable[[str], grpc.Channel] | None = None,
@@ -102,21 +102,21 @@ class Session:
         self._introduction = introduction
         self._listeners = listeners or Listeners()
         self._dial_blocking = dial_blocking
-        self._known = Known(node_id=introduction.node_id)
+        self._known = AssignmentReferences(node_id=introduction.node_id)
         self._said_applied: tuple[int, tuple[str, ...]] = (0, ())
         self._outbox: Outbox | None = None
         self._volumes: Collection[str] | None = None
         self._left = self._is_outdated = False
         self._ping_s = PING_S
         self._subscriptions: Subscriptions | None = None
-        self._questions: Questions | None = None
+        self._questions: SessionDnsQueries | None = None
         self.name_server: Callable[[str], NameServer | None] = _nobody_serves
         self.managers = tuple(managers)
         self.connected_to = ""
         self.channel: grpc.aio.Channel | None = None
         self.last_error: SwarmError | None = None
         self.sessions = 0
-        self.removal = Removal()
+        self.removal = NodeRemovalDetector()
 
     async def run(self, dialer: Dialer) -> None:
         """Keep a session open until cancelled or until the node leaves the cluster.
@@ -127,7 +127,7 @@ class Session:
         self._endpoints.on_applied = self._applied
         self._endpoints.on_stale = self.restart
         self._endpoints.on_ports = self._tell_ports
-        choice = ManagerChoice()
+        choice = ManagerSelector()
         while not self._left:
             address = choice.next(self.managers)
             began_s, before = self._clock.monotonic(), self.sessions
@@ -248,7 +248,7 @@ class Session:
             async with self._pulse(welcome.heartbeat_period_s), asyncio.TaskGroup() as group:
                 subscriptions = Subscriptions(self._logs, self._runner.is_live, outbox.put_chunk, group)
                 self._subscriptions = subscriptions
-                self._questions = Questions(self.name_server, outbox.put_answer, group)
+                self._questions = SessionDnsQueries(self.name_server, outbox.put_answer, group)
                 writer = group.create_task(_write(call, outbox))
                 ended = await self._read_all(call)
                 writer.cancel()

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from swarmpy.clock import Clock
-from swarmpy.worker.task.held import Held
+from swarmpy.worker.task.held import TrackedTask
 
 LOOK_S: Final = 0.05
 QUIET_LOOKS: Final = 2
@@ -21,10 +21,10 @@ QUIET_LOOKS: Final = 2
 Connections = Callable[[Sequence[str]], Awaitable[Mapping[str, int]]]
 
 
-class Draining:
+class DrainTracker:
     """Tracks a runner's draining tasks. `run` must be running to drain tasks with direct connections."""
 
-    def __init__(self, connections: Connections, clock: Clock, poke: Callable[[Held], None]) -> None:
+    def __init__(self, connections: Connections, clock: Clock, poke: Callable[[TrackedTask], None]) -> None:
         """
         Args:
             connections: returns the number of direct connections to each task, omitting tasks it cannot inspect.
@@ -33,13 +33,13 @@ class Draining:
         self._connections = connections
         self._clock = clock
         self._poke = poke
-        self._tasks: dict[str, Held] = {}
+        self._tasks: dict[str, TrackedTask] = {}
         self._looks: dict[str, int] = {}
         self._wake = asyncio.Event()
         self.settled = 0
         self.busy: frozenset[str] = frozenset()
 
-    def add(self, held: Held) -> None:
+    def add(self, held: TrackedTask) -> None:
         """Start tracking a withdrawn task."""
         self._tasks[held.id] = held
         self._wake.set()
@@ -73,11 +73,11 @@ class Draining:
                 await self._look(waiting)
                 await self._clock.sleep(LOOK_S)
 
-    def _is_waiting(self, held: Held) -> bool:
+    def _is_waiting(self, held: TrackedTask) -> bool:
         over = held.quiet or held.signalled_s is not None or held.status.state.is_stopped
         return not over and held.is_reached_directly and held.is_withdrawn_everywhere(self.settled, self.busy)
 
-    async def _look(self, waiting: Sequence[Held]) -> None:
+    async def _look(self, waiting: Sequence[TrackedTask]) -> None:
         """Poll connection counts once. A task that cannot be inspected waits for its drain timeout."""
         counts = await self._connections([held.id for held in waiting])
         for held in waiting:

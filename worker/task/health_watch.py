@@ -20,7 +20,7 @@ from swarmpy.worker.health.monitor import watch
 from swarmpy.worker.health.port_wait import PortWait
 from swarmpy.worker.health.probe import ProbeMachine, ProbeResult, Verdict
 from swarmpy.worker.task.boundary import contained
-from swarmpy.worker.task.held import HealthLog, Held
+from swarmpy.worker.task.held import HealthLog, TrackedTask
 from swarmpy.worker.task.operations import Operations
 from swarmpy.worker.task.state import Process
 
@@ -42,14 +42,14 @@ _log = structlog.get_logger()
 class HealthWatch:
     """Starts and stops the health and readiness monitors of tasks. Set `group` before the first `watch`."""
 
-    def __init__(self, operations: Operations, clock: Clock, poke: Callable[[Held], None]) -> None:
+    def __init__(self, operations: Operations, clock: Clock, poke: Callable[[TrackedTask], None]) -> None:
         self._operations = operations
         self._clock = clock
         self._poke = poke
         self.group: asyncio.TaskGroup | None = None
         self.on_health: Callable[[Assignment, HealthState], None] = _nobody_listens
 
-    def watch(self, held: Held, *, again_s: float = AGAIN_S) -> None:
+    def watch(self, held: TrackedTask, *, again_s: float = AGAIN_S) -> None:
         """Start probing a running task. A task without checks is healthy and ready immediately.
 
         Args:
@@ -79,12 +79,12 @@ class HealthWatch:
             monitors.append(self._monitor(held, executor, plan.readiness, held.ready, self._readiness))
         held.monitors = tuple(monitors)
 
-    async def _watch_later(self, held: Held, pause_s: float) -> None:
+    async def _watch_later(self, held: TrackedTask, pause_s: float) -> None:
         await self._clock.sleep(pause_s)
         self.watch(held, again_s=min(2 * pause_s, _RAREST_S))
         self._tell(held)
 
-    def ask_no_more(self, held: Held) -> None:
+    def ask_no_more(self, held: TrackedTask) -> None:
         """Stop probing a task that has exited or is stopping, since its checks would fail."""
         for monitor in held.monitors:
             monitor.cancel()
@@ -92,11 +92,11 @@ class HealthWatch:
 
     def _monitor(
         self,
-        held: Held,
+        held: TrackedTask,
         executor: Executor,
         check: Check,
         passed: bool,
-        tell: Callable[[Held, Verdict, str], None],
+        tell: Callable[[TrackedTask, Verdict, str], None],
     ) -> asyncio.Task[None]:
         assert self.group is not None, "monitors run while the runner does"
 
@@ -120,7 +120,7 @@ class HealthWatch:
 
         return self.group.create_task(watch(machine, ask, self._clock, told))
 
-    def _port_monitor(self, held: Held, executor: Executor, check: Check) -> asyncio.Task[None]:
+    def _port_monitor(self, held: TrackedTask, executor: Executor, check: Check) -> asyncio.Task[None]:
         assert self.group is not None, "monitors run while the runner does"
         ports = tuple(dict.fromkeys(port.target_port for port in check.ports))
         if not held.ready and not held.closed_ports:  # just started, or adopted from an earlier release
@@ -128,7 +128,7 @@ class HealthWatch:
         wait = PortWait(ports, held.closed_ports, self._clock.monotonic(), ready=held.ready)
         return self.group.create_task(self._watch_ports(held, executor, check, wait))
 
-    async def _watch_ports(self, held: Held, executor: Executor, check: Check, wait: PortWait) -> None:
+    async def _watch_ports(self, held: TrackedTask, executor: Executor, check: Check, wait: PortWait) -> None:
         """Probe the closed ports until each has a listener."""
         while closed := frozenset(wait.closed):
             remaining = replace(check, ports=tuple(port for port in check.ports if port.target_port in closed))
@@ -140,7 +140,7 @@ class HealthWatch:
             if wait.closed:
                 await self._clock.sleep(wait.next_delay_s())
 
-    async def _probe(self, executor: Executor, held: Held, check: Check) -> ProbeResult:
+    async def _probe(self, executor: Executor, held: TrackedTask, check: Check) -> ProbeResult:
         """Probe the task's host ports, and probe again if it turns out to listen on different ones."""
         result = await self._answer(executor, held, at_ports(check, held.status.host_ports))
         if result.ports:
@@ -148,7 +148,7 @@ class HealthWatch:
             result = await self._answer(executor, held, at_ports(check, result.ports))
         return result
 
-    async def _answer(self, executor: Executor, held: Held, check: Check) -> ProbeResult:
+    async def _answer(self, executor: Executor, held: TrackedTask, check: Check) -> ProbeResult:
         """Probe until there is a valid result. Retry if the executor was unavailable or the task
         was paused meanwhile.
         """
@@ -162,7 +162,7 @@ class HealthWatch:
             elif result.passed or held.thawed is thawed:
                 return result
 
-    def _health(self, held: Held, verdict: Verdict, output: str) -> None:
+    def _health(self, held: TrackedTask, verdict: Verdict, output: str) -> None:
         if verdict is Verdict.HEALTHY:
             held.healthy = True
             if held.assignment.local and held.unhealthy:
@@ -176,12 +176,12 @@ class HealthWatch:
             held.not_ready_reason = f"not healthy yet: {output}"
         self._tell(held)
 
-    def _readiness(self, held: Held, verdict: Verdict, output: str) -> None:
+    def _readiness(self, held: TrackedTask, verdict: Verdict, output: str) -> None:
         held.ready = verdict is Verdict.HEALTHY and not held.unhealthy
         held.not_ready_reason = "" if held.ready else output
         self._tell(held)
 
-    def _tell(self, held: Held) -> None:
+    def _tell(self, held: TrackedTask) -> None:
         if held.process is not Process.RUNNING:
             return
         if held.status.state == TaskState.RUNNING or (held.assignment.local and held.unhealthy):
@@ -193,7 +193,7 @@ def _nobody_listens(_task: Assignment, _health: HealthState) -> None:
     """Do nothing; the default `on_health` callback."""
 
 
-async def _ask(executor: Executor, held: Held, check: Check) -> ProbeResult | None:
+async def _ask(executor: Executor, held: TrackedTask, check: Check) -> ProbeResult | None:
     """Probe once. Return None if the executor is unavailable; any other error counts as a failed check."""
     try:
         with contained(f"check task {held.id}"):

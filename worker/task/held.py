@@ -14,7 +14,7 @@ from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.exit import Exit
 from swarmpy.worker.task.journal import TaskRecord
-from swarmpy.worker.task.state import Facts, Process
+from swarmpy.worker.task.state import Process, TaskStepInputs
 from swarmpy.worker.timers import Timer
 
 KEPT_CHECKS: Final = 5
@@ -33,7 +33,7 @@ class HealthLog:
 
 
 @dataclass(slots=True)
-class Held:
+class TrackedTask:
     """Mutable state of one task, owned by the runner. Times are monotonic seconds, or None before the event."""
 
     assignment: Assignment
@@ -102,7 +102,7 @@ class Held:
             failed_checks=self.health_log.failures if has_ended else 0,
         )
 
-    def facts(self, *, settled: int, busy: frozenset[str]) -> Facts:
+    def facts(self, *, settled: int, busy: frozenset[str]) -> TaskStepInputs:
         """Return the state machine's inputs for this task.
 
         Args:
@@ -111,7 +111,7 @@ class Held:
         """
         container = self.assignment.version.task.container
         withdrawn_s = self.withdrawn_s if self.withdrawn_s is not None else 0.0
-        return Facts(
+        return TaskStepInputs(
             state=self.status.state,
             desired=self.assignment.desired_state,
             process=self.process,
@@ -156,7 +156,7 @@ class Held:
 class Assignments(Mapping[str, Assignment]):
     """A read-only view of the service tasks' assignments. It avoids a copy for every message from the manager."""
 
-    def __init__(self, held: Mapping[str, Held]) -> None:
+    def __init__(self, held: Mapping[str, TrackedTask]) -> None:
         self._held = held
 
     def __getitem__(self, task_id: str) -> Assignment:
@@ -174,7 +174,7 @@ class Assignments(Mapping[str, Assignment]):
 
 def recovered(
     record: TaskRecord, *, boot_id: str, data_addr: str, now_s: float, runs: Collection[Runtime] = tuple(Runtime)
-) -> Held:
+) -> TrackedTask:
     """Rebuild a task's state from its journal record. Its process is UNKNOWN until the executor reports it.
 
     A task from an earlier boot has exited, but its files remain. A task that listens on the node's previous address is
@@ -182,7 +182,7 @@ def recovered(
     treated as exited, because no executor would report its exit. A local task waits for its runtime to return.
     """
     runtime = record.assignment.version.task.runtime
-    held = Held(record.assignment, record.status, record.boot_id, record.data_addr, removed=record.removed)
+    held = TrackedTask(record.assignment, record.status, record.boot_id, record.data_addr, removed=record.removed)
     held.start_time = record.start_time
     held.health_log = HealthLog(record.checks, record.failed_checks)
     held.acknowledged = record.assignment.local

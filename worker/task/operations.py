@@ -20,7 +20,7 @@ from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.plan import has_own_network
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.task.boundary import contained
-from swarmpy.worker.task.held import Held
+from swarmpy.worker.task.held import TrackedTask
 from swarmpy.worker.task.journal import Journal
 from swarmpy.worker.task.named_resources import NamedResources
 from swarmpy.worker.task.outcome import Outcome, conclude, failure
@@ -74,7 +74,7 @@ class Operations:
         self.ended: Counter[TaskState] = Counter()
         self.started = 0
 
-    async def perform(self, operation: Operation, held: Held) -> None:
+    async def perform(self, operation: Operation, held: TrackedTask) -> None:
         """Perform one operation on a task.
 
         Raises:
@@ -84,18 +84,18 @@ class Operations:
             await self._methods[operation](held)
         held.failing_since_s = None
 
-    def executor(self, held: Held) -> Executor | None:
+    def executor(self, held: TrackedTask) -> Executor | None:
         """Return the task's executor, or None if this node does not support its runtime."""
         return self._executors.get(held.assignment.version.task.runtime)
 
-    def adopt(self, held: Held) -> None:
+    def adopt(self, held: TrackedTask) -> None:
         """Adopt a task that a previous worker process prepared."""
         self.resources.hold(held.assignment)
         executor = self.executor(held)
         if executor is not None:
             executor.adopt(held.assignment, held.status.host_ports)
 
-    def publish(self, held: Held, *, save: bool = True, **changes: Any) -> None:
+    def publish(self, held: TrackedTask, *, save: bool = True, **changes: Any) -> None:
         """Update the task's status, report it if it changed, and save it to the journal.
 
         The status timestamp is updated only when the state or the PID changes.
@@ -113,12 +113,12 @@ class Operations:
         if save:
             self.save(held)
 
-    def _enter(self, held: Held, state: TaskState, message: str) -> None:
+    def _enter(self, held: TrackedTask, state: TaskState, message: str) -> None:
         """Report a transient state without saving it. On a retry, the message that explains the delay is kept."""
         if held.status.state is not state:
             self.publish(held, save=False, state=state, message=message)
 
-    def _tell(self, held: Held, before: TaskStatus) -> None:
+    def _tell(self, held: TrackedTask, before: TaskStatus) -> None:
         held.acknowledged = held.assignment.local  # local tasks need no acknowledgement
         if held.assignment.local:
             self._on_local(held.id, held.status)
@@ -126,7 +126,7 @@ class Operations:
             self._reports.put(held.id, held.status, desired=held.assignment.desired_state)
             self._on_service(held.assignment, before, held.status)
 
-    def save(self, held: Held) -> None:
+    def save(self, held: TrackedTask) -> None:
         """Write the task's journal record. From STARTING on, a write failure is logged and retried later.
 
         The task host also tracks running processes, so a stale record is enough to adopt the task.
@@ -140,7 +140,7 @@ class Operations:
                 raise
             _log.warning("task record not written", task=held.id, error=error.message)
 
-    def settle_failure(self, operation: Operation, held: Held, error: SwarmError) -> bool:
+    def settle_failure(self, operation: Operation, held: TrackedTask, error: SwarmError) -> bool:
         """Handle a failed operation. Return True to retry it; otherwise put the task in a final state."""
         if operation in _CLEANING or error.retryable:
             # Log a retryable error only on the second failure. The first is common: a new worker is not yet connected
@@ -156,7 +156,7 @@ class Operations:
         self._end(held, failure(error, held.status.state), gave_way=error.retryable and operation is Operation.PREPARE)
         return False
 
-    def delayed(self, held: Held, reason: str) -> None:
+    def delayed(self, held: TrackedTask, reason: str) -> None:
         """Record that part of a running preparation is being retried. An empty `reason` means it has recovered."""
         if held.preparation is None:
             return
@@ -166,17 +166,17 @@ class Operations:
             held.failing_since_s = None
             self.publish(held, save=False, message="preparing", not_ready_reason="")
 
-    def interrupt_if_late(self, held: Held) -> None:
+    def interrupt_if_late(self, held: TrackedTask) -> None:
         """Cancel a preparation that has been failing for `GIVE_UP_S`. A registry may ask for an hour's delay."""
         if self._gives_up(Operation.PREPARE, held):
             held.interrupt()
 
-    def _tell_delay(self, held: Held, reason: str) -> None:
+    def _tell_delay(self, held: TrackedTask, reason: str) -> None:
         if held.failing_since_s is None:
             held.failing_since_s = self._clock.monotonic()
         self.publish(held, save=False, message="trying again", not_ready_reason=reason)
 
-    def _gives_up(self, operation: Operation, held: Held) -> bool:
+    def _gives_up(self, operation: Operation, held: TrackedTask) -> bool:
         """Return whether to stop retrying, so that the task can be rescheduled, possibly on another node.
 
         Local tasks never give up, because a user is waiting for them here. Neither does the start of a plain process,
@@ -189,11 +189,11 @@ class Operations:
         is_promised = held.status.not_ready_reason.endswith(HELD_PORT)  # its current holder may be slow to stop
         return may_begin_elsewhere and not held.assignment.local and lasts and not is_promised
 
-    async def _accept(self, held: Held) -> None:
+    async def _accept(self, held: TrackedTask) -> None:
         # No need to save before READY: after a restart, the next assignment recreates this state.
         self.publish(held, save=False, state=TaskState.ACCEPTED, message="accepted")
 
-    async def _prepare(self, held: Held) -> None:
+    async def _prepare(self, held: TrackedTask) -> None:
         self._enter(held, TaskState.PREPARING, "preparing")
         executor = self.executor(held)
         if executor is None:
@@ -215,7 +215,7 @@ class Operations:
         executor.health_plan(held.assignment, ports)  # reject a malformed check before starting
         self.publish(held, state=TaskState.READY, message="prepared", not_ready_reason="")
 
-    async def _start(self, held: Held) -> None:
+    async def _start(self, held: TrackedTask) -> None:
         self._enter(held, TaskState.STARTING, "starting")
         executor = self.executor(held)
         assert executor is not None, "a task without an executor is never prepared"
@@ -230,10 +230,10 @@ class Operations:
         # A task without a health check becomes RUNNING in the next step, which saves the PID.
         self.publish(held, save=not held.healthy, pid=started.pid, message="started", not_ready_reason="")
 
-    async def _run(self, held: Held) -> None:
+    async def _run(self, held: TrackedTask) -> None:
         self.publish_running(held)
 
-    def publish_running(self, held: Held) -> None:
+    def publish_running(self, held: TrackedTask) -> None:
         """Report the task as RUNNING with its current readiness, if that has changed."""
         status = held.status
         reason = "" if held.ready else held.not_ready_reason or "the first readiness check is under way"
@@ -253,7 +253,7 @@ class Operations:
             closed_ports=closed_ports,
         )
 
-    async def _signal(self, held: Held) -> None:
+    async def _signal(self, held: TrackedTask) -> None:
         executor = self.executor(held)
         assert executor is not None, "what runs has an executor"
         delivered = await executor.signal(held.id, executor.stop_signal(held.assignment))
@@ -262,13 +262,13 @@ class Operations:
         else:
             held.unhealthy = ""  # the check failed because the process exited; its exit event follows
 
-    async def _kill(self, held: Held) -> None:
+    async def _kill(self, held: TrackedTask) -> None:
         executor = self.executor(held)
         assert executor is not None, "what runs has an executor"
         await executor.signal(held.id, signal.SIGKILL)
         held.killed_s = self._clock.monotonic()
 
-    async def _finish(self, held: Held) -> None:
+    async def _finish(self, held: TrackedTask) -> None:
         task = held.assignment.version.task
         in_own_directory = task.runtime is Runtime.PROCESS and not task.container.workdir
         outcome = conclude(
@@ -281,7 +281,7 @@ class Operations:
         )
         self._end(held, outcome)
 
-    def _end(self, held: Held, outcome: Outcome, *, gave_way: bool = False) -> None:
+    def _end(self, held: TrackedTask, outcome: Outcome, *, gave_way: bool = False) -> None:
         self.ended[outcome.state] += 1
         self.publish(
             held,
@@ -293,7 +293,7 @@ class Operations:
             not_ready_reason=outcome.error if gave_way else "",
         )
 
-    async def _release(self, held: Held) -> None:
+    async def _release(self, held: TrackedTask) -> None:
         # Releasing makes the executor forget the exit status, so it must be saved for the manager first. This is not
         # required for a removed task. For a local task it is best effort, so that stopping a container does not block
         # on a full disk.
@@ -308,14 +308,14 @@ class Operations:
         self.resources.release(held.id)
         held.released = True
 
-    async def _remove(self, held: Held) -> None:
+    async def _remove(self, held: TrackedTask) -> None:
         executor = self.executor(held)
         if executor is not None:
             await executor.remove(held.id)
         self._journal.remove(held.id)
 
 
-def _given_port(held: Held) -> int:
+def _given_port(held: TrackedTask) -> int:
     """Return the host port passed to a process task in `PORT`, or 0 if there is none."""
     if held.assignment.version.task.runtime is not Runtime.PROCESS or has_own_network(held.assignment):
         return 0

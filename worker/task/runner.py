@@ -22,17 +22,17 @@ from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, Changes
 from swarmpy.worker.backoff import full_jitter_s
 from swarmpy.worker.executor.exit import Exit
-from swarmpy.worker.executor.protocol import Executor, Found
+from swarmpy.worker.executor.protocol import Executor, InventoryEntry
 from swarmpy.worker.task.boundary import contained
-from swarmpy.worker.task.draining import Connections, Draining, nobody_is_connected
+from swarmpy.worker.task.draining import Connections, DrainTracker, nobody_is_connected
 from swarmpy.worker.task.health_watch import HealthWatch
-from swarmpy.worker.task.held import Assignments, HealthLog, Held, recovered
+from swarmpy.worker.task.held import Assignments, HealthLog, TrackedTask, recovered
 from swarmpy.worker.task.journal import Journal
 from swarmpy.worker.task.operations import GIVE_UP_S, Operations, ServiceListener
 from swarmpy.worker.task.outcome import lost_without_memory
 from swarmpy.worker.task.reports import StatusReports
 from swarmpy.worker.task.state import NEVER, Operation, Process, Step, step
-from swarmpy.worker.task.stray_processes import Strays
+from swarmpy.worker.task.stray_processes import OrphanProcessReaper
 from swarmpy.worker.timers import Timers
 
 RETRY_BASE_S: Final = 0.1
@@ -73,9 +73,9 @@ class TaskRunner:
         self._clock = clock
         self._rng = rng
         self._boot_id, self._data_addr = boot_id, data_addr
-        self._held: dict[str, Held] = {}
-        self._draining = Draining(connections, clock, self._poke)
-        self._strays = Strays(orphan_grace_s)
+        self._held: dict[str, TrackedTask] = {}
+        self._draining = DrainTracker(connections, clock, self._poke)
+        self._strays = OrphanProcessReaper(orphan_grace_s)
         self._group: asyncio.TaskGroup | None = None
         self.reports = StatusReports(timers, self._acknowledged)
         self.on_local: Callable[[str, TaskStatus], None] = _nobody_listens
@@ -162,7 +162,7 @@ class TaskRunner:
                 self.recovered.set()
                 group.create_task(self._draining.run())
                 for executor in dict.fromkeys(self._executors.values()):
-                    group.create_task(executor.run(_Ear(self, executor)))
+                    group.create_task(executor.run(_RunnerExecutorListener(self, executor)))
                 for held in list(self._held.values()):
                     self._poke(held)
                 await asyncio.get_running_loop().create_future()
@@ -198,7 +198,7 @@ class TaskRunner:
         """Start tracking a task that this worker has no record of."""
         if assignment.row_state.is_stopped:
             return
-        held = Held(assignment, TaskStatus(state=TaskState.ASSIGNED), self._boot_id, self._data_addr)
+        held = TrackedTask(assignment, TaskStatus(state=TaskState.ASSIGNED), self._boot_id, self._data_addr)
         self._held[assignment.id] = held
         if assignment.row_state >= TaskState.STARTING:
             held.status = TaskStatus(state=assignment.row_state)
@@ -206,7 +206,7 @@ class TaskRunner:
             self._operations.settle_failure(Operation.START, held, error)
         self._wish_changed(held)
 
-    def _wish_changed(self, held: Held) -> None:
+    def _wish_changed(self, held: TrackedTask) -> None:
         """React to a possible change in the task's desired state."""
         if held.is_withdrawn and held.withdrawn_s is None:
             held.withdrawn_s = self._clock.monotonic()
@@ -220,7 +220,7 @@ class TaskRunner:
             self._save_wish(held)
         self._poke(held)
 
-    def _save_wish(self, held: Held) -> None:
+    def _save_wish(self, held: TrackedTask) -> None:
         try:
             self._operations.save(held)
         except SwarmError as error:
@@ -242,7 +242,7 @@ class TaskRunner:
             elif record.status.state >= TaskState.READY:
                 self._operations.adopt(held)
 
-    def inventory(self, executor: Executor, found: Mapping[str, Found]) -> None:
+    def inventory(self, executor: Executor, found: Mapping[str, InventoryEntry]) -> None:
         """Reconcile tasks with an executor's full list of processes, and stop processes that belong to no task."""
         for held in list(self._held.values()):
             if self._operations.executor(held) is executor and not held.status.state.is_stopped:
@@ -266,7 +266,7 @@ class TaskRunner:
     def _is_known(self, task_id: str) -> bool:
         return task_id in self._held or task_id in self._strays or self.is_kept(task_id)
 
-    def _match(self, held: Held, found: Found | None) -> None:
+    def _match(self, held: TrackedTask, found: InventoryEntry | None) -> None:
         """Update a task from its inventory entry. `found` is None if the executor has no process for it."""
         if found is not None and found.ended is not None:
             self._note_exit(held, found.ended)
@@ -299,7 +299,7 @@ class TaskRunner:
             if held.failing_since_s is not None:
                 self._timers.at(held.failing_since_s + GIVE_UP_S, lambda: self._operations.interrupt_if_late(held))
 
-    def _note_exit(self, held: Held, ended: Exit) -> None:
+    def _note_exit(self, held: TrackedTask, ended: Exit) -> None:
         if held.process is not Process.EXITED:
             held.process = Process.EXITED
             held.ended = ended
@@ -318,7 +318,7 @@ class TaskRunner:
     def _tell_of_service(self, task: Assignment, before: TaskStatus, after: TaskStatus | None) -> None:
         self.on_service(task, before, after)
 
-    def _poke(self, held: Held) -> None:
+    def _poke(self, held: TrackedTask) -> None:
         """Start the task's next operations, unless they are already in progress or the runner has not started."""
         if not held.driving and self._group is not None:
             if self._next(held).operation is Operation.WAIT:
@@ -326,7 +326,7 @@ class TaskRunner:
             held.driving = True
             self._group.create_task(self._drive(held))
 
-    def _next(self, held: Held) -> Step:
+    def _next(self, held: TrackedTask) -> Step:
         """Return the task's next step, and set its timer if that step is a wait."""
         if held.timer is not None:
             held.timer.cancel()
@@ -338,7 +338,7 @@ class TaskRunner:
             held.timer = self._timers.at(following.until_s, lambda: self._poke(held))
         return following
 
-    def _must_wait_for_predecessor(self, held: Held) -> bool:
+    def _must_wait_for_predecessor(self, held: TrackedTask) -> bool:
         """Return whether the task writes data while an earlier task of its slot is still stopping on this node.
 
         Managers order the two, unless they had given the earlier one up: its node was down, and has just come back.
@@ -353,7 +353,7 @@ class TaskRunner:
             for other in self._held.values()
         )
 
-    async def _drive(self, held: Held) -> None:
+    async def _drive(self, held: TrackedTask) -> None:
         try:
             while (operation := self._next(held).operation) is not Operation.WAIT:
                 if operation is Operation.SIGNAL:
@@ -370,13 +370,13 @@ class TaskRunner:
         finally:
             held.driving = False
 
-    def _failed(self, operation: Operation, held: Held, error: SwarmError) -> None:
+    def _failed(self, operation: Operation, held: TrackedTask, error: SwarmError) -> None:
         if self._operations.settle_failure(operation, held, error):
             held.failures += 1
             delay_s = full_jitter_s(held.failures, self._rng, base_s=RETRY_BASE_S, cap_s=RETRY_CAP_S)
             held.retry_at_s = self._clock.monotonic() + max(delay_s, 0.001)
 
-    def _after(self, operation: Operation, held: Held) -> None:
+    def _after(self, operation: Operation, held: TrackedTask) -> None:
         if operation is Operation.START and held.process is Process.RUNNING:
             self.vitals.ask_no_more(held)  # an inventory may have started monitors already
             self.vitals.watch(held)
@@ -409,14 +409,14 @@ def _nobody_keeps(_task_id: str) -> bool:
     return False
 
 
-class _Ear:
+class _RunnerExecutorListener:
     """Forwards one executor's events to the `TaskRunner`."""
 
     def __init__(self, runner: TaskRunner, executor: Executor) -> None:
         self._runner = runner
         self._executor = executor
 
-    def inventory(self, found: Mapping[str, Found]) -> None:
+    def inventory(self, found: Mapping[str, InventoryEntry]) -> None:
         self._runner.inventory(self._executor, found)
 
     def exited(self, task_id: str, ended: Exit) -> None:

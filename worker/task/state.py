@@ -24,7 +24,7 @@ class Process(enum.IntEnum):
     EXITED = enum.auto()
 
 
-class Want(enum.IntEnum):
+class TaskGoal(enum.IntEnum):
     """The goal for a task, derived from its desired state and its health."""
 
     RUN = enum.auto()
@@ -65,7 +65,7 @@ class Operation(enum.IntEnum):
     REMOVE = enum.auto()
 
 
-class Facts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class TaskStepInputs(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The inputs of the task state machine. Times are monotonic seconds.
 
     `healthy` is true once the health check has passed, or if there is none. `drained` means that no connection can
@@ -96,18 +96,18 @@ class Step(msgspec.Struct, frozen=True, gc=False):
     until_s: float = NEVER
 
 
-_RUN_OR_HOLD: Final = (Want.RUN, Want.HOLD)
-_STOP_OR_FAIL: Final = (Want.STOP, Want.FAIL)
+_RUN_OR_HOLD: Final = (TaskGoal.RUN, TaskGoal.HOLD)
+_STOP_OR_FAIL: Final = (TaskGoal.STOP, TaskGoal.FAIL)
 
-TABLE: Final[Mapping[tuple[Stage, Want], Operation]] = MappingProxyType(
+TABLE: Final[Mapping[tuple[Stage, TaskGoal], Operation]] = MappingProxyType(
     {
-        **{(Stage.UNKNOWN, want): Operation.WAIT for want in Want},
+        **{(Stage.UNKNOWN, want): Operation.WAIT for want in TaskGoal},
         **{(Stage.ASSIGNED, want): Operation.ACCEPT for want in _RUN_OR_HOLD},
         **{(Stage.ASSIGNED, want): Operation.FINISH for want in _STOP_OR_FAIL},
         **{(Stage.ACCEPTED, want): Operation.PREPARE for want in _RUN_OR_HOLD},
         **{(Stage.ACCEPTED, want): Operation.FINISH for want in _STOP_OR_FAIL},
-        (Stage.READY, Want.RUN): Operation.START,
-        (Stage.READY, Want.HOLD): Operation.WAIT,
+        (Stage.READY, TaskGoal.RUN): Operation.START,
+        (Stage.READY, TaskGoal.HOLD): Operation.WAIT,
         **{(Stage.READY, want): Operation.FINISH for want in _STOP_OR_FAIL},
         **{(Stage.STARTING, want): Operation.START for want in _RUN_OR_HOLD},
         **{(Stage.STARTING, want): Operation.FINISH for want in _STOP_OR_FAIL},
@@ -119,15 +119,15 @@ TABLE: Final[Mapping[tuple[Stage, Want], Operation]] = MappingProxyType(
             for stage in (Stage.UNPROVEN, Stage.PROVEN, Stage.RUNNING)
             for want in _STOP_OR_FAIL
         },
-        **{(Stage.EXITED, want): Operation.FINISH for want in Want},
-        **{(Stage.ENDED, want): Operation.RELEASE for want in Want},
-        **{(Stage.RELEASED, want): Operation.WAIT for want in Want},
+        **{(Stage.EXITED, want): Operation.FINISH for want in TaskGoal},
+        **{(Stage.ENDED, want): Operation.RELEASE for want in TaskGoal},
+        **{(Stage.RELEASED, want): Operation.WAIT for want in TaskGoal},
     }
 )
-assert len(TABLE) == len(Stage) * len(Want), "every situation has its operation"
+assert len(TABLE) == len(Stage) * len(TaskGoal), "every situation has its operation"
 
 
-def step(facts: Facts, now_s: float) -> Step:
+def step(facts: TaskStepInputs, now_s: float) -> Step:
     """Return what to do next for a task, given the monotonic time."""
     stage = stage_of(facts)
     operation = TABLE[stage, want_of(facts)]
@@ -142,16 +142,16 @@ def step(facts: Facts, now_s: float) -> Step:
     return chosen
 
 
-def want_of(facts: Facts) -> Want:
+def want_of(facts: TaskStepInputs) -> TaskGoal:
     """Return the task's goal. A job's desired state COMPLETE means that it should run."""
     if facts.removed or facts.desired >= TaskState.SHUTDOWN:
-        return Want.STOP
+        return TaskGoal.STOP
     if facts.failing:
-        return Want.FAIL
-    return Want.HOLD if facts.desired < TaskState.RUNNING else Want.RUN
+        return TaskGoal.FAIL
+    return TaskGoal.HOLD if facts.desired < TaskState.RUNNING else TaskGoal.RUN
 
 
-def stage_of(facts: Facts) -> Stage:
+def stage_of(facts: TaskStepInputs) -> Stage:
     """Return the task's stage. A running process counts as started even if the reported state lags behind."""
     if facts.state.is_stopped:
         return Stage.RELEASED if facts.released else Stage.ENDED
@@ -170,13 +170,13 @@ def stage_of(facts: Facts) -> Stage:
     return Stage.ACCEPTED if facts.state >= TaskState.ACCEPTED else Stage.ASSIGNED
 
 
-def stop_step(facts: Facts, now_s: float) -> Step:
+def stop_step(facts: TaskStepInputs, now_s: float) -> Step:
     """Return the next step in stopping a process: drain connections, signal, wait the grace period, SIGKILL.
 
     SIGKILL is repeated because a process may join the group between the kill and its exit.
     """
     if facts.signalled_s is None:
-        waits = want_of(facts) is Want.STOP and not facts.failing and not facts.drained
+        waits = want_of(facts) is TaskGoal.STOP and not facts.failing and not facts.drained
         if waits and now_s < facts.drain_until_s:
             return Step(Operation.WAIT, facts.drain_until_s)
         return Step(Operation.SIGNAL)

@@ -16,7 +16,7 @@ from swarmpy.worker.task.boundary import contained
 _log = structlog.get_logger()
 
 
-class Strays:
+class OrphanProcessReaper:
     """Stops orphaned processes and tracks their task IDs while doing so."""
 
     def __init__(self, grace_s: float) -> None:

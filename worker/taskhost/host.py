@@ -9,11 +9,11 @@ import signal
 import time
 
 from swarmpy.daemon import proc
-from swarmpy.daemon.kept import Kept
+from swarmpy.daemon.kept import DescriptorStore
 from swarmpy.daemon.lines import Connection, LineServer, say
 from swarmpy.daemon.loop import READ
 from swarmpy.daemon.request import Refused, Request
-from swarmpy.worker.taskhost.inquiry import Inquiry
+from swarmpy.worker.taskhost.inquiry import ExitStatusResolver
 from swarmpy.worker.taskhost.outputs import Outputs
 from swarmpy.worker.taskhost.probes import Probes
 from swarmpy.worker.taskhost.programs import task_program
@@ -33,7 +33,7 @@ JOURNAL_RETRY_S = 1.0
 MOST_GRACE_S = 3600.0
 
 
-class Starting:
+class PendingTaskStart:
     """A task start in progress: the child is forked, but it is not yet known whether its exec succeeded."""
 
     __slots__ = ("held", "request", "signals", "task")
@@ -64,17 +64,17 @@ class TaskHost:
         self._boot_id = boot_id
         self._wall = wall
         self._tasks: dict[str, Task] = {}
-        self._starting: dict[str, Starting] = {}
-        self._forked: list[Starting] = []  # in this iteration; journaled, then allowed to exec
+        self._starting: dict[str, PendingTaskStart] = {}
+        self._forked: list[PendingTaskStart] = []  # in this iteration; journaled, then allowed to exec
         self._ended: list[Task] = []  # in this iteration; journaled, then reaped and reported
         self._answers: list[Callable[[], None]] = []  # responses waiting for the journal write
         self._subscribers: set[Connection] = set()
         self._stopping = False
         self._retry: Timer | None = None
         self._probes = Probes(loop, spawner, journal, boot_id)
-        self._inquiry = Inquiry(loop, os.path.join(run_dir, SUPERVISOR_SOCKET), self._found)
+        self._inquiry = ExitStatusResolver(loop, os.path.join(run_dir, SUPERVISOR_SOCKET), self._found)
         self._outputs = Outputs(os.path.join(os.path.dirname(run_dir), "tasks"))
-        self._kept = Kept()  # sockets held for swarmpyd across its restarts
+        self._kept = DescriptorStore()  # sockets held for swarmpyd across its restarts
         self._socket_path = os.path.join(run_dir, SOCKET)
         self._server: LineServer | None = None
 
@@ -161,7 +161,7 @@ class TaskHost:
         except OSError as error:
             raise Refused("failed", f"cannot fork for task {task_id}: {str(error.strerror).lower()}") from error
         task = Task(task_id, self._boot_id, held.pid, held.start_time, self._wall())
-        starting = Starting(task, held, request)
+        starting = PendingTaskStart(task, held, request)
         self._starting[task_id] = starting
         self._forked.append(starting)
 
@@ -252,7 +252,7 @@ class TaskHost:
     def _try_again(self) -> None:
         self._retry = None  # `_turn` retries at the end of this iteration
 
-    def _launch(self, starting: Starting, failure: str | None) -> None:
+    def _launch(self, starting: PendingTaskStart, failure: str | None) -> None:
         if failure is None:
             starting.held.go()
             self._loop.add(starting.held.fileno(), READ, lambda _events: self._outcome(starting))
@@ -262,7 +262,7 @@ class TaskHost:
         sentence = f"task {starting.task.id} was not started: its start cannot be written down: {failure}"
         starting.request.refuse("failed", sentence)
 
-    def _outcome(self, starting: Starting) -> None:
+    def _outcome(self, starting: PendingTaskStart) -> None:
         outcome = starting.held.outcome()
         if outcome is False:
             return

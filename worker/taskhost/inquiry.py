@@ -19,7 +19,7 @@ STEP_S = 0.05
 PATIENCE_S = 5.0
 
 
-class Inquiry:
+class ExitStatusResolver:
     """Gets exit statuses from the kernel (on newer Linux) or from the supervisor, which reaps orphaned tasks.
 
     `found(task, wait_status, wall_time_s)` is called once per task, within 5 s. Unknown values are None.

@@ -89,7 +89,7 @@ class Task:
         }
 
 
-class Replayed:
+class ReplayedJournal:
     """The state rebuilt from a journal: tasks by ID, and probes with no recorded exit."""
 
     __slots__ = ("probes", "tasks")
@@ -99,9 +99,9 @@ class Replayed:
         self.probes: dict[int, tuple[int, str]] = {}  # pid: (start time, boot id)
 
 
-def replay(records: Iterable[Record]) -> Replayed:
+def replay(records: Iterable[Record]) -> ReplayedJournal:
     """Rebuild the state from journal records, ignoring malformed ones and those for unknown tasks."""
-    state = Replayed()
+    state = ReplayedJournal()
     for record in records:
         try:
             _apply(state, record)
@@ -110,7 +110,7 @@ def replay(records: Iterable[Record]) -> Replayed:
     return state
 
 
-def _apply(state: Replayed, record: Record) -> None:
+def _apply(state: ReplayedJournal, record: Record) -> None:
     match record["kind"]:
         case "start":
             pid, start_time = _int(record["pid"]), _int(record["start_time"])

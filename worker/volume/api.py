@@ -17,7 +17,7 @@ from swarmpy.model.labels import Pruning
 from swarmpy.model.volume import ANONYMOUS, LOCAL, LocalVolume, option_fault
 from swarmpy.worker.file_trees import over_tree
 from swarmpy.worker.loop_turns import spread
-from swarmpy.worker.volume.catalog import Located, VolumeCatalog
+from swarmpy.worker.volume.catalog import LocatedVolume, VolumeCatalog
 from swarmpy.worker.volume.store import Volume
 from swarmpy.worker.volume.users import Usage
 
@@ -73,7 +73,7 @@ class VolumeApi:
     async def _local(self, usage: Usage) -> Sequence[LocalVolume]:
         local = self._catalog.local
         found = await asyncio.to_thread(local.list)
-        return [_described(Located(volume, str(local.place(volume))), usage) async for volume in spread(found)]
+        return [_described(LocatedVolume(volume, str(local.place(volume))), usage) async for volume in spread(found)]
 
     async def _of_plugin(self, plugin: VolumePlugin, usage: Usage) -> Sequence[LocalVolume]:
         try:
@@ -84,7 +84,8 @@ class VolumeApi:
         records = await asyncio.to_thread(self._catalog.records.list)
         known = {record.name: record for record in records if record.driver == plugin.name}
         found = (
-            Located(known.get(one.name) or Volume(name=one.name, driver=plugin.name), one.mountpoint) for one in listed
+            LocatedVolume(known.get(one.name) or Volume(name=one.name, driver=plugin.name), one.mountpoint)
+            for one in listed
         )
         return [_described(one, usage, is_global=is_global) for one in found]
 
@@ -139,7 +140,7 @@ class VolumeApi:
         return PrunedVolumes(tuple(gone), reclaimed_bytes)
 
 
-def _described(found: Located, usage: Usage, *, is_global: bool = False) -> LocalVolume:
+def _described(found: LocatedVolume, usage: Usage, *, is_global: bool = False) -> LocalVolume:
     volume = found.volume
     return LocalVolume(
         name=volume.name,

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _log = structlog.get_logger()
 
 
-class Located(NamedTuple):
+class LocatedVolume(NamedTuple):
     """A volume and its directory on the node, which some plugins leave empty while it is not mounted."""
 
     volume: Volume
@@ -50,14 +50,14 @@ class VolumeCatalog:
         self._clock = clock
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def find(self, name: str) -> Located | None:
+    async def find(self, name: str) -> LocatedVolume | None:
         """Return the local volume of that name, or else a plugin's.
 
         Raises:
             SwarmError: UNAVAILABLE, a plugin that may have it does not respond.
         """
         if (volume := await asyncio.to_thread(self.local.find, name)) is not None:
-            return Located(volume, str(self.local.place(volume)))
+            return LocatedVolume(volume, str(self.local.place(volume)))
         if (record := await asyncio.to_thread(self.records.get, name)) is not None:
             if (found := await self._find_recorded(record)) is not None:
                 return found
@@ -70,12 +70,12 @@ class VolumeCatalog:
                 failure = error
                 continue
             if described is not None:
-                return Located(Volume(name=name, driver=plugin.name), described.mountpoint)
+                return LocatedVolume(Volume(name=name, driver=plugin.name), described.mountpoint)
         if failure is not None:
             raise failure
         return None
 
-    async def _find_recorded(self, record: Volume) -> Located | None:
+    async def _find_recorded(self, record: Volume) -> LocatedVolume | None:
         try:
             plugin = self.drivers.get(record.driver)
             described = await plugin.get(record.name, briefly=True)
@@ -88,7 +88,7 @@ class VolumeCatalog:
                 f"volume {record.name} belongs to the driver {record.driver}, but {error.message}; start the plugin,"
                 f" or forget the volume with `swarmpy volume rm --force {record.name}`",
             ) from error
-        return None if described is None else Located(record, described.mountpoint)
+        return None if described is None else LocatedVolume(record, described.mountpoint)
 
     async def provide(self, wanted: Volume, *, update: bool = False) -> Volume:
         """Return the volume that a mount asks for, created if it is missing, with the options that the mount gives.
@@ -224,7 +224,7 @@ class VolumeCatalog:
             except SwarmError:
                 if not force or (record := await asyncio.to_thread(self.records.get, name)) is None:
                     raise
-                await self._refuse_used(Located(record, ""), ignoring)
+                await self._refuse_used(LocatedVolume(record, ""), ignoring)
                 await asyncio.to_thread(self.records.remove, name)
                 return
             if found is None:
@@ -236,7 +236,7 @@ class VolumeCatalog:
             else:
                 await over_tree(self.local.remove, name)
 
-    async def _refuse_used(self, found: Located, ignoring: Collection[str]) -> None:
+    async def _refuse_used(self, found: LocatedVolume, ignoring: Collection[str]) -> None:
         if users := (await self.users.usage()).of(*found).difference(ignoring):
             raise precondition(f"volume {found.volume.name} is in use by {_some(users)}: remove what uses it first")
 

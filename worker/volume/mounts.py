@@ -28,8 +28,8 @@ from swarmpy.clock import SystemClock
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.own_thread import in_thread_of_its_own
 from swarmpy.worker.volume import mounting
-from swarmpy.worker.volume.options import Wanted, refusal, wanted_mount
-from swarmpy.worker.volume.parts import Machine, VolumeParts
+from swarmpy.worker.volume.options import MountArguments, refusal, wanted_mount
+from swarmpy.worker.volume.parts import Mounter, SubpathMounts
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.mounts import PluginMounts
 from swarmpy.worker.volume.store import Volume, Volumes
@@ -41,10 +41,10 @@ UNMOUNT_S: Final = 5.0
 _log = structlog.get_logger()
 
 
-class Kernel:
+class HostMounter:
     """Mounts file systems on the host. Calls block, possibly indefinitely if a file server hangs."""
 
-    def mount(self, wanted: Wanted, place: Path) -> None:
+    def mount(self, wanted: MountArguments, place: Path) -> None:
         """Mount a file system; raises OSError."""
         data = list(wanted.data)
         if wanted.server:
@@ -73,13 +73,13 @@ class VolumeMounts:
     """Mounts and unmounts a node's volumes with driver options. Must be used from a single event loop."""
 
     def __init__(
-        self, volumes: Volumes, machine: Machine | None = None, *, plugged: PluginMounts | None = None
+        self, volumes: Volumes, machine: Mounter | None = None, *, plugged: PluginMounts | None = None
     ) -> None:
         """`plugged` handles plugin volumes, which are released together with the same tasks."""
         self.volumes = volumes
         self.plugged = plugged or PluginMounts(volumes.mounted.parent, VolumeDrivers((), SystemClock()))
-        self._machine = machine or Kernel()
-        self.parts = VolumeParts(volumes.mounted.parent / "parts", self._machine)
+        self._machine = machine or HostMounter()
+        self.parts = SubpathMounts(volumes.mounted.parent / "parts", self._machine)
         self._used = volumes.mounted.parent / "used"
         self._alone: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
 

@@ -20,7 +20,7 @@ _SECRET: Final = re.compile(r"^(pass(?:word2?)?|secret)=.*", re.DOTALL)
 _NO_ANSWER: Final = (errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN)
 
 
-class Wanted(NamedTuple):
+class MountArguments(NamedTuple):
     """Arguments for a mount. `server` is a host name or address to resolve for the kernel; empty if not remote."""
 
     device: str
@@ -30,15 +30,15 @@ class Wanted(NamedTuple):
     server: str = ""
 
 
-def wanted_mount(options: Mapping[str, str]) -> Wanted:
+def wanted_mount(options: Mapping[str, str]) -> MountArguments:
     """Build mount arguments from `type`, `device` and `o`. If `o` names no server, it is taken from `device`."""
     kind, device = options["type"], options["device"]
     flags, data = split_options(_WORD.findall(options.get("o", "")))
     if kind not in (*_NFS, *_CIFS):
-        return Wanted(device, kind, flags, tuple(data))
+        return MountArguments(device, kind, flags, tuple(data))
     named = [word.partition("=")[2] for word in data if word.startswith(_ADDRESS)]
     own = tuple(word for word in data if not word.startswith(_ADDRESS))
-    return Wanted(device, kind, flags, own, named[-1] if named else _host(kind, device))
+    return MountArguments(device, kind, flags, own, named[-1] if named else _host(kind, device))
 
 
 def _host(kind: str, device: str) -> str:
@@ -62,7 +62,7 @@ def refusal(name: str, options: Mapping[str, str], number: int, reason: str) -> 
     return precondition(f"volume {name} cannot be mounted: {_why(wanted_mount(options), options, number) or reason}")
 
 
-def _why(mount: Wanted, options: Mapping[str, str], number: int) -> str:
+def _why(mount: MountArguments, options: Mapping[str, str], number: int) -> str:
     remote = mount.kind in (*_NFS, *_CIFS)
     there = f"the server {mount.server}" if remote else "this node"
     if number < 0:

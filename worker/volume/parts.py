@@ -21,7 +21,7 @@ import structlog
 from swarmpy.errors import precondition
 from swarmpy.own_thread import in_thread_of_its_own
 from swarmpy.worker.volume.mounting import MS_BIND, MS_REC
-from swarmpy.worker.volume.options import Wanted
+from swarmpy.worker.volume.options import MountArguments
 
 _USE_S: Final = 30.0
 _LEAVE_S: Final = 5.0
@@ -29,18 +29,18 @@ _STEP: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 _log = structlog.get_logger()
 
 
-class Machine(Protocol):
-    """Mount operations. See `swarmpy.worker.volume.mounts.Kernel`."""
+class Mounter(Protocol):
+    """Mount operations. See `swarmpy.worker.volume.mounts.HostMounter`."""
 
-    def mount(self, wanted: Wanted, place: Path) -> None: ...
+    def mount(self, wanted: MountArguments, place: Path) -> None: ...
     def unmount(self, place: Path) -> str: ...
     def is_mounted(self, place: Path) -> bool: ...
 
 
-class VolumeParts:
+class SubpathMounts:
     """Manages the volume subpath mounts of a node's tasks."""
 
-    def __init__(self, root: Path, machine: Machine) -> None:
+    def __init__(self, root: Path, machine: Mounter) -> None:
         self._root = root
         self._machine = machine
 
@@ -89,7 +89,7 @@ class VolumeParts:
                 place.mkdir(exist_ok=True)
             else:
                 place.touch()
-            self._machine.mount(Wanted(f"/proc/self/fd/{found}", "none", MS_BIND | MS_REC, ()), place)
+            self._machine.mount(MountArguments(f"/proc/self/fd/{found}", "none", MS_BIND | MS_REC, ()), place)
         finally:
             os.close(found)
 

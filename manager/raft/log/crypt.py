@@ -80,7 +80,7 @@ class Sealer(Protocol):
         """
 
 
-class Plain:
+class PlaintextSealer:
     """A `Sealer` that stores plaintext and rejects encrypted data. `key_file` is used in error messages."""
 
     codec: Final = CODEC_PLAIN

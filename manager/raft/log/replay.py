@@ -52,7 +52,7 @@ class Segment:
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class AppendPosition:
     """The append position: the offset in the last segment, and the next frame's number and checksum seed."""
 
     offset: int
@@ -61,7 +61,7 @@ class End:
 
 
 @dataclass(frozen=True, slots=True)
-class Torn:
+class TornWrite:
     """A torn write to clean up before appending: the bytes from `offset` on, or the whole last segment."""
 
     path: Path
@@ -71,7 +71,7 @@ class Torn:
 
 
 @dataclass(frozen=True, slots=True)
-class Replayed:
+class ReplayedLog:
     """The result of replaying a log. `entries` are the retained entries in order; some may precede the snapshot."""
 
     metadata: Metadata
@@ -79,8 +79,8 @@ class Replayed:
     entries: list[Entry]
     salt: int
     segments: list[Segment]
-    end: End
-    torn: Torn | None
+    end: AppendPosition
+    torn: TornWrite | None
 
     @property
     def hard_state(self) -> HardState:
@@ -127,7 +127,7 @@ def _last_codec_of(file: File) -> int:
     return codec
 
 
-def replay(disk: Disk, directory: Path, sealer: Sealer) -> Replayed:
+def replay(disk: Disk, directory: Path, sealer: Sealer) -> ReplayedLog:
     """Read the whole log in `directory`.
 
     Raises:
@@ -151,15 +151,15 @@ class _Reader:
         self._contents = Contents(0)
         self._segments: list[Segment] = []
         self._salt = 0
-        self._end = End(0, 0, 0)
+        self._end = AppendPosition(0, 0, 0)
         self._stop = ""
-        self._torn: Torn | None = None
+        self._torn: TornWrite | None = None
 
     def read_segment(self, number: int, path: Path, *, is_last: bool) -> None:
         data = _read(self._disk, path)
         header = self._header(data, number, path)
         previous = self._end
-        self._end = End(SECTOR, header.first_frame, header.chain)
+        self._end = AppendPosition(SECTOR, header.first_frame, header.chain)
         first_index = self._read_frames(data, path, header.first_index)
         if not is_last:
             self._segments.append(Segment(path, number, first_index, len(data)))
@@ -173,7 +173,7 @@ class _Reader:
             self._drop_segment(path, previous, was_used=bool(behind_head.strip(b"\0")))
             return
         if data[self._end.offset : written].strip(b"\0"):
-            self._torn = Torn(path, self._end.offset, self._stop, drop_file=False)
+            self._torn = TornWrite(path, self._end.offset, self._stop, drop_file=False)
         self._segments.append(Segment(path, number, first_index, len(data)))
 
     def _header(self, data: bytes, number: int, path: Path) -> SegmentHeader:
@@ -225,19 +225,19 @@ class _Reader:
             offset, number, chain = offset + frame.size_bytes, number + 1, frame.crc
             if contents.restarts != restarts:
                 first_index, restarts = contents.mark.index + 1, contents.restarts
-        self._end = End(offset, number, chain)
+        self._end = AppendPosition(offset, number, chain)
         return first_index
 
-    def _drop_segment(self, path: Path, previous: End, *, was_used: bool) -> None:
+    def _drop_segment(self, path: Path, previous: AppendPosition, *, was_used: bool) -> None:
         """Mark a last segment with a torn first frame for removal. That frame only repeats earlier state."""
         if was_used:
             raise damaged(path, SECTOR, f"{self._stop}, yet frames were written behind it")
         if not self._segments:
             raise damaged(path, SECTOR, f"{self._stop}, and no other segment says whose log this is")
-        self._torn = Torn(path, SECTOR, self._stop, drop_file=True)
+        self._torn = TornWrite(path, SECTOR, self._stop, drop_file=True)
         self._end = previous
 
-    def result(self) -> Replayed:
+    def result(self) -> ReplayedLog:
         last, contents, hard = self._segments[-1], self._contents, self._contents.hard_state
         if contents.metadata is None:
             raise damaged(last.path, SECTOR, "no record says whose log this is")
@@ -247,7 +247,7 @@ class _Reader:
             gap = f"entry {hard.commit} was committed, but the log ends with entry {contents.last_index}"
             raise damaged(last.path, self._end.offset, gap)
         tail = Tail(contents.last_index, hard, contents.mark)
-        return Replayed(contents.metadata, tail, contents.entries, self._salt, self._segments, self._end, self._torn)
+        return ReplayedLog(contents.metadata, tail, contents.entries, self._salt, self._segments, self._end, self._torn)
 
 
 def _written_bytes(data: bytes) -> int:

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.manager.raft.log.crypt import CODEC_PLAIN, Plain, Sealer
+from swarmpy.manager.raft.log.crypt import CODEC_PLAIN, PlaintextSealer, Sealer
 from swarmpy.manager.raft.log.disk import Disk
 from swarmpy.manager.raft.log.faults import LogFailedError, damaged, disk_full, is_full, out_of_order
 from swarmpy.manager.raft.log.key_file import key_file
-from swarmpy.manager.raft.log.replay import Replayed, last_codec, list_segments, replay
+from swarmpy.manager.raft.log.replay import ReplayedLog, last_codec, list_segments, replay
 from swarmpy.manager.raft.log.snapshot_file import SUFFIX, TEMPORARY, SnapshotReader, SnapshotWriter, snapshot_name
 from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES, WriteAheadLog
 from swarmpy.manager.raft.types import ConfState, Entry, HardState, Metadata, SnapshotMark
@@ -65,7 +65,7 @@ def create(
             disk.make_dir(path)
         except OSError as error:
             raise disk_full(path, segment_bytes) if is_full(error) else LogFailedError(path, "making", error) from error
-    sealer, mark = sealer or Plain(key_file(directory)), SnapshotMark(conf=conf)
+    sealer, mark = sealer or PlaintextSealer(key_file(directory)), SnapshotMark(conf=conf)
     WriteAheadLog.create(disk, directory / LOG_DIR, metadata, mark, sealer, salt=salt, segment_bytes=segment_bytes)
 
 
@@ -89,7 +89,7 @@ class Storage:
         *,
         segment_bytes: int = DEFAULT_SEGMENT_BYTES,
         sealer: Sealer | None = None,
-    ) -> tuple[Storage, Replayed]:
+    ) -> tuple[Storage, ReplayedLog]:
         """Open and replay the log of the member in `metadata`, cleaning up after any crash.
 
         Args:
@@ -99,7 +99,7 @@ class Storage:
             SwarmError: NOT_FOUND; CORRUPT; FAILED_PRECONDITION if the directory belongs to another cluster or member, a
                 newer version wrote it, or the key is wrong or missing.
         """
-        sealer = sealer or Plain(key_file(directory))
+        sealer = sealer or PlaintextSealer(key_file(directory))
         state = replay(disk, directory / LOG_DIR, sealer)
         if state.metadata != metadata:
             raise _foreign(directory, metadata, state.metadata)

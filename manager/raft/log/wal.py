@@ -20,7 +20,7 @@ from swarmpy.manager.raft.log.contents import Tail
 from swarmpy.manager.raft.log.crypt import Sealer
 from swarmpy.manager.raft.log.disk import Disk, File
 from swarmpy.manager.raft.log.faults import LogFailedError, disk_full, is_full, out_of_order
-from swarmpy.manager.raft.log.replay import End, Replayed, Segment, segment_name
+from swarmpy.manager.raft.log.replay import AppendPosition, ReplayedLog, Segment, segment_name
 from swarmpy.manager.raft.log.segment import clear, segment_start
 from swarmpy.manager.raft.types import NOBODY, Entry, HardState, Metadata, SnapshotMark
 
@@ -32,7 +32,7 @@ _log: Final = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Spare:
+class SpareSegment:
     """A preallocated file that will be the next segment."""
 
     file: File
@@ -43,13 +43,13 @@ class WriteAheadLog:
     """One member's open WAL. Not thread-safe; `append` blocks for one fsync."""
 
     def __init__(
-        self, disk: Disk, directory: Path, segment_bytes: int, state: Replayed, file: File, sealer: Sealer
+        self, disk: Disk, directory: Path, segment_bytes: int, state: ReplayedLog, file: File, sealer: Sealer
     ) -> None:
         self._disk, self._dir, self._segment_bytes, self._sealer = disk, directory, segment_bytes, sealer
         self._metadata, self._salt = state.metadata, state.salt
         self._segments, self._end, self._file = list(state.segments), state.end, file
         self._tail = state.tail
-        self._spare: Spare | None = None
+        self._spare: SpareSegment | None = None
         self._broken: LogFailedError | None = None
 
     @staticmethod
@@ -92,7 +92,7 @@ class WriteAheadLog:
 
     @classmethod
     def resume(
-        cls, disk: Disk, directory: Path, state: Replayed, sealer: Sealer, *, segment_bytes: int
+        cls, disk: Disk, directory: Path, state: ReplayedLog, sealer: Sealer, *, segment_bytes: int
     ) -> WriteAheadLog:
         """Open a replayed log for appending, after cleaning up any torn write."""
         _remove_leavings(disk, directory)
@@ -217,7 +217,7 @@ class WriteAheadLog:
             self._file.datasync()
         except OSError as error:
             raise self.fail(path, "writing", error) from error
-        self._end = End(end.offset + len(data), end.next_frame + 1, crc)
+        self._end = AppendPosition(end.offset + len(data), end.next_frame + 1, crc)
 
     def prepare_next(self) -> None:
         """Preallocate the next segment once this one is half full; a full disk is not an error yet."""
@@ -228,7 +228,7 @@ class WriteAheadLog:
                 if error.code is not Code.RESOURCE_EXHAUSTED:
                     raise
 
-    def _allocate(self, size_bytes: int) -> Spare:
+    def _allocate(self, size_bytes: int) -> SpareSegment:
         self._check()
         path = self._dir / _SPARE
         self._drop_spare()
@@ -247,7 +247,7 @@ class WriteAheadLog:
             except OSError as another:
                 raise self.fail(path, "removing", another) from another
             raise refusal from error
-        self._spare = Spare(file, size_bytes)
+        self._spare = SpareSegment(file, size_bytes)
         return self._spare
 
     def _next_segment(self, frame_bytes: int) -> None:
@@ -277,7 +277,7 @@ class WriteAheadLog:
         self._file.close()
         self._file = spare.file
         self._segments.append(Segment(path, number, first_index, spare.size_bytes))
-        self._end = End(len(start), end.next_frame + 1, crc)
+        self._end = AppendPosition(len(start), end.next_frame + 1, crc)
 
     def compact(self, index: int) -> int:
         """Delete the segments that have no entries above `index`, oldest first, and return their number.

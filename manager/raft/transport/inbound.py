@@ -10,7 +10,7 @@ MOST_UNREAD_BYTES: Final = 8 * 1024 * 1024
 MOST_ANSWERS: Final = 1024
 
 
-class Inbound:
+class InboundPeerStream:
     """An inbound peer stream. The main loop writes all fields except `consumed_bytes`, which the Raft thread does.
 
     Args:

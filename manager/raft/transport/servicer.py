@@ -16,7 +16,7 @@ import grpc.aio
 from swarmpy.api.v1 import raft_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.transport.hello import check_hello, make_hello, read_hello
-from swarmpy.manager.raft.transport.inbound import Inbound
+from swarmpy.manager.raft.transport.inbound import InboundPeerStream
 from swarmpy.manager.raft.transport.snapshots import SnapshotSink, receive
 from swarmpy.manager.raft.types import Message, Metadata
 from swarmpy.security.names import NodeName
@@ -37,13 +37,13 @@ class Member(Protocol):
     def places(self) -> Mapping[int, str]:
         """Return the known `host:port` of each member, by id."""
 
-    def opened(self, inbound: Inbound) -> None:
+    def opened(self, inbound: InboundPeerStream) -> None:
         """Register a member's new stream, which replaces any earlier one."""
 
-    def arrived(self, inbound: Inbound, data: bytes) -> None:
+    def arrived(self, inbound: InboundPeerStream, data: bytes) -> None:
         """Pass on an encoded batch that was received on a stream."""
 
-    def closed(self, inbound: Inbound) -> None:
+    def closed(self, inbound: InboundPeerStream) -> None:
         """Unregister a stream that has ended."""
 
     def receiving(self, message: Message) -> AbstractAsyncContextManager[SnapshotSink | None]:
@@ -82,7 +82,7 @@ class RaftServicer:
         places = {member_id: addr for member_id, addr in self._member.places().items() if member_id != hello.member_id}
         answer = make_hello(self._member.metadata, hello.member_id, self._feature_level, addr=self._addr, places=places)
         await context.write(pb.RaftBatch(hello=answer).SerializeToString())
-        inbound = Inbound(hello.member_id, hello.addr)
+        inbound = InboundPeerStream(hello.member_id, hello.addr)
         self._member.opened(inbound)
         try:
             async with asyncio.TaskGroup() as group:
@@ -104,13 +104,13 @@ class RaftServicer:
         check_hello(hello, self._member.metadata)
         self._member.admit(hello, self._peer(context))
 
-    async def _read(self, inbound: Inbound, requests: AsyncIterator[bytes]) -> None:
+    async def _read(self, inbound: InboundPeerStream, requests: AsyncIterator[bytes]) -> None:
         async for data in requests:
             self._member.arrived(inbound, data)
             await inbound.room(len(data))
         inbound.end()
 
-    async def _answer(self, inbound: Inbound, context: Any) -> None:
+    async def _answer(self, inbound: InboundPeerStream, context: Any) -> None:
         while True:
             await context.write(await inbound.next_answer())
 

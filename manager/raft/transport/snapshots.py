@@ -34,7 +34,7 @@ class SnapshotSink(Protocol):
         """Make the snapshot durable."""
 
 
-class Progress:
+class SnapshotTransferLogger:
     """Logs the progress of a snapshot transfer periodically."""
 
     def __init__(self, verb: str, member_id: int, mark: SnapshotMark, clock: Clock) -> None:
@@ -54,7 +54,11 @@ class Progress:
 
 
 async def send(
-    channel: grpc.aio.Channel, hello: pb.RaftHello, message: Message, chunks: AsyncIterator[bytes], progress: Progress
+    channel: grpc.aio.Channel,
+    hello: pb.RaftHello,
+    message: Message,
+    chunks: AsyncIterator[bytes],
+    progress: SnapshotTransferLogger,
 ) -> bool:
     """Send a snapshot and its `message`. Return whether the receiver needed the snapshot.
 

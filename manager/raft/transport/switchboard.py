@@ -20,24 +20,24 @@ from swarmpy.manager.raft.log.snapshot_file import SnapshotReader
 from swarmpy.manager.raft.thread_queue import ThreadQueue
 from swarmpy.manager.raft.transport import snapshots
 from swarmpy.manager.raft.transport.hello import make_hello
-from swarmpy.manager.raft.transport.inbound import Inbound
+from swarmpy.manager.raft.transport.inbound import InboundPeerStream
 from swarmpy.manager.raft.transport.links import Link, Listener, Network
 from swarmpy.manager.raft.transport.wire import decode_batch, encode_batch
 from swarmpy.manager.raft.types import RESPONSES, Message, Metadata
 
 _log: Final = structlog.get_logger()
-Answer = tuple[Inbound, bytes | None]  # None is a flow control wake-up for the stream's reader
+Answer = tuple[InboundPeerStream, bytes | None]  # None is a flow control wake-up for the stream's reader
 SNAPSHOT_RETRY_S: Final = 1.0
 
 
 class Events(Listener, Protocol):
-    """The callbacks of the `Switchboard`, called on the Raft thread's loop."""
+    """The callbacks of the `PeerRouter`, called on the Raft thread's loop."""
 
     def snapshot_sent(self, member_id: int, *, ok: bool) -> None:
         """A snapshot's transfer ended."""
 
 
-class Switchboard:
+class PeerRouter:
     """Manages the Raft thread's streams to and from all peers, and routes messages over them.
 
     Args:
@@ -64,7 +64,7 @@ class Switchboard:
         self._links: dict[int, tuple[Peer, Link, Callable[[], object]]] = {}
         self._told: dict[int, str] = {}  # addresses that members advertised when they last connected
         self._rumours: dict[int, str] = {}  # addresses reported by other members; possibly stale
-        self._inbound: dict[int, Inbound] = {}
+        self._inbound: dict[int, InboundPeerStream] = {}
 
     def set_peers(self, peers: Mapping[int, Peer]) -> None:
         """Connect to new and moved peers, and disconnect from removed ones."""
@@ -144,20 +144,20 @@ class Switchboard:
                 self._answers.post((inbound, encode_batch(batch)))
         return sent
 
-    def opened(self, inbound: Inbound) -> None:
+    def opened(self, inbound: InboundPeerStream) -> None:
         """Register an inbound stream. Responses to its member use it until a request arrives on another one."""
         self._inbound[inbound.member_id] = inbound
         if inbound.member_id in self._links:
             self._hear(inbound.member_id, inbound.addr or self._links[inbound.member_id][1].address)
 
-    def closed(self, inbound: Inbound) -> None:
+    def closed(self, inbound: InboundPeerStream) -> None:
         """Unregister an inbound stream, and report the member as lost if its outbound stream is down too."""
         if self._inbound.get(inbound.member_id) is inbound:
             del self._inbound[inbound.member_id]
             if not self.is_connected(inbound.member_id):
                 self._events.lost(inbound.member_id)
 
-    def take(self, inbound: Inbound, data: bytes) -> list[Message]:
+    def take(self, inbound: InboundPeerStream, data: bytes) -> list[Message]:
         """Decode an inbound batch, dropping it if invalid and skipping messages with a wrong sender or recipient."""
         # Prefer the stream that carries data: a dead one may have been registered later if its hello was delayed.
         self._inbound[inbound.member_id] = inbound
@@ -189,7 +189,7 @@ class Switchboard:
     async def _try(self, message: Message, reader: SnapshotReader, chunks: AsyncIterator[bytes]) -> bool:
         """Try once to send a snapshot, and return whether it succeeded. A disk failure ends the Raft thread."""
         assert self._network is not None, "without a network there is nobody to send to"
-        progress = snapshots.Progress("sent", message.to, reader.mark, self._clock)
+        progress = snapshots.SnapshotTransferLogger("sent", message.to, reader.mark, self._clock)
         try:
             link = self._links.get(message.to)
             if link is None or (channel := link[1].channel) is None:

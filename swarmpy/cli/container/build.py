@@ -11,7 +11,7 @@ import msgspec
 
 from swarmpy.cli.container.limits import with_limits
 from swarmpy.cli.flags.isolation import changed_isolation
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.model import network
 from swarmpy.model.container import ContainerConfig, RestartRule
 from swarmpy.model.kernel import DOMAIN_NAME
@@ -38,7 +38,7 @@ _TIMING = ("health-interval", "health-retries", "health-start-interval", "health
 
 
 def container_config(
-    given: Given, image: str, command: tuple[str, ...], *, environ: Mapping[str, str], here: Path
+    given: FlagValues, image: str, command: tuple[str, ...], *, environ: Mapping[str, str], here: Path
 ) -> ContainerConfig:
     """Build a `ContainerConfig` from the command-line flags.
 
@@ -83,7 +83,7 @@ def _changed(struct: S, **values: Any) -> S:
 
 
 def _container(
-    given: Given, image: str, command: tuple[str, ...], environ: Mapping[str, str], here: Path
+    given: FlagValues, image: str, command: tuple[str, ...], environ: Mapping[str, str], here: Path
 ) -> ContainerSpec:
     entrypoint = given.text("entrypoint")
     files = [entry for file in given.items("env-file") for entry in read_env_file(Path(file))]
@@ -118,23 +118,23 @@ def _container(
     )
 
 
-def _pairs(given: Given, name: str) -> dict[str, str]:
+def _pairs(given: FlagValues, name: str) -> dict[str, str]:
     found: dict[str, str] = {}
     for pair in given.parse_items(name, lambda text: parse_labels((text,))):
         found.update(pair)
     return found
 
 
-def _labels_in_files(given: Given) -> dict[str, str]:
+def _labels_in_files(given: FlagValues) -> dict[str, str]:
     return parse_labels(entry for file in given.items("label-file") for entry in read_env_file(Path(file)))
 
 
-def _volume_driver(given: Given) -> str:
+def _volume_driver(given: FlagValues) -> str:
     named = given.text("volume-driver") or LOCAL
     return "" if named == LOCAL else named
 
 
-def _mounts(given: Given, here: Path) -> tuple[Mount, ...]:
+def _mounts(given: FlagValues, here: Path) -> tuple[Mount, ...]:
     driver = _volume_driver(given)
     mounts = (
         *(with_driver(one, driver) for one in given.parse_items("volume", lambda text: parse_volume(text, here))),
@@ -156,7 +156,7 @@ def _repeated(targets: Iterable[str]) -> str:
     return ""
 
 
-def _networks(given: Given) -> tuple[NetworkAttachment, ...]:
+def _networks(given: FlagValues) -> tuple[NetworkAttachment, ...]:
     joined = given.parse_items("network", parse_network)
     aliases, links = given.items("network-alias"), parse_links(given.items("link"))
     address, mac = given.text("ip") or "", given.text("mac-address") or ""
@@ -179,7 +179,7 @@ def _networks(given: Given) -> tuple[NetworkAttachment, ...]:
     return tuple(found)
 
 
-def _healthcheck(given: Given) -> Healthcheck | None:
+def _healthcheck(given: FlagValues) -> Healthcheck | None:
     if given.switch("no-healthcheck"):
         if given.any("health-cmd", *_TIMING):
             raise usage_error("--no-healthcheck conflicts with the --health-* flags")

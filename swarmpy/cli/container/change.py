@@ -13,7 +13,7 @@ from swarmpy.cli.container.limits import with_limits
 from swarmpy.cli.flags.flag import Flag, add_flags
 from swarmpy.cli.flags.pruning import parse_pruning, prune_filter_option
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.labels import Pruning
@@ -134,7 +134,7 @@ def rename(session: Session, ref: str, name: str) -> None:
 @click.pass_obj
 def update(session: Session, /, refs: Sequence[str], **values: Any) -> int:
     """Give containers another restart rule or other limits, at once if they run."""
-    given = Given(values, UPDATE)
+    given = FlagValues(values, UPDATE)
     if not given.any(*(flag.name for flag in UPDATE)):
         raise usage_error("say what is to be changed, such as --restart always or --memory 64m")
     rule = given.parse("restart", parse_restart)

@@ -51,12 +51,12 @@ def cp(session: Session, source: str, target: str, owners: bool, follow: bool, q
         pieces = _stream(lambda out: _pass_on(sys.stdin.buffer, out))
         session.run(lambda client: client.containers.copy_in(to_ref, to_path, pieces, owners=owners))
     else:
-        local = Local.of(from_path, follow=follow)
+        local = LocalCopySource.of(from_path, follow=follow)
         session.run(lambda client: _in(client, local, to_ref, to_path, owners=owners))
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
+class LocalCopySource:
     """A local file or directory to copy. With `only_contents`, copy its contents but not the directory itself."""
 
     path: Path
@@ -65,7 +65,7 @@ class Local:
     only_contents: bool
 
     @classmethod
-    def of(cls, text: str, *, follow: bool) -> Local:
+    def of(cls, text: str, *, follow: bool) -> LocalCopySource:
         """Resolve a local source path from the command line.
 
         Raises:
@@ -133,13 +133,13 @@ def _destination(text: str, found: FileStat) -> tuple[Path, str]:
     return place.parent, place.name
 
 
-async def _in(client: Client, local: Local, ref: str, path: str, *, owners: bool) -> None:
+async def _in(client: Client, local: LocalCopySource, ref: str, path: str, *, owners: bool) -> None:
     directory, name = await _inner_destination(client, ref, path, local)
     pieces = _stream(lambda out: _pack(local.path, name, out))
     await client.containers.copy_in(ref, directory, pieces, owners=owners)
 
 
-async def _inner_destination(client: Client, ref: str, path: str, local: Local) -> tuple[str, str]:
+async def _inner_destination(client: Client, ref: str, path: str, local: LocalCopySource) -> tuple[str, str]:
     """Return the container directory to extract into and the name for the archive's top-level entry."""
     whole = posixpath.normpath("/" + path.lstrip("/"))
     try:

@@ -6,7 +6,7 @@ from typing import Final
 
 from swarmpy import units
 from swarmpy.cli.flags.flag import Flag
-from swarmpy.cli.flags.values import Given
+from swarmpy.cli.flags.values import FlagValues
 from swarmpy.model.container import ContainerConfig
 
 BOTH: Final = (
@@ -32,7 +32,7 @@ UPDATE: Final = (
 )
 
 
-def with_limits(config: ContainerConfig, given: Given, *, whole: bool = False) -> ContainerConfig:
+def with_limits(config: ContainerConfig, given: FlagValues, *, whole: bool = False) -> ContainerConfig:
     """Return `config` with the resource limit flags applied. Other limits are unchanged.
 
     Args:

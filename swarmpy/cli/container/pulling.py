@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from swarmpy.cli.image.layers import Layers
+from swarmpy.cli.image.layers import LayerProgressPrinter
 from swarmpy.cli.session import Session
 from swarmpy.docker.layer_stages import PULL
 
@@ -12,13 +12,13 @@ if TYPE_CHECKING:
     from swarmpy.client.containers import PullStep
 
 
-class Pulling:
+class ImplicitPullPrinter:
     """Progress callback that prints each step of an image pull."""
 
     def __init__(self, session: Session, image: str) -> None:
         self._session = session
         self._image = image
-        self._layers = Layers(session.err, PULL, live=session.terminal and session.err.isatty())
+        self._layers = LayerProgressPrinter(session.err, PULL, live=session.terminal and session.err.isatty())
         self._begun = False
 
     def __call__(self, step: PullStep) -> None:

@@ -15,7 +15,7 @@ from swarmpy.cli.container.flags import CREATE, REFUSED, RUN
 from swarmpy.cli.container.sources import IdFile, make_directories, with_proxies
 from swarmpy.cli.flags.flag import add_flags
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
 from swarmpy.cli.usage_errors import usage_sentence
 from swarmpy.errors import Code, SwarmError, not_supported
@@ -69,7 +69,7 @@ def run(session: Session, /, image: str, command: tuple[str, ...], **values: Any
     Ends with the container's own exit code; 125 is a failure of swarmpy's, 126 a command that cannot be run, and 127
     one that is not there.
     """
-    given = Given(values, RUN)
+    given = FlagValues(values, RUN)
     keys = parse_keys(given.text("detach-keys") or DEFAULT)
     streams = streams_of(given)
     config = container_config(given, image, command, environ=session.environ, here=Path.cwd())
@@ -99,7 +99,7 @@ def run(session: Session, /, image: str, command: tuple[str, ...], **values: Any
 @click.pass_obj
 def create(session: Session, /, image: str, command: tuple[str, ...], **values: Any) -> None:
     """Make a container without starting it."""
-    given = Given(values, CREATE)
+    given = FlagValues(values, CREATE)
     config = container_config(given, image, command, environ=session.environ, here=Path.cwd())
 
     async def work(client: Client) -> Container:
@@ -108,7 +108,7 @@ def create(session: Session, /, image: str, command: tuple[str, ...], **values: 
     session.echo(session.run(work).id)
 
 
-def streams_of(given: Given) -> frozenset[str]:
+def streams_of(given: FlagValues) -> frozenset[str]:
     """Return the names of the container's standard streams to attach to; empty with `--detach`."""
     chosen = frozenset(name.lower() for name in given.items("attach"))
     if unknown := chosen.difference(_STREAMS):
@@ -121,8 +121,8 @@ def streams_of(given: Given) -> frozenset[str]:
     return outputs | {"stdin"} if given.switch("interactive") else outputs
 
 
-async def _create(session: Session, client: Client, given: Given, config: ContainerConfig) -> Container:
-    from swarmpy.cli.container.pulling import Pulling
+async def _create(session: Session, client: Client, given: FlagValues, config: ContainerConfig) -> Container:
+    from swarmpy.cli.container.pulling import ImplicitPullPrinter
     from swarmpy.cli.image.credentials import auth_for, proxy_variables
     from swarmpy.client.containers import Pull
 
@@ -142,7 +142,7 @@ async def _create(session: Session, client: Client, given: Given, config: Contai
         name=given.text("name") or "",
         pull=pull,
         credentials=(auth.username, auth.password, auth.identity_token) if auth else ("", "", ""),
-        watch=None if given.switch("quiet") else Pulling(session, image),
+        watch=None if given.switch("quiet") else ImplicitPullPrinter(session, image),
     )
     id_file.write(made.id)
     return made

@@ -10,7 +10,7 @@ import click
 
 from swarmpy.cli.container.change import told
 from swarmpy.cli.flags.flag import Flag, add_flags
-from swarmpy.cli.flags.values import Given
+from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.session import Session
 from swarmpy.notation.detach_keys import DEFAULT, parse_keys
 from swarmpy.notation.pairs import parse_env, read_env_file
@@ -42,7 +42,7 @@ def exec_(session: Session, /, ref: str, command: tuple[str, ...], **values: Any
     """Run a command in a container that runs; ends with the command's own exit code."""
     from swarmpy.cli.container.terminal import converse, need_terminal, window_size
 
-    given = Given(values, EXEC)
+    given = FlagValues(values, EXEC)
     keys = parse_keys(given.text("detach-keys") or DEFAULT)
     tty, detach = given.switch("tty"), given.switch("detach")
     stdin = given.switch("interactive") and not detach

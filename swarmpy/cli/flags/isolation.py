@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from swarmpy.cli.flags.flag import Flag
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.model.spec import DeviceMapping, Isolation
 from swarmpy.model.states import NamespaceMode
 from swarmpy.notation.privileges import SECURITY_FIELDS, parse_device, parse_security_option
@@ -29,7 +29,7 @@ LISTS: Final = (
 )
 
 
-def changed_isolation(present: Isolation, given: Given, *, added: str = "", removed: str = "") -> Isolation:
+def changed_isolation(present: Isolation, given: FlagValues, *, added: str = "", removed: str = "") -> Isolation:
     """Return `present` with the isolation flags applied.
 
     Args:

@@ -17,7 +17,7 @@ T = TypeVar("T")
 E = TypeVar("E", bound=enum.IntEnum)
 
 
-class Given:
+class FlagValues:
     """Flag values by name, without dashes. None and empty tuples mean "not given"; False means `--flag=false`."""
 
     def __init__(self, values: Mapping[str, Any], flags: Iterable[Flag]) -> None:

@@ -9,7 +9,7 @@ import click
 
 from swarmpy.cli.flags.flag import Flag, add_flags
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.image.credentials import auth_for, proxy_variables
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid
@@ -76,7 +76,7 @@ def build(session: Session, /, path: str, **values: Any) -> None:
     from swarmpy.cli.image.build_context import build_context
     from swarmpy.registry.reference import parse_reference
 
-    given = Given(values, BUILD)
+    given = FlagValues(values, BUILD)
     names = [parse_reference(text) for text in given.items("tag")]
     if any(name.digest for name in names):
         raise usage_error("a digest is not a name that one can choose: give --tag a name and a tag")

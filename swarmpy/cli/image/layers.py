@@ -16,7 +16,7 @@ _OVER: Final = frozenset({"exists", "done"})
 _BAR: Final = 50
 
 
-class Layers:
+class LayerProgressPrinter:
     """Progress callback that prints one status line per image layer."""
 
     def __init__(self, out: TextIO, words: Mapping[str, str], *, live: bool) -> None:

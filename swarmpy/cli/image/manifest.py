@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarmpy.cli.lazy import Noun, refused
+from swarmpy.cli.lazy import CommandGroup, refused
 from swarmpy.cli.session import Session
 from swarmpy.docker.image import registered_document
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from swarmpy.client.images import RegisteredImage
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def manifest() -> None:
     """See what registries have."""
 

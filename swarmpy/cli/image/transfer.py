@@ -8,7 +8,7 @@ import click
 
 from swarmpy.cli.flags.refused import refuse
 from swarmpy.cli.flags.values import usage_error
-from swarmpy.cli.image.layers import Layers
+from swarmpy.cli.image.layers import LayerProgressPrinter
 from swarmpy.cli.session import Session
 from swarmpy.docker.layer_stages import PULL, PUSH
 
@@ -29,7 +29,7 @@ def pull(session: Session, name: str, platform: str, quiet: bool) -> None:
     from swarmpy.registry.reference import parse_reference
 
     reference = parse_reference(name)
-    layers = Layers(session.out, PULL, live=session.terminal)
+    layers = LayerProgressPrinter(session.out, PULL, live=session.terminal)
     if not quiet:
         if reference.tag == "latest" and not name.endswith(":latest"):
             session.echo("Using default tag: latest")
@@ -73,7 +73,7 @@ def _push(session: Session, name: str, *, quiet: bool) -> None:
     from swarmpy.registry.reference import parse_reference
 
     reference = parse_reference(name)
-    layers = Layers(session.out, PUSH, live=session.terminal)
+    layers = LayerProgressPrinter(session.out, PUSH, live=session.terminal)
     if not quiet:
         session.echo(f"The push refers to repository [{reference.domain}/{reference.path}]")
 

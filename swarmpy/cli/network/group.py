@@ -13,8 +13,8 @@ from swarmpy.cli.batch import confirmed, each_of, to_each
 from swarmpy.cli.flags.flag import Flag, add_flags
 from swarmpy.cli.flags.pruning import parse_pruning, prune_filter_option
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.flags.values import Given, usage_error
-from swarmpy.cli.lazy import Noun
+from swarmpy.cli.flags.values import FlagValues, usage_error
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.filters import filter_option, matches_name, parse_filters
 from swarmpy.cli.output.lists import list_options, show_list, show_objects
 from swarmpy.cli.output.order import natural
@@ -72,7 +72,7 @@ class Scope(enum.IntEnum):
     LOCAL = 1
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def network() -> None:
     """Manage networks."""
 
@@ -84,7 +84,7 @@ def network() -> None:
 @click.pass_obj
 def create(session: Session, /, name: str, **values: Any) -> None:
     """Create a network: of the swarm, which services join by its name, or of this node, for its single containers."""
-    given = Given(values, CREATE)
+    given = FlagValues(values, CREATE)
     spec, driver, scope = _spec(name, given), given.choice("driver", NetworkDriver), given.choice("scope", Scope)
     options, left_out = without_dockers(spec.options)
     if left_out:
@@ -264,7 +264,7 @@ async def _known(client: Client) -> list[Listed]:
     return await known_networks(client)
 
 
-def _spec(name: str, given: Given) -> NetworkSpec:
+def _spec(name: str, given: FlagValues) -> NetworkSpec:
     subnets = given.items("subnet")
     if len(subnets) > 1:
         raise usage_error("--subnet is given more than once: a network has one subnet")

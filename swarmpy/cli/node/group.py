@@ -10,12 +10,12 @@ import msgspec
 
 from swarmpy.cli.batch import each_of, to_each
 from swarmpy.cli.flags.values import usage_error
-from swarmpy.cli.lazy import Noun
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.node.pretty import pretty_node
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.lists import list_options, show_list, show_objects, show_pretty
 from swarmpy.cli.output.order import natural
-from swarmpy.cli.output.tasks import Listing, TaskView, show_tasks, task_options
+from swarmpy.cli.output.tasks import TaskListing, TaskView, show_tasks, task_options
 from swarmpy.cli.session import Session
 from swarmpy.docker.node import node_document
 from swarmpy.docker.optional_fields import in_order
@@ -43,7 +43,7 @@ COLUMNS = {
 }
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def node() -> None:
     """Manage the nodes of the swarm."""
 
@@ -81,7 +81,7 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> N
 def ps(session: Session, /, refs: Sequence[str], **view: Any) -> int:
     """List the tasks on nodes (on this one, if none is named)."""
 
-    async def work(client: Client) -> tuple[Listing | None, int]:
+    async def work(client: Client) -> tuple[TaskListing | None, int]:
         from swarmpy.client import TaskFilter
 
         named, failed = await each_of(session, client, refs or ("self",), _get)
@@ -91,7 +91,7 @@ def ps(session: Session, /, refs: Sequence[str], **view: Any) -> int:
         tasks = await client.tasks.list(TaskFilter(node_ids=tuple(one.id for one in nodes)))
         services = [listed.service for listed in await client.services.list()]
         used = {task.service_id for task in tasks}
-        return await Listing.fetch(client, tasks, [s for s in services if s.id in used], nodes), failed
+        return await TaskListing.fetch(client, tasks, [s for s in services if s.id in used], nodes), failed
 
     listing, failed = session.run(work)
     if listing is not None:

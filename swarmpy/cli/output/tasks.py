@@ -68,7 +68,7 @@ class TaskView:
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class TaskListing:
     """Tasks to list, plus the services, nodes and task specs that they refer to, keyed by ID."""
 
     tasks: Sequence[Task]
@@ -80,7 +80,7 @@ class Listing:
     @classmethod
     async def fetch(
         cls, client: Client, tasks: Sequence[Task], services: Iterable[Service], nodes: Iterable[Node] | None = None
-    ) -> Listing:
+    ) -> TaskListing:
         """Build a listing for `tasks`, fetching the specs of older tasks and, if not given, the nodes."""
         known = {service.id: service for service in services}
         templates = {version_id(s.id, s.spec_version): s.spec.task for s in known.values()}
@@ -107,7 +107,7 @@ class Listing:
         return node.name if node and resolve else node_id
 
 
-def show_tasks(session: Session, listing: Listing, view: TaskView) -> None:
+def show_tasks(session: Session, listing: TaskListing, view: TaskView) -> None:
     """Print tasks grouped by slot, newest first, with older tasks indented below."""
     selected = _select(session, listing, view)
     names = {service_id: natural(service.name) for service_id, service in listing.services.items()}
@@ -132,7 +132,7 @@ def show_tasks(session: Session, listing: Listing, view: TaskView) -> None:
     show_list(session, columns, rows, format_=view.format_, quiet=view.quiet)
 
 
-def _row(session: Session, listing: Listing, task: Task, view: TaskView, *, branch: bool) -> dict[str, Any]:
+def _row(session: Session, listing: TaskListing, task: Task, view: TaskView, *, branch: bool) -> dict[str, Any]:
     name = f"{task.service_id if view.no_resolve else listing.service_name(task)}.{task.place}"
     template = listing.templates.get(task.service_version_id)
     reason = listing.why(task)
@@ -159,7 +159,7 @@ def standing(task: Task, now: float) -> str:
     return f"{title(word(task.state))} {ago(task.status_at or task.created_at, now).lower()}".rstrip()
 
 
-def _select(session: Session, listing: Listing, view: TaskView) -> list[Task]:
+def _select(session: Session, listing: TaskListing, view: TaskView) -> list[Task]:
     wanted = parse_filters(view.filters, FILTERS)
     if "self" in wanted["node"]:
         own = session.run(lambda client: client.node.info()).node_id

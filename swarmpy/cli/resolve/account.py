@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 from swarmpy.cli.output import table
 from swarmpy.cli.resolve.meaning import (
     APEX,
-    Asker,
-    Expected,
-    Meaning,
+    DnsNameMatch,
+    DnsQueryOrigin,
+    ExpectedAddresses,
     agrees,
     could_be,
     expected,
@@ -19,13 +19,13 @@ from swarmpy.cli.resolve.meaning import (
     meaning,
     reached,
 )
-from swarmpy.cli.resolve.subjects import Subject
+from swarmpy.cli.resolve.subjects import DnsTarget
 
 MOST_SHOWN: Final = 10
 NO_SUCH_NAME: Final = "NXDOMAIN"
 
 
-class Answer(NamedTuple):
+class DnsLookupResponse(NamedTuple):
     """A DNS response: the response code, the addresses, and other records as text."""
 
     code: str
@@ -33,22 +33,22 @@ class Answer(NamedTuple):
     others: tuple[str, ...] = ()
 
 
-class Swarm(NamedTuple):
+class DnsClusterView(NamedTuple):
     """Cluster state for name resolution: services and containers, network names by ID, and node-local network IDs."""
 
-    subjects: Sequence[Subject]
+    subjects: Sequence[DnsTarget]
     networks: Mapping[str, str]
     local: Collection[str] = ()
 
 
-class Account(NamedTuple):
+class DnsExplanation(NamedTuple):
     """The explanation of a DNS response. `difference` describes any mismatch with cluster state."""
 
     lines: tuple[str, ...]
     difference: str = ""
 
 
-def headline(name: str, answer: Answer) -> str:
+def headline(name: str, answer: DnsLookupResponse) -> str:
     """Return a one-line summary of a DNS response."""
     found = (*answer.addresses, *answer.others)
     if found:
@@ -57,25 +57,27 @@ def headline(name: str, answer: Answer) -> str:
     return f"{name}: {'no such name' if answer.code == NO_SUCH_NAME else 'no address'} ({answer.code})"
 
 
-def account(name: str, answer: Answer, asker: Asker, swarm: Swarm) -> Account:
+def account(name: str, answer: DnsLookupResponse, asker: DnsQueryOrigin, swarm: DnsClusterView) -> DnsExplanation:
     """Explain what a name resolves to and which tasks back it, or why the querying task or node cannot see it."""
     found = meaning(name, swarm.subjects, asker.networks, swarm.networks)
     if found is None:
-        return Account(tuple(_of_absent(name, answer, asker, swarm)))
+        return DnsExplanation(tuple(_of_absent(name, answer, asker, swarm)))
     possible = expected(found, asker, swarm.local)
     fitting = next((one for one in possible if agrees(answer.addresses, one)), None)
     if is_of_port(name):
         title = found.subjects[0][0].title
         what = f"Where the {title} has that port." if answer.others else f"The {title} has no such port that is ready."
-        return Account((what, "", _table(found, asker, swarm)))
+        return DnsExplanation((what, "", _table(found, asker, swarm)))
     lines = (_what(found, fitting or possible[0], swarm), "", _table(found, asker, swarm))
     if fitting is not None:
-        return Account(lines)
+        return DnsExplanation(lines)
     wanted = ", ".join(sorted(possible[0].addresses)[:MOST_SHOWN]) or "no address"
-    return Account(lines, f"by what the managers know it is {wanted}: the node may not have heard of a change yet")
+    return DnsExplanation(
+        lines, f"by what the managers know it is {wanted}: the node may not have heard of a change yet"
+    )
 
 
-def _what(found: Meaning, wanted: Expected, swarm: Swarm) -> str:
+def _what(found: DnsNameMatch, wanted: ExpectedAddresses, swarm: DnsClusterView) -> str:
     """Return a sentence that says whether the addresses are a VIP, task addresses or node addresses."""
     subjects = " and ".join(subject.title for subject, _ in found.subjects)
     there = sorted({swarm.networks.get(n, n) for _, networks in found.subjects for n in networks})
@@ -89,7 +91,7 @@ def _what(found: Meaning, wanted: Expected, swarm: Swarm) -> str:
     return f"The {'nodes' if wanted.kind == 'nodes' else 'addresses'} of what is ready of the {subjects}{where}."
 
 
-def _table(found: Meaning, asker: Asker, swarm: Swarm) -> str:
+def _table(found: DnsNameMatch, asker: DnsQueryOrigin, swarm: DnsClusterView) -> str:
     rows = [["TASK", "NODE", "ADDRESS", "CONNECTIONS"]]
     for member in found.members:
         there = [n for subject, networks in found.subjects if member in subject.members for n in networks]
@@ -99,7 +101,7 @@ def _table(found: Meaning, asker: Asker, swarm: Swarm) -> str:
     return table.render(rows)
 
 
-def _of_absent(name: str, answer: Answer, asker: Asker, swarm: Swarm) -> Iterator[str]:
+def _of_absent(name: str, answer: DnsLookupResponse, asker: DnsQueryOrigin, swarm: DnsClusterView) -> Iterator[str]:
     """Explain a name that has no match for the querying task or node: where it does exist, or similar names."""
     if answer.addresses or answer.others:
         yield "Nothing in the swarm has that name: servers of the outside have answered."
@@ -125,11 +127,11 @@ def _of_absent(name: str, answer: Answer, asker: Asker, swarm: Swarm) -> Iterato
         yield "No service, alias or container has a name like it."
 
 
-def _names(networks: Collection[str], swarm: Swarm) -> str:
+def _names(networks: Collection[str], swarm: DnsClusterView) -> str:
     return ", ".join(sorted(swarm.networks.get(network_id, network_id) for network_id in networks))
 
 
-def _names_for(subject: Subject, asker: Asker) -> Iterator[str]:
+def _names_for(subject: DnsTarget, asker: DnsQueryOrigin) -> Iterator[str]:
     """Yield the DNS names, excluding IDs, by which `asker` can reach a service or container."""
     if not asker.networks:
         yield from [subject.name.lower()] if subject.noun == "service" else []

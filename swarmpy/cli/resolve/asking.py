@@ -8,7 +8,7 @@ from typing import Final
 
 import dnslib
 
-from swarmpy.cli.resolve.account import Answer
+from swarmpy.cli.resolve.account import DnsLookupResponse
 from swarmpy.cli.resolve.meaning import is_address, is_of_port
 from swarmpy.errors import Code, SwarmError, invalid
 
@@ -32,7 +32,7 @@ def question(name: str) -> bytes:
         raise invalid(f"{name!r} is no name that DNS can carry: {error}") from error
 
 
-def read(packet: bytes) -> Answer:
+def read(packet: bytes) -> DnsLookupResponse:
     """Parse a DNS response.
 
     Raises:
@@ -44,7 +44,7 @@ def read(packet: bytes) -> Answer:
         raise SwarmError(Code.CORRUPT, f"the name server's answer cannot be read: {error}") from error
     addresses = tuple(str(row.rdata) for row in record.rr if row.rtype == dnslib.QTYPE.A)
     others = tuple(str(row.rdata) for row in record.rr if row.rtype in (dnslib.QTYPE.SRV, dnslib.QTYPE.PTR))
-    return Answer(str(dnslib.RCODE.get(record.header.rcode)), addresses, others)
+    return DnsLookupResponse(str(dnslib.RCODE.get(record.header.rcode)), addresses, others)
 
 
 async def ask(query: bytes, server: str) -> bytes:

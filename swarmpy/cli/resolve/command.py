@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from swarmpy.cli.resolve.account import Answer, Swarm, account, headline
-from swarmpy.cli.resolve.meaning import APEX, Asker, could_be, is_address
+from swarmpy.cli.resolve.account import DnsClusterView, DnsLookupResponse, account, headline
+from swarmpy.cli.resolve.meaning import APEX, DnsQueryOrigin, could_be, is_address
 from swarmpy.cli.resolve.subjects import of_container, of_service
 from swarmpy.cli.session import Session
 from swarmpy.errors import SwarmError, precondition
@@ -41,7 +41,7 @@ def resolve(session: Session, name: str, ref: str | None) -> int:
         if is_pointer:
             # Explain the name from the PTR record, which may cover many tasks.
             pointed = next(iter(found.answer.others), "").rstrip(".")
-            found = found._replace(name=pointed, answer=Answer(found.answer.code, (found.name,)))
+            found = found._replace(name=pointed, answer=DnsLookupResponse(found.answer.code, (found.name,)))
         if not found.name:
             return status
         try:
@@ -59,15 +59,15 @@ def resolve(session: Session, name: str, ref: str | None) -> int:
     return session.run(work)
 
 
-class Found(NamedTuple):
+class DnsLookupResult(NamedTuple):
     """The result of a DNS lookup: the final query name, the response, and the querying task or node."""
 
     name: str
-    answer: Answer
-    asker: Asker
+    answer: DnsLookupResponse
+    asker: DnsQueryOrigin
 
 
-async def _from_task(client: Client, name: str, ref: str) -> Found:
+async def _from_task(client: Client, name: str, ref: str) -> DnsLookupResult:
     from swarmpy.cli.resolve.asking import question, read
 
     packet = question(name)
@@ -79,10 +79,12 @@ async def _from_task(client: Client, name: str, ref: str) -> Found:
         name = full
         answer, _ = await client.tasks.ask_name_server(task.id, question(name))
     networks = frozenset(one.network_id for one in task.networks)
-    return Found(name, read(answer), Asker(f"{service.name}.{task.place}", task.node_id, networks, is_near))
+    return DnsLookupResult(
+        name, read(answer), DnsQueryOrigin(f"{service.name}.{task.place}", task.node_id, networks, is_near)
+    )
 
 
-async def _from_node(client: Client, name: str) -> Found:
+async def _from_node(client: Client, name: str) -> DnsLookupResult:
     from swarmpy.cli.resolve.asking import ask, question, read
 
     name = _below_apex(name)
@@ -90,7 +92,7 @@ async def _from_node(client: Client, name: str) -> Found:
     info = await client.node.info()
     if not info.dns_addr:
         raise precondition("this node serves no names: it is in no swarm, or `swarmpy info` says why not")
-    return Found(name, read(await ask(packet, info.dns_addr)), Asker("this node", info.node_id))
+    return DnsLookupResult(name, read(await ask(packet, info.dns_addr)), DnsQueryOrigin("this node", info.node_id))
 
 
 def _below_apex(name: str) -> str:
@@ -101,7 +103,7 @@ def _below_apex(name: str) -> str:
     return name if is_address(name) or not bare or bare.lower().endswith(f".{APEX}") else f"{bare}.{APEX}"
 
 
-async def _swarm(client: Client, found: Found) -> Swarm:
+async def _swarm(client: Client, found: DnsLookupResult) -> DnsClusterView:
     """Fetch cluster state from the managers, including the tasks of services that the name could refer to."""
     from swarmpy.client import TaskFilter
 
@@ -120,7 +122,7 @@ async def _swarm(client: Client, found: Found) -> Swarm:
     for network in networks if found.asker.networks else ():
         rows |= {row.id: row for row in await client.networks.containers(network.id)}
     subjects = [of_service(service, tasks, nodes) for service in services]
-    return Swarm(
+    return DnsClusterView(
         (*subjects, *(of_container(row, nodes) for row in rows.values())),
         {network.id: network.name for network in networks},
         {network.id for network in networks if network.spec.driver is NetworkDriver.BRIDGE},

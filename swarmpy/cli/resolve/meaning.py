@@ -7,13 +7,13 @@ from ipaddress import IPv4Address
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from swarmpy.cli.resolve.subjects import Member, Subject
+from swarmpy.cli.resolve.subjects import DnsTarget, DnsTargetMember
 
 APEX: Final = "swarm"
 EVERY_TASK: Final = "tasks"
 
 
-class Asker(NamedTuple):
+class DnsQueryOrigin(NamedTuple):
     """The task or node making a DNS query. `networks` holds its network IDs; `is_near` means it uses the node's DNS."""
 
     title: str
@@ -22,22 +22,22 @@ class Asker(NamedTuple):
     is_near: bool = True
 
 
-class Meaning(NamedTuple):
+class DnsNameMatch(NamedTuple):
     """The services or containers that match a DNS name, each with the networks where it matches.
 
     `part` selects their tasks: a slot, node or task ID, or `tasks` for all.
     """
 
-    subjects: tuple[tuple[Subject, frozenset[str]], ...]
+    subjects: tuple[tuple[DnsTarget, frozenset[str]], ...]
     part: str = ""
 
     @property
-    def members(self) -> tuple[Member, ...]:
+    def members(self) -> tuple[DnsTargetMember, ...]:
         found = (member for subject, _ in self.subjects for member in subject.members)
         return tuple(member for member in found if self.part in ("", EVERY_TASK, *member.labels))
 
 
-class Expected(NamedTuple):
+class ExpectedAddresses(NamedTuple):
     """The expected addresses for a DNS name, and their kind: `vip`, `tasks` or `nodes`."""
 
     addresses: frozenset[str]
@@ -71,8 +71,8 @@ def could_be(name: str) -> frozenset[str]:
 
 
 def meaning(
-    name: str, subjects: Sequence[Subject], networks: Collection[str], titles: Mapping[str, str]
-) -> Meaning | None:
+    name: str, subjects: Sequence[DnsTarget], networks: Collection[str], titles: Mapping[str, str]
+) -> DnsNameMatch | None:
     """Return the services or containers that a DNS name matches on the given networks, or None.
 
     Args:
@@ -82,28 +82,28 @@ def meaning(
     labels = labels_of(name) or [""]
     whole, rest = ".".join(labels), ".".join(labels[1:])
     if found := _named(whole, subjects, networks):
-        return Meaning(found)
+        return DnsNameMatch(found)
     if rest and (found := _with_part(labels[0], _named(rest, subjects, networks))):
-        return Meaning(found, labels[0])
+        return DnsNameMatch(found, labels[0])
     if len(labels) > 2 and (found := _with_part(labels[2], _named(labels[0], subjects, networks))):
-        return Meaning(found, labels[2])  # a task's PTR name: SERVICE.SLOT.ID
+        return DnsNameMatch(found, labels[2])  # a task's PTR name: SERVICE.SLOT.ID
     if len(labels) in (2, 3):
         stack = labels[-1]
         found = _named(f"{stack}_{labels[-2]}", subjects, networks)
         found = tuple(pair for pair in found if pair[0].stack.lower() == stack)
         found = found if len(labels) == 2 else _with_part(labels[0], found)
         if found:
-            return Meaning(found, labels[0] if len(labels) == 3 else "")
+            return DnsNameMatch(found, labels[0] if len(labels) == 3 else "")
     there = {network_id for network_id in networks if titles.get(network_id, "").lower() == labels[-1]}
     if there and len(labels) > 1 and (found := _named(".".join(labels[:-1]), subjects, there)):
-        return Meaning(found)
+        return DnsNameMatch(found)
     found = tuple(_calling_themselves(whole, subjects, networks))
-    return Meaning(found, EVERY_TASK) if found else None
+    return DnsNameMatch(found, EVERY_TASK) if found else None
 
 
 def _calling_themselves(
-    name: str, subjects: Iterable[Subject], networks: Collection[str]
-) -> Iterator[tuple[Subject, frozenset[str]]]:
+    name: str, subjects: Iterable[DnsTarget], networks: Collection[str]
+) -> Iterator[tuple[DnsTarget, frozenset[str]]]:
     """Yield the services that have tasks with hostname `name`, each reduced to those tasks."""
     for subject in subjects:
         members = tuple(member for member in subject.members if member.hostname == name)
@@ -113,8 +113,8 @@ def _calling_themselves(
 
 
 def _named(
-    name: str, subjects: Iterable[Subject], networks: Collection[str]
-) -> tuple[tuple[Subject, frozenset[str]], ...]:
+    name: str, subjects: Iterable[DnsTarget], networks: Collection[str]
+) -> tuple[tuple[DnsTarget, frozenset[str]], ...]:
     """Return the services or containers called `name`, with their networks. Real names take priority over aliases."""
     if not networks:
         return tuple((s, frozenset[str]()) for s in subjects if s.noun == "service" and s.name.lower() == name)
@@ -124,14 +124,14 @@ def _named(
 
 
 def _with_part(
-    part: str, found: tuple[tuple[Subject, frozenset[str]], ...]
-) -> tuple[tuple[Subject, frozenset[str]], ...]:
+    part: str, found: tuple[tuple[DnsTarget, frozenset[str]], ...]
+) -> tuple[tuple[DnsTarget, frozenset[str]], ...]:
     if part == EVERY_TASK:
         return found
     return tuple(pair for pair in found if any(part in member.labels for member in pair[0].members))
 
 
-def expected(found: Meaning, asker: Asker, local: Collection[str]) -> tuple[Expected, ...]:
+def expected(found: DnsNameMatch, asker: DnsQueryOrigin, local: Collection[str]) -> tuple[ExpectedAddresses, ...]:
     """Return the acceptable DNS results for a matched name, most likely first.
 
     Args:
@@ -140,15 +140,15 @@ def expected(found: Meaning, asker: Asker, local: Collection[str]) -> tuple[Expe
     if asker.networks:
         return (_on_networks(found, asker, local),)
     subject, _ = found.subjects[0]
-    nodes = Expected(frozenset(member.node_address for member in found.members if not member.flaw), "nodes")
+    nodes = ExpectedAddresses(frozenset(member.node_address for member in found.members if not member.flaw), "nodes")
     if not asker.is_near or not subject.vip_index or found.part:
         return (nodes,)
     # Each node has its own VIP range. A node without one responds with node addresses.
     end = f"{subject.vip_index >> 8}.{subject.vip_index & 255}"
-    return Expected(frozenset({f"127.*.{end}"}), "vip"), nodes
+    return ExpectedAddresses(frozenset({f"127.*.{end}"}), "vip"), nodes
 
 
-def _on_networks(found: Meaning, asker: Asker, local: Collection[str]) -> Expected:
+def _on_networks(found: DnsNameMatch, asker: DnsQueryOrigin, local: Collection[str]) -> ExpectedAddresses:
     addresses: set[str] = set()
     kind = "tasks"
     for subject, there in found.subjects:
@@ -161,17 +161,17 @@ def _on_networks(found: Meaning, asker: Asker, local: Collection[str]) -> Expect
             kind = "vip"
         else:
             addresses.update(filter(None, (reached(member, there, asker, local) for member in ready)))
-    return Expected(frozenset(addresses), kind)
+    return ExpectedAddresses(frozenset(addresses), kind)
 
 
-def reached(member: Member, networks: Collection[str], asker: Asker, local: Collection[str]) -> str:
+def reached(member: DnsTargetMember, networks: Collection[str], asker: DnsQueryOrigin, local: Collection[str]) -> str:
     """Return the task's address that `asker` can reach on one of `networks`, or an empty string."""
     is_here = member.node is not None and member.node.id == asker.node_id
     places = member.addresses.items()
     return next((a for n, a in places if n in networks and (is_here or n not in local)), "")
 
 
-def agrees(answered: Collection[str], wanted: Expected) -> bool:
+def agrees(answered: Collection[str], wanted: ExpectedAddresses) -> bool:
     """Return whether the addresses in a DNS response match the expected ones."""
     start, star, end = next(iter(wanted.addresses), "").partition("*")
     if star:

@@ -15,7 +15,7 @@ from swarmpy.model.states import EndpointMode, NodeState, TaskState, word
 from swarmpy.model.task import Task
 
 
-class Member(NamedTuple):
+class DnsTargetMember(NamedTuple):
     """A task or standalone container behind a DNS name.
 
     Args:
@@ -41,7 +41,7 @@ class Member(NamedTuple):
         return self.node.data_addr if self.node is not None else ""
 
 
-class Subject(NamedTuple):
+class DnsTarget(NamedTuple):
     """A service or standalone container that has DNS names.
 
     Args:
@@ -57,18 +57,18 @@ class Subject(NamedTuple):
     stack: str = ""
     vips: Mapping[str, str] = {}
     vip_index: int = 0
-    members: tuple[Member, ...] = ()
+    members: tuple[DnsTargetMember, ...] = ()
 
     @property
     def title(self) -> str:
         return f"{self.noun} {self.name}"
 
 
-def of_service(service: Service, tasks: Iterable[Task], nodes: Mapping[str, Node]) -> Subject:
-    """Build a `Subject` from a service and its tasks that are running or should be."""
+def of_service(service: Service, tasks: Iterable[Task], nodes: Mapping[str, Node]) -> DnsTarget:
+    """Build a `DnsTarget` from a service and its tasks that are running or should be."""
     there = [task for task in tasks if task.service_id == service.id and (task.is_wanted or task.occupies_node)]
     has_vip = service.spec.endpoint.mode is not EndpointMode.DNSRR
-    return Subject(
+    return DnsTarget(
         "service",
         service.name,
         {
@@ -83,24 +83,24 @@ def of_service(service: Service, tasks: Iterable[Task], nodes: Mapping[str, Node
     )
 
 
-def of_container(row: ContainerAttachment, nodes: Mapping[str, Node]) -> Subject:
-    """Build a `Subject` from a standalone container attached to swarm networks."""
+def of_container(row: ContainerAttachment, nodes: Mapping[str, Node]) -> DnsTarget:
+    """Build a `DnsTarget` from a standalone container attached to swarm networks."""
     node = nodes.get(row.node_id)
     lost = node is None or node.state is NodeState.DOWN
     flaw = "its node is down" if lost else "" if row.running else "it does not run"
     addresses = {one.network_id: one.address for one in row.addresses}
     names = (row.name, row.id, short_id(row.id))
-    return Subject(
+    return DnsTarget(
         "container",
         row.name,
         {one.target: frozenset(name.lower() for name in (*names, *one.aliases)) for one in row.networks},
-        members=(Member(row.name, frozenset({row.id}), node, addresses, flaw),),
+        members=(DnsTargetMember(row.name, frozenset({row.id}), node, addresses, flaw),),
     )
 
 
-def _of_task(service: Service, task: Task, nodes: Mapping[str, Node]) -> Member:
+def _of_task(service: Service, task: Task, nodes: Mapping[str, Node]) -> DnsTargetMember:
     node = nodes.get(task.node_id)
-    return Member(
+    return DnsTargetMember(
         f"{service.name}.{task.place}",
         frozenset({str(task.place).lower(), task.id}),
         node,

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.lists import NO_NAMES, apply_lists
 from swarmpy.cli.service.mode import new_mode
 from swarmpy.cli.service.scalars import apply_scalars
@@ -21,7 +21,7 @@ NOT_SENT: Final = ("detach", "no-resolve-image", "quiet", "resolve-image")
 """Flags that do not affect the spec."""
 
 
-def new_spec(given: Given, arguments: tuple[str, ...], environ: Mapping[str, str], *, suffix: str) -> ServiceSpec:
+def new_spec(given: FlagValues, arguments: tuple[str, ...], environ: Mapping[str, str], *, suffix: str) -> ServiceSpec:
     """Build the spec of a new service.
 
     Args:
@@ -40,7 +40,7 @@ def new_spec(given: Given, arguments: tuple[str, ...], environ: Mapping[str, str
 
 
 def changed_spec(
-    spec: ServiceSpec, given: Given, environ: Mapping[str, str], networks: Mapping[str, str] = NO_NAMES
+    spec: ServiceSpec, given: FlagValues, environ: Mapping[str, str], networks: Mapping[str, str] = NO_NAMES
 ) -> ServiceSpec:
     """Return `spec` with the `service update` flags applied.
 
@@ -57,7 +57,7 @@ def changed_spec(
     return spec
 
 
-def _with_env_files(spec: ServiceSpec, given: Given, environ: Mapping[str, str]) -> ServiceSpec:
+def _with_env_files(spec: ServiceSpec, given: FlagValues, environ: Mapping[str, str]) -> ServiceSpec:
     env: tuple[str, ...] = ()
     for file in given.items("env-file"):
         env = merge_env(env, parse_env(read_env_file(Path(file)), environ))

@@ -10,10 +10,10 @@ import click
 
 from swarmpy.cli.flags.flag import add_flags
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.build import new_spec
 from swarmpy.cli.service.flags import CREATE, REFUSED
-from swarmpy.cli.service.images import ImageDesk, ResolveImage, resolve_image
+from swarmpy.cli.service.images import ResolveImage, ServiceImageResolver, resolve_image
 from swarmpy.cli.service.wait import send
 from swarmpy.cli.session import Session
 from swarmpy.model.states import Runtime
@@ -36,7 +36,7 @@ def create(session: Session, /, arguments: tuple[str, ...], **values: Any) -> No
 
     With --process the arguments are the command of plain processes, and there is no image.
     """
-    given = Given(values, CREATE)
+    given = FlagValues(values, CREATE)
     if not arguments:
         raise usage_error(
             "missing the command of the processes" if given.switch("process") else f"missing argument {WHAT}"
@@ -47,7 +47,7 @@ def create(session: Session, /, arguments: tuple[str, ...], **values: Any) -> No
         session.warn(f'Warning: tasks run in a directory of their own, without {left}: use --workdir "$PWD"')
 
     async def call(client: Client) -> Written:
-        desk = ImageDesk(session, client, policy, with_auth=given.switch("with-registry-auth"))
+        desk = ServiceImageResolver(session, client, policy, with_auth=given.switch("with-registry-auth"))
         return await client.services.create(await desk.resolved(spec), auth=await desk.credentials(spec))
 
     send(

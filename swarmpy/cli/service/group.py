@@ -6,21 +6,25 @@ from typing import Final
 
 import click
 
-from swarmpy.cli.lazy import Entry, LazyGroup
+from swarmpy.cli.lazy import LazyCommandEntry, LazyGroup
 
 COMMANDS: Final = {
-    "create": Entry("swarmpy.cli.service.create:create", "Create a service"),
-    "explain": Entry("swarmpy.cli.service.explain:explain", "Say why tasks go where they go, or wait"),
-    "inspect": Entry("swarmpy.cli.service.inspect:inspect", "Show services in detail"),
-    "logs": Entry("swarmpy.cli.service.logs:logs", "Show the output of a service or a task"),
-    "ls": Entry("swarmpy.cli.service.ls:ls", "List services"),
-    "ps": Entry("swarmpy.cli.service.ps:ps", "List the tasks of services"),
-    "rebalance": Entry("swarmpy.cli.service.rebalance:rebalance", "Spread tasks anew over the nodes that are there"),
-    "release": Entry("swarmpy.cli.service.release:release", "Let waiting tasks start without their volume's data"),
-    "rm": Entry("swarmpy.cli.service.change:rm", "Remove services"),
-    "rollback": Entry("swarmpy.cli.service.change:rollback", "Put a service's previous spec back"),
-    "scale": Entry("swarmpy.cli.service.change:scale", "Set the number of replicas of services"),
-    "update": Entry("swarmpy.cli.service.update:update", "Change a service"),
+    "create": LazyCommandEntry("swarmpy.cli.service.create:create", "Create a service"),
+    "explain": LazyCommandEntry("swarmpy.cli.service.explain:explain", "Say why tasks go where they go, or wait"),
+    "inspect": LazyCommandEntry("swarmpy.cli.service.inspect:inspect", "Show services in detail"),
+    "logs": LazyCommandEntry("swarmpy.cli.service.logs:logs", "Show the output of a service or a task"),
+    "ls": LazyCommandEntry("swarmpy.cli.service.ls:ls", "List services"),
+    "ps": LazyCommandEntry("swarmpy.cli.service.ps:ps", "List the tasks of services"),
+    "rebalance": LazyCommandEntry(
+        "swarmpy.cli.service.rebalance:rebalance", "Spread tasks anew over the nodes that are there"
+    ),
+    "release": LazyCommandEntry(
+        "swarmpy.cli.service.release:release", "Let waiting tasks start without their volume's data"
+    ),
+    "rm": LazyCommandEntry("swarmpy.cli.service.change:rm", "Remove services"),
+    "rollback": LazyCommandEntry("swarmpy.cli.service.change:rollback", "Put a service's previous spec back"),
+    "scale": LazyCommandEntry("swarmpy.cli.service.change:scale", "Set the number of replicas of services"),
+    "update": LazyCommandEntry("swarmpy.cli.service.update:update", "Change a service"),
 }
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.service import RegistryAuth
@@ -32,7 +32,7 @@ class ResolveImage(enum.IntEnum):
     NEVER = 2
 
 
-def resolve_image(given: Given, default: ResolveImage) -> ResolveImage:
+def resolve_image(given: FlagValues, default: ResolveImage) -> ResolveImage:
     """Return the policy selected by `--resolve-image` or `--no-resolve-image`."""
     if not given.switch("no-resolve-image"):
         chosen = given.choice("resolve-image", ResolveImage)
@@ -42,7 +42,7 @@ def resolve_image(given: Given, default: ResolveImage) -> ResolveImage:
     return ResolveImage.NEVER
 
 
-class ImageDesk:
+class ServiceImageResolver:
     """Resolves image digests and registry credentials for one command. Digest lookups are cached.
 
     Args:

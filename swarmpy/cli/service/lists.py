@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.cli.flags.isolation import changed_isolation
-from swarmpy.cli.flags.values import Given
+from swarmpy.cli.flags.values import FlagValues
 from swarmpy.errors import invalid
 from swarmpy.model.constraints import spelled
 from swarmpy.model.endpoints import Transport, addresses_meet
@@ -32,7 +32,7 @@ NO_NAMES: Final[Mapping[str, str]] = MappingProxyType({})
 
 def apply_lists(
     spec: ServiceSpec,
-    given: Given,
+    given: FlagValues,
     environ: Mapping[str, str],
     *,
     added: str = "",
@@ -76,7 +76,7 @@ def apply_lists(
 
 
 def _container(
-    container: ContainerSpec, given: Given, environ: Mapping[str, str], added: str, removed: str
+    container: ContainerSpec, given: FlagValues, environ: Mapping[str, str], added: str, removed: str
 ) -> ContainerSpec:
     gone = _removals(given, removed)
 
@@ -114,17 +114,17 @@ def _names(removed: Iterable[str]) -> list[str]:
     return [text.partition("=")[0] for text in removed]
 
 
-def _removals(given: Given, removed: str) -> Callable[[str], tuple[str, ...]]:
+def _removals(given: FlagValues, removed: str) -> Callable[[str], tuple[str, ...]]:
     """Return a function that maps a flag name to the values of its `-rm` flag."""
     return lambda name: given.items(name + removed) if removed else ()
 
 
-def _env(given: Given, flag: str, environ: Mapping[str, str]) -> tuple[str, ...]:
+def _env(given: FlagValues, flag: str, environ: Mapping[str, str]) -> tuple[str, ...]:
     entries = given.parse_items(flag, lambda text: parse_env((text,), environ, keep_unset=True))
     return merge_env((), chain.from_iterable(entries))
 
 
-def _amounts(present: Mapping[str, int], given: Given, added: str, removed: Iterable[str]) -> dict[str, int]:
+def _amounts(present: Mapping[str, int], given: FlagValues, added: str, removed: Iterable[str]) -> dict[str, int]:
     """Return the generic resource amounts by kind, with flags such as `gpu=2` applied."""
     amounts = {kind: amount for kind, amount in present.items() if kind not in set(removed)}
     return {**amounts, **dict(given.parse_items(f"generic-resource{added}", _amount))}
@@ -137,7 +137,7 @@ def _amount(text: str) -> tuple[str, int]:
     return kind, int(number)
 
 
-def _labels(present: Mapping[str, str], given: Given, flag: str, removed: Iterable[str]) -> dict[str, str]:
+def _labels(present: Mapping[str, str], given: FlagValues, flag: str, removed: Iterable[str]) -> dict[str, str]:
     labels = {key: value for key, value in present.items() if key not in set(removed)}
     for item in given.parse_items(flag, lambda text: parse_labels((text,))):
         labels.update(item)
@@ -159,7 +159,7 @@ def _mounts(present: Iterable[Mount], added: Sequence[Mount], removed: Iterable[
     return (*kept, *(mount for mount in added if mount not in kept))
 
 
-def _capabilities(container: ContainerSpec, given: Given) -> dict[str, tuple[str, ...]]:
+def _capabilities(container: ContainerSpec, given: FlagValues) -> dict[str, tuple[str, ...]]:
     """Return the updated `cap_add` and `cap_drop` lists. A flag that reverses an existing entry only removes it.
 
     So `--cap-drop ALL` after `--cap-add ALL` leaves the default set, as in Docker. RESET clears the list.
@@ -194,7 +194,7 @@ def _compact(expression: str) -> str:
     return "".join(expression.split())
 
 
-def _ports(present: Iterable[PortSpec], given: Given, added: str, removed: str) -> tuple[PortSpec, ...]:
+def _ports(present: Iterable[PortSpec], given: FlagValues, added: str, removed: str) -> tuple[PortSpec, ...]:
     """Return the updated ports. An added port replaces one with the same published port or auto-assigned target.
 
     Conflicts between two added ports are left to spec validation.

@@ -53,7 +53,9 @@ def logs(
     until_at = moment("until", until, session.now()) if until else 0.0
 
     async def work(client: Client) -> None:
-        names = await _Names.of(client, ref, resolve=not (raw or no_resolve), ids=not no_task_ids, full=no_trunc)
+        names = await _LogPrefixFormatter.of(
+            client, ref, resolve=not (raw or no_resolve), ids=not no_task_ids, full=no_trunc
+        )
         last = None if tail == "all" else int(tail)
         output = LogOutput(session.out, session.err)
         async for batch in client.logs(ref, follow=follow, tail=last, since=since_at, until=until_at):
@@ -71,7 +73,7 @@ def logs(
     session.run(work)
 
 
-class _Names:
+class _LogPrefixFormatter:
     """Builds the prefix of each log line: `web.1.abcdef@node`."""
 
     def __init__(self, tasks: dict[str, str], nodes: dict[str, str], *, ids: bool, full: bool) -> None:
@@ -81,7 +83,7 @@ class _Names:
         self._full = full
 
     @classmethod
-    async def of(cls, client: Client, ref: str, *, resolve: bool, ids: bool, full: bool) -> _Names:
+    async def of(cls, client: Client, ref: str, *, resolve: bool, ids: bool, full: bool) -> _LogPrefixFormatter:
         from swarmpy.client import TaskFilter
 
         if not resolve:

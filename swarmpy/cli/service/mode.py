@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.model.schedule import first_after, zone
 from swarmpy.model.spec import Schedule, ServiceMode, with_replicas
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, word
@@ -29,13 +29,13 @@ _MODES: Final[Mapping[str, tuple[ModeKind, ...]]] = {
 """The service modes that each mode-specific flag is valid for."""
 
 
-def new_mode(given: Given) -> ServiceMode:
+def new_mode(given: FlagValues) -> ServiceMode:
     """Return a new service's `--mode` with one replica, before other flags are applied."""
     kind = given.choice("mode", ModeKind) or ModeKind.REPLICATED
     return with_replicas(ServiceMode(kind=kind), 1)
 
 
-def changed_mode(mode: ServiceMode, given: Given) -> ServiceMode:
+def changed_mode(mode: ServiceMode, given: FlagValues) -> ServiceMode:
     """Return `mode` with the replica, concurrency and schedule flags applied.
 
     Raises:
@@ -55,7 +55,7 @@ def changed_mode(mode: ServiceMode, given: Given) -> ServiceMode:
     return msgspec.structs.replace(mode, schedule=_schedule(mode.schedule, given))
 
 
-def _schedule(present: Schedule | None, given: Given) -> Schedule | None:
+def _schedule(present: Schedule | None, given: FlagValues) -> Schedule | None:
     """Return the job schedule with the flags applied. An empty `--schedule` removes it."""
     said = {
         "cron": given.parse("schedule", _cron),

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from swarmpy.cli.batch import each_of
-from swarmpy.cli.output.tasks import Listing, TaskView, show_tasks, task_options
+from swarmpy.cli.output.tasks import TaskListing, TaskView, show_tasks, task_options
 from swarmpy.cli.session import Session
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def ps(session: Session, /, refs: Sequence[str], **view: Any) -> int:
     """List the tasks of services, with what each waits for or died of."""
 
-    async def work(client: Client) -> tuple[Listing | None, int]:
+    async def work(client: Client) -> tuple[TaskListing | None, int]:
         from swarmpy.client import TaskFilter
 
         named, failed = await each_of(session, client, refs, lambda client, ref: client.services.get(ref))
@@ -30,7 +30,7 @@ def ps(session: Session, /, refs: Sequence[str], **view: Any) -> int:
             return None, failed
         services = [listed.service for _, listed in named]
         tasks = await client.tasks.list(TaskFilter(service_ids=tuple(service.id for service in services)))
-        return await Listing.fetch(client, tasks, services), failed
+        return await TaskListing.fetch(client, tasks, services), failed
 
     listing, failed = session.run(work)
     if listing is not None:

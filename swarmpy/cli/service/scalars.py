@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.mode import changed_mode
 from swarmpy.errors import invalid
 from swarmpy.model.spec import (
@@ -39,7 +39,7 @@ READY_INTERVAL_S = 1.0
 """Default readiness probe interval. It is short so that a new task receives traffic quickly."""
 
 
-def apply_scalars(spec: ServiceSpec, given: Given) -> ServiceSpec:
+def apply_scalars(spec: ServiceSpec, given: FlagValues) -> ServiceSpec:
     """Return `spec` with the single-value flags applied. Set its ports first: a probe may default to the first one."""
     return _changed(
         spec,
@@ -64,7 +64,7 @@ def _changed(struct: S, **values: Any) -> S:
     return msgspec.structs.replace(struct, **{k: v for k, v in values.items() if v is not None})
 
 
-def _task(task: TaskSpec, given: Given, ports: tuple[PortSpec, ...]) -> TaskSpec:
+def _task(task: TaskSpec, given: FlagValues, ports: tuple[PortSpec, ...]) -> TaskSpec:
     return _changed(
         task,
         container=_container(task.container, given, ports),
@@ -81,7 +81,7 @@ def _task(task: TaskSpec, given: Given, ports: tuple[PortSpec, ...]) -> TaskSpec
     )
 
 
-def _log_driver(driver: LogDriver, given: Given) -> LogDriver:
+def _log_driver(driver: LogDriver, given: FlagValues) -> LogDriver:
     options = given.parse_items("log-opt", lambda text: parse_labels((text,)))
     merged = {key: value for item in options for key, value in item.items()}
     # Setting the log driver discards the previous driver's options.
@@ -89,7 +89,7 @@ def _log_driver(driver: LogDriver, given: Given) -> LogDriver:
     return _changed(driver, name=given.text("log-driver"), options={**kept, **merged})
 
 
-def _reservations(reservations: Resources, given: Given) -> Resources:
+def _reservations(reservations: Resources, given: FlagValues) -> Resources:
     return _changed(
         reservations,
         nano_cpus=given.nano_cpus("reserve-cpu"),
@@ -97,7 +97,7 @@ def _reservations(reservations: Resources, given: Given) -> Resources:
     )
 
 
-def _restart(policy: RestartPolicy, given: Given) -> RestartPolicy:
+def _restart(policy: RestartPolicy, given: FlagValues) -> RestartPolicy:
     return _changed(
         policy,
         condition=given.choice("restart-condition", RestartCondition),
@@ -107,7 +107,7 @@ def _restart(policy: RestartPolicy, given: Given) -> RestartPolicy:
     )
 
 
-def _placement(placement: Placement, given: Given) -> Placement:
+def _placement(placement: Placement, given: FlagValues) -> Placement:
     return _changed(
         placement,
         max_replicas=given.number("replicas-max-per-node"),
@@ -116,7 +116,7 @@ def _placement(placement: Placement, given: Given) -> Placement:
     )
 
 
-def _rollout(config: UpdateConfig, given: Given, kind: str) -> UpdateConfig:
+def _rollout(config: UpdateConfig, given: FlagValues, kind: str) -> UpdateConfig:
     action = given.choice(f"{kind}-failure-action", FailureAction)
     if kind == "rollback" and action is FailureAction.ROLLBACK:
         raise usage_error('invalid argument "rollback" for "--rollback-failure-action": use one of pause, continue')
@@ -133,7 +133,7 @@ def _rollout(config: UpdateConfig, given: Given, kind: str) -> UpdateConfig:
     )
 
 
-def _container(container: ContainerSpec, given: Given, ports: tuple[PortSpec, ...]) -> ContainerSpec:
+def _container(container: ContainerSpec, given: FlagValues, ports: tuple[PortSpec, ...]) -> ContainerSpec:
     return _changed(
         container,
         image=given.text("image"),
@@ -154,7 +154,7 @@ def _container(container: ContainerSpec, given: Given, ports: tuple[PortSpec, ..
     )
 
 
-def _healthcheck(present: Healthcheck | None, given: Given, ports: tuple[PortSpec, ...]) -> Healthcheck | None:
+def _healthcheck(present: Healthcheck | None, given: FlagValues, ports: tuple[PortSpec, ...]) -> Healthcheck | None:
     timing = ("health-interval", "health-retries", "health-start-interval", "health-start-period", "health-timeout")
     probes = ("health-cmd", "health-http", "health-tcp")
     if given.switch("no-healthcheck"):
@@ -174,7 +174,7 @@ def _healthcheck(present: Healthcheck | None, given: Given, ports: tuple[PortSpe
     )
 
 
-def _readiness(present: Healthcheck | None, given: Given, ports: tuple[PortSpec, ...]) -> Healthcheck | None:
+def _readiness(present: Healthcheck | None, given: FlagValues, ports: tuple[PortSpec, ...]) -> Healthcheck | None:
     if not given.any("ready-cmd", "ready-http", "ready-tcp", "ready-interval"):
         return None
     test = _test(given, "ready", ports)
@@ -184,7 +184,7 @@ def _readiness(present: Healthcheck | None, given: Given, ports: tuple[PortSpec,
     return _changed(base, test=test, interval_s=given.duration_s("ready-interval"))
 
 
-def _test(given: Given, kind: str, ports: tuple[PortSpec, ...]) -> tuple[str, ...] | None:
+def _test(given: FlagValues, kind: str, ports: tuple[PortSpec, ...]) -> tuple[str, ...] | None:
     tests = (
         given.parse(f"{kind}-cmd", lambda line: ("CMD-SHELL", line)),
         given.parse(f"{kind}-http", lambda path: http_test(path, ports)),

@@ -8,10 +8,10 @@ import click
 
 from swarmpy.cli.flags.flag import add_flags
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.flags.values import Given, usage_error
+from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.build import NOT_SENT, changed_spec
 from swarmpy.cli.service.flags import REFUSED, UPDATE
-from swarmpy.cli.service.images import ImageDesk, ResolveImage, resolve_image
+from swarmpy.cli.service.images import ResolveImage, ServiceImageResolver, resolve_image
 from swarmpy.cli.service.wait import send
 from swarmpy.cli.session import Session
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 @click.pass_obj
 def update(session: Session, /, ref: str, **values: Any) -> None:
     """Change a service: its tasks are replaced as its update policy says."""
-    given = Given(values, UPDATE)
+    given = FlagValues(values, UPDATE)
     rollback = given.switch("rollback")
     if rollback and given.changes(ignoring=(*NOT_SENT, "rollback")):
         raise usage_error("--rollback cannot be combined with other changes")
@@ -41,7 +41,7 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
         if given.any("network-add", "network-rm"):
             networks = {network.id: network.name for network in await client.networks.list()}
         spec = changed_spec(service.spec, given, session.environ, networks)
-        desk = ImageDesk(session, client, policy, with_auth=given.switch("with-registry-auth"))
+        desk = ServiceImageResolver(session, client, policy, with_auth=given.switch("with-registry-auth"))
         # Resolve --image even if the name is unchanged, so that users can pick up a tag that has moved.
         wanted = await (desk.resolved(spec) if given.any("image") else desk.followed(spec))
         return await client.services.update(service, wanted, auth=await desk.credentials(wanted))

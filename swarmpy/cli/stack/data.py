@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
 
 
-class Version(NamedTuple):
+class DataPayloadVersion(NamedTuple):
     """The payload version of a secret or config and whether it is a template, as stored in a service spec."""
 
     payload: str
     is_template: bool
 
 
-Payloads = dict[tuple[str, str], Version]
+Payloads = dict[tuple[str, str], DataPayloadVersion]
 """Payload versions keyed by (kind, name)."""
 
 
@@ -82,9 +82,9 @@ async def make_data(
         if row is None:
             note("+", "Creating", f"{noun} {one.name}")
             payload = (await calls.create(one.spec)).payload if planned is None else ""
-            payloads[place] = Version(payload, bool(one.spec.template_driver))
+            payloads[place] = DataPayloadVersion(payload, bool(one.spec.template_driver))
         elif one.spec is None:
-            payloads[place] = Version(row.payload, bool(row.spec.template_driver))
+            payloads[place] = DataPayloadVersion(row.payload, bool(row.spec.template_driver))
         else:
             updated = await calls.update(row.id, one.spec, excluded=services, dry_run=planned is not None)
             now = getattr(updated, noun)
@@ -92,11 +92,11 @@ async def make_data(
                 note("~", "Updating", f"{noun} {one.name}")
             for warning in updated.warnings:
                 session.warn(f"Warning: {warning}")
-            payloads[place] = Version(now.payload, bool(now.spec.template_driver))
+            payloads[place] = DataPayloadVersion(now.payload, bool(now.spec.template_driver))
     return payloads
 
 
-def with_payloads(service: StackService, payloads: Mapping[tuple[str, str], Version]) -> StackService:
+def with_payloads(service: StackService, payloads: Mapping[tuple[str, str], DataPayloadVersion]) -> StackService:
     """Return a service with payload versions filled into its secret and config references, as in a stored spec."""
 
     def named(noun: str, references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:

@@ -24,7 +24,7 @@ from swarmpy.stack.plan import Action, Step, plan
 from swarmpy.stack.remarks import listed
 
 if TYPE_CHECKING:
-    from swarmpy.cli.service.images import ImageDesk
+    from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
     from swarmpy.client.progress import Progress
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from swarmpy.model.service import Service
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.model.task import Task
-    from swarmpy.stack.convert import Converted
+    from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.data import StackData
     from swarmpy.stack.order import StackService
 
@@ -45,8 +45,8 @@ _CHANGES: Final = (Action.CREATE, Action.UPDATE, Action.RETRY)
 def deploy_stack(
     session: Session,
     name: str,
-    desired: Converted,
-    desk_of: Callable[[Client], ImageDesk],
+    desired: ConvertedStack,
+    desk_of: Callable[[Client], ServiceImageResolver],
     *,
     prune: bool,
     detach: bool,
@@ -55,7 +55,7 @@ def deploy_stack(
     """Deploy `desired` as the stack `name` and, unless detached, wait for it to converge.
 
     Args:
-        desk_of: creates the `ImageDesk` that resolves image digests and credentials.
+        desk_of: creates the `ServiceImageResolver` that resolves image digests and credentials.
 
     Raises:
         SwarmError: a step failed (earlier steps are not undone), or a service cannot converge.
@@ -76,7 +76,7 @@ def deploy_stack(
             for service in (with_payloads(one, payloads) for one in joined)
         ]
         with _told(session) as warnings:
-            ahead = _Ahead(session, client, services, warnings, detach=detach, quiet=quiet)
+            ahead = _DependencyWaiter(session, client, services, warnings, detach=detach, quiet=quiet)
             for step in plan(services, present, prune=prune, tasks=tasks):
                 if step.action in _CHANGES:
                     await ahead.healthy(step.name)
@@ -102,7 +102,7 @@ def deploy_stack(
 
 
 async def _remove_unused(
-    session: Session, client: Client, name: str, desired: Converted, data: Sequence[StackData]
+    session: Session, client: Client, name: str, desired: ConvertedStack, data: Sequence[StackData]
 ) -> None:
     await remove_networks(session, client, unused(await networks_of(client, name), desired))
     await remove_data(session, client, unused_data(await data_of(client, name), data))
@@ -153,7 +153,9 @@ def _told(session: Session) -> Iterator[_Warnings]:
         warnings.tell()
 
 
-async def _carry_out(session: Session, client: Client, step: Step, desk: ImageDesk, warnings: _Warnings) -> Service:
+async def _carry_out(
+    session: Session, client: Client, step: Step, desk: ServiceImageResolver, warnings: _Warnings
+) -> Service:
     """Execute one plan step and return the resulting service or, for a removal, the removed one."""
     match step:
         case Step(Action.CREATE, name, _, spec) if spec is not None:
@@ -189,7 +191,7 @@ def _refusals_by_key(name: str, spec: ServiceSpec) -> Iterator[None]:
         raise SwarmError(error.code, f"service {name}: {with_keys(error.message, spec)}") from error
 
 
-class _Ahead:
+class _DependencyWaiter:
     """Waits for a service's `depends_on` conditions during a deploy. `made` holds the services submitted so far."""
 
     def __init__(
@@ -221,7 +223,7 @@ class _Ahead:
             return
         for before in others:
             self._warnings.tell()
-            lines = _StackLines(self._session, quiet=self._quiet)
+            lines = _StackProgressPrinter(self._session, quiet=self._quiet)
             await converge(self._client, self.made[before], monitor_s=0.0, show=lines.show)
 
 
@@ -232,7 +234,7 @@ async def _all_converged(
     failures = []
 
     async def one(service: Service, monitor_s: float) -> None:
-        lines = _StackLines(session, quiet=quiet)
+        lines = _StackProgressPrinter(session, quiet=quiet)
         try:
             await converge(client, service, monitor_s=monitor_s, show=lines.show)
         except SwarmError as error:
@@ -249,7 +251,7 @@ async def _all_converged(
         raise precondition("; ".join(sorted(failures)))
 
 
-class _StackLines:
+class _StackProgressPrinter:
     """Prints a service's deploy progress: a line for each new task count and each new task status reason."""
 
     def __init__(self, session: Session, *, quiet: bool) -> None:

@@ -11,12 +11,12 @@ import click
 
 from swarmpy.cli.flags.refused import refuse
 from swarmpy.cli.flags.values import usage_error
-from swarmpy.cli.lazy import Noun
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.lists import list_options, show_list
 from swarmpy.cli.output.order import natural
-from swarmpy.cli.output.tasks import Listing, TaskView, show_tasks, task_options
-from swarmpy.cli.service.images import ImageDesk, ResolveImage
+from swarmpy.cli.output.tasks import TaskListing, TaskView, show_tasks, task_options
+from swarmpy.cli.service.images import ResolveImage, ServiceImageResolver
 from swarmpy.cli.session import Session
 from swarmpy.errors import not_found
 from swarmpy.files import is_missing
@@ -26,8 +26,8 @@ from swarmpy.notation.choices import parse_choice
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ListedService
-    from swarmpy.stack.convert import Converted
-    from swarmpy.stack.files.load import Loaded
+    from swarmpy.stack.convert import ConvertedStack
+    from swarmpy.stack.files.load import LoadedStack
 
 _FILES: Final = click.option(
     "-c", "--compose-file", "files", multiple=True, metavar="FILE", help="Compose file, `-` for standard input."
@@ -53,7 +53,7 @@ Examples:
 """
 
 
-@click.group(cls=Noun, epilog=EPILOG, synonyms={"up": "deploy", "down": "rm"})
+@click.group(cls=CommandGroup, epilog=EPILOG, synonyms={"up": "deploy", "down": "rm"})
 def stack() -> None:
     """Manage stacks of services, from Compose files."""
 
@@ -90,8 +90,8 @@ def deploy(
     desired = _converted(session, _load(session, files, profiles), name, strict=strict)
     policy = parse_choice(resolve_image, ResolveImage)
 
-    def desk_of(client: Client) -> ImageDesk:
-        return ImageDesk(session, client, policy, with_auth=with_auth)
+    def desk_of(client: Client) -> ServiceImageResolver:
+        return ServiceImageResolver(session, client, policy, with_auth=with_auth)
 
     deploy_stack(session, name, desired, desk_of, prune=prune, detach=detach, quiet=quiet)
 
@@ -122,7 +122,11 @@ def plan(
     desired = _converted(session, _load(session, files, profiles), name, strict=strict)
     policy = parse_choice(resolve_image, ResolveImage)
     return 2 * show_plan(
-        session, name, desired, lambda client: ImageDesk(session, client, policy, with_auth=False), prune=prune
+        session,
+        name,
+        desired,
+        lambda client: ServiceImageResolver(session, client, policy, with_auth=False),
+        prune=prune,
     )
 
 
@@ -137,13 +141,13 @@ def config(
 ) -> None:
     """Check the stack files and show them as one: a stack file that deploys the same."""
     from swarmpy.stack.config import shown
-    from swarmpy.stack.faults import Faults
+    from swarmpy.stack.faults import StackDiagnostics
     from swarmpy.stack.files.tree import written
     from swarmpy.stack.schema import check
 
     loaded = _load(session, files, profiles, skip_interpolation=skip_interpolation)
     if skip_interpolation:
-        Faults((*loaded.found, *check(loaded.document))).raise_if_any()
+        StackDiagnostics((*loaded.found, *check(loaded.document))).raise_if_any()
         session.out.write(written(loaded.document, session.out.encoding))
         return
     services = _converted(session, loaded, "stack", strict=strict).services
@@ -178,12 +182,12 @@ def ls(session: Session, format_: str, quiet: bool) -> None:
 def ps(session: Session, /, name: str, **view: Any) -> None:
     """List the tasks of a stack."""
 
-    async def work(client: Client) -> Listing:
+    async def work(client: Client) -> TaskListing:
         from swarmpy.client import TaskFilter
 
         services = [listed.service for listed in await _services(client, name)]
         tasks = await client.tasks.list(TaskFilter(service_ids=tuple(service.id for service in services)))
-        return await Listing.fetch(client, tasks, services)
+        return await TaskListing.fetch(client, tasks, services)
 
     show_tasks(session, session.run(work), TaskView(**view))
 
@@ -236,7 +240,7 @@ async def _services(client: Client, name: str) -> list[ListedService]:
 
 def _load(
     session: Session, files: Sequence[str], profiles: Sequence[str], *, skip_interpolation: bool = False
-) -> Loaded:
+) -> LoadedStack:
     from swarmpy.stack.files.load import load
 
     if not files:
@@ -251,7 +255,7 @@ def _named(files: Sequence[str]) -> list[str]:
     return [name for text in files for name in (text.split(",") if is_missing(Path(text)) else [text])]
 
 
-def _converted(session: Session, loaded: Loaded, name: str, *, strict: bool) -> Converted:
+def _converted(session: Session, loaded: LoadedStack, name: str, *, strict: bool) -> ConvertedStack:
     """Convert loaded Compose files to specs, and print the conversion warnings."""
     from swarmpy.stack.convert import convert
 

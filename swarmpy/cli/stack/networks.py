@@ -11,7 +11,7 @@ import msgspec
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.model.network import Network
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.stack.convert import Converted
+from swarmpy.stack.convert import ConvertedStack
 from swarmpy.stack.order import StackService
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
 
 
-async def make_networks(session: Session, client: Client, desired: Converted) -> list[StackService]:
+async def make_networks(session: Session, client: Client, desired: ConvertedStack) -> list[StackService]:
     """Create missing networks, and return the services with network names replaced by IDs, as in stored specs.
 
     Raises:
@@ -46,7 +46,7 @@ async def make_networks(session: Session, client: Client, desired: Converted) ->
     return [with_ids(service, ids) for service in desired.services]
 
 
-def check_external(desired: Converted, present: Iterable[Network]) -> None:
+def check_external(desired: ConvertedStack, present: Iterable[Network]) -> None:
     """Check that all of the stack's external networks exist.
 
     Raises:
@@ -82,7 +82,7 @@ async def remove_networks(session: Session, client: Client, networks: Sequence[N
                 raise
 
 
-def unused(networks: Iterable[Network], desired: Converted) -> list[Network]:
+def unused(networks: Iterable[Network], desired: ConvertedStack) -> list[Network]:
     """Return the stack's networks that its Compose files no longer use."""
     kept = {one.name for one in desired.networks}
     return [network for network in networks if network.name not in kept]

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.model.needs import needed_permissions
-from swarmpy.stack.convert import Converted
+from swarmpy.stack.convert import ConvertedStack
 from swarmpy.stack.permissions import with_permitted
 from swarmpy.stack.remarks import listed
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
 
 
-async def permitted(session: Session, client: Client, desired: Converted) -> Converted:
+async def permitted(session: Session, client: Client, desired: ConvertedStack) -> ConvertedStack:
     """Return the stack without the privileged settings that no node allows, and warn about each one removed."""
     if not any(needed_permissions(service.spec.task.container.isolation) for service in desired.services):
         return desired

@@ -18,16 +18,21 @@ from swarmpy.stack.data import filled
 from swarmpy.stack.plan import Action, Step, plan
 
 if TYPE_CHECKING:
-    from swarmpy.cli.service.images import ImageDesk
+    from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
     from swarmpy.model.network import Network
     from swarmpy.model.spec import ServiceSpec
-    from swarmpy.stack.convert import Converted
+    from swarmpy.stack.convert import ConvertedStack
 
 
 def show_plan(
-    session: Session, name: str, desired: Converted, desk_of: Callable[[Client], ImageDesk], *, prune: bool
+    session: Session,
+    name: str,
+    desired: ConvertedStack,
+    desk_of: Callable[[Client], ServiceImageResolver],
+    *,
+    prune: bool,
 ) -> bool:
     """Print what deploying the stack `name` would change, and return whether there are any changes.
 

@@ -11,10 +11,10 @@ from swarmpy.stack.volume_switch import check_no_switch
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.model.service import Service
-    from swarmpy.stack.convert import Converted
+    from swarmpy.stack.convert import ConvertedStack
 
 
-async def check_volumes(client: Client, name: str, desired: Converted, present: Sequence[Service]) -> None:
+async def check_volumes(client: Client, name: str, desired: ConvertedStack, present: Sequence[Service]) -> None:
     """Raise FAILED_PRECONDITION if a repeated declaration would switch the stack to another volume."""
     if not desired.ambiguous_volumes:
         return

@@ -11,7 +11,7 @@ import msgspec
 from swarmpy.cli.session import Session
 
 if TYPE_CHECKING:
-    from swarmpy.adoption.plan import Adoption, Present
+    from swarmpy.adoption.plan import Adoption, ExistingObjects
     from swarmpy.client import Client
 
 DOCKER: Final = "unix:///var/run/docker.sock"
@@ -50,10 +50,10 @@ def adopt(session: Session, host: str, dry_run: bool, with_volumes: bool) -> Non
         session.echo(f"\n{paragraph}")
 
 
-async def _present(client: Client) -> Present:
-    from swarmpy.adoption.plan import Present
+async def _present(client: Client) -> ExistingObjects:
+    from swarmpy.adoption.plan import ExistingObjects
 
-    return Present(
+    return ExistingObjects(
         networks={one.name for one in await client.networks.list()},
         configs={one.name for one in await client.configs.list()},
         secrets={one.name for one in await client.secrets.list()},

@@ -9,7 +9,7 @@ import click
 
 from swarmpy.cli.flags.flag import Flag, add_flags
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.flags.values import Given
+from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid, precondition
 from swarmpy.notation.data import read_data_file
@@ -37,7 +37,7 @@ PATIENCE_S: Final = 3.0
 @click.pass_obj
 def ca(session: Session, /, rotate: bool, detach: bool, quiet: bool, **values: Any) -> None:
     """Show the root certificate, or replace it."""
-    given = Given(values, FLAGS)
+    given = FlagValues(values, FLAGS)
     if not rotate:
         for flag in FLAGS:
             if given.any(flag.name):
@@ -80,7 +80,7 @@ async def _trusted(client: Client) -> str:
     return trusted
 
 
-def _pem(given: Given, name: str) -> str:
+def _pem(given: FlagValues, name: str) -> str:
     file = given.text(name)
     if file is None:
         return ""
@@ -95,11 +95,11 @@ async def _wait(session: Session, client: Client, *, quiet: bool) -> None:
     from swarmpy.clock import SystemClock
 
     clock = session.clock or SystemClock()
-    lines = _Lines(session, clock.monotonic)
+    lines = _RotationProgressPrinter(session, clock.monotonic)
     await follow_root(client, clock, (lambda _: None) if quiet else lines.show)
 
 
-class _Lines:
+class _RotationProgressPrinter:
     """Prints CA rotation progress, one line per change. It takes only seconds, so terminals get no progress bars."""
 
     def __init__(self, session: Session, now_s: Any) -> None:

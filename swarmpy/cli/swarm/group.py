@@ -10,8 +10,8 @@ import msgspec
 
 from swarmpy.cli.flags.flag import Flag, add_flags
 from swarmpy.cli.flags.refused import refuse
-from swarmpy.cli.flags.values import Given, usage_error
-from swarmpy.cli.lazy import Noun
+from swarmpy.cli.flags.values import FlagValues, usage_error
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.adopt import adopt
 from swarmpy.cli.swarm.ca import ca
@@ -63,7 +63,7 @@ Examples:
 """
 
 
-@click.group(cls=Noun, epilog=EPILOG)
+@click.group(cls=CommandGroup, epilog=EPILOG)
 def swarm() -> None:
     """Manage the swarm."""
 
@@ -74,7 +74,7 @@ def swarm() -> None:
 @click.pass_obj
 def init(session: Session, /, **values: Any) -> None:
     """Start a new swarm with this node as its first manager."""
-    given = Given(values, INIT)
+    given = FlagValues(values, INIT)
     if given.switch("force-new-cluster"):
         _force_new_cluster(session, given)
         return
@@ -97,7 +97,7 @@ def init(session: Session, /, **values: Any) -> None:
         show_unlock_key(session, first_key)
 
 
-def _force_new_cluster(session: Session, given: Given) -> None:
+def _force_new_cluster(session: Session, given: FlagValues) -> None:
     if given.changes(ignoring=("force-new-cluster", "advertise-addr", "listen-addr")):
         raise usage_error(
             "--force-new-cluster keeps the swarm's settings: give --advertise-addr and --listen-addr with it at most"
@@ -117,7 +117,7 @@ def _force_new_cluster(session: Session, given: Given) -> None:
 @click.pass_obj
 def join(session: Session, /, remote: str, **values: Any) -> None:
     """Join a swarm, as a worker or a manager: the token decides."""
-    given = Given(values, JOIN)
+    given = FlagValues(values, JOIN)
     token = given.text("token")
     if not token:
         raise usage_error("--token is missing: `swarmpy swarm join-token worker` on a manager shows it")
@@ -172,7 +172,7 @@ for _command in (adopt, ca, snapshot, status, unlock, unlock_key):
 @click.pass_obj
 def update(session: Session, /, **values: Any) -> None:
     """Change the swarm's settings."""
-    given = Given(values, SETTINGS)
+    given = FlagValues(values, SETTINGS)
     if not given.changes():
         raise usage_error(f"nothing to change: give one of {_names(flag.name for flag in SETTINGS)}")
 
@@ -193,7 +193,7 @@ def _names(names: Iterable[str]) -> str:
     return ", ".join(f"--{name}" for name in names)
 
 
-def _settings(spec: ClusterSpec, given: Given) -> ClusterSpec:
+def _settings(spec: ClusterSpec, given: FlagValues) -> ClusterSpec:
     values = {
         "autolock": given.on_or_off("autolock"),
         "node_cert_expiry_s": given.duration_s("cert-expiry"),
@@ -210,14 +210,14 @@ def _settings(spec: ClusterSpec, given: Given) -> ClusterSpec:
     return msgspec.structs.replace(spec, **{k: v for k, v in values.items() if v is not None})
 
 
-def _heartbeat_s(given: Given) -> float | None:
+def _heartbeat_s(given: FlagValues) -> float | None:
     period_s = given.duration_s("dispatcher-heartbeat")
     if period_s == 0:
         raise usage_error('invalid argument "0" for "--dispatcher-heartbeat": must be above 0')
     return period_s
 
 
-def _addresses(given: Given) -> dict[str, Any]:
+def _addresses(given: FlagValues) -> dict[str, Any]:
     return {
         "advertise_addr": given.text("advertise-addr") or "",
         "listen_addr": given.text("listen-addr") or "",

@@ -11,14 +11,14 @@ import click
 
 from swarmpy import units
 from swarmpy.cli.flags.flag import Flag, add_flags
-from swarmpy.cli.flags.values import Given
-from swarmpy.cli.lazy import Noun
+from swarmpy.cli.flags.values import FlagValues
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.session import Session
 from swarmpy.docker.text import timestamp
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.snapshot.reader import Verified
+    from swarmpy.snapshot.reader import VerifiedSnapshot
 
 PIECE_BYTES: Final = 1024 * 1024
 KEYS: Final = "The file holds the swarm's keys and join tokens: keep it where nobody else can read it."
@@ -29,7 +29,7 @@ RESTORE: Final = (
 _FILE: Final = click.Path(path_type=Path)
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def snapshot() -> None:
     """Save the swarm's state as a file, look into one, bring a swarm back from one."""
 
@@ -39,9 +39,9 @@ def snapshot() -> None:
 @click.pass_obj
 def save(session: Session, file: Path) -> None:
     """Save the state of the swarm as of now to FILE, while it goes on."""
-    from swarmpy.snapshot.draft import Draft
+    from swarmpy.snapshot.draft import SnapshotFileWriter
 
-    with Draft(file) as draft:
+    with SnapshotFileWriter(file) as draft:
 
         async def work(client: Client) -> None:
             async with aclosing(client.cluster.save_snapshot()) as pieces:
@@ -73,7 +73,7 @@ def inspect(session: Session, file: Path) -> None:
 @click.pass_obj
 def restore(session: Session, /, file: Path, **values: Any) -> None:
     """Bring the swarm in FILE back, with this node, which is in no swarm, as its only manager."""
-    given = Given(values, RESTORE)
+    given = FlagValues(values, RESTORE)
     _verify(file)
     restored = session.run(
         lambda client: client.node.restore(
@@ -92,7 +92,7 @@ def show_kept(session: Session, sentences: tuple[str, ...]) -> None:
         session.echo(f"- {sentence}")
 
 
-def _verify(path: Path) -> Verified:
+def _verify(path: Path) -> VerifiedSnapshot:
     from swarmpy.snapshot.reader import SnapshotFile
 
     with SnapshotFile(path) as file:
@@ -105,7 +105,7 @@ def _pieces(path: Path) -> Iterator[bytes]:
             yield piece
 
 
-def _lines(found: Verified) -> list[tuple[str, str]]:
+def _lines(found: VerifiedSnapshot) -> list[tuple[str, str]]:
     header = found.header
     counted = [(name.replace("_", " ").capitalize(), str(count)) for name, count in sorted(header.objects.items())]
     return [

@@ -15,7 +15,7 @@ from swarmpy.cli.flags.pruning import parse_pruning, prune_filter_option
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.image.change import remove_unused as remove_unused_images
 from swarmpy.cli.image.ls import ls as list_images
-from swarmpy.cli.lazy import Noun
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.network.group import prune as prune_networks
 from swarmpy.cli.output.lists import show_list
 from swarmpy.cli.session import Session
@@ -52,7 +52,7 @@ EACH: Final = (
 )
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def system() -> None:
     """See what this node's disk holds, remove what nothing uses, and stop the node."""
 

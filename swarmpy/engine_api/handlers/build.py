@@ -15,7 +15,7 @@ from aiohttp import web
 from swarmpy.build import builder
 from swarmpy.build.buildah import Buildah
 from swarmpy.build.context import receive
-from swarmpy.docker.build_request import AskedBuild, asked_build
+from swarmpy.docker.build_request import BuildOptions, asked_build
 from swarmpy.engine_api.call import JSON, Call, answer
 from swarmpy.engine_api.handlers import buildkit
 from swarmpy.engine_api.progress import Document, Told, progress
@@ -60,7 +60,7 @@ async def prune(_call: Call) -> web.Response:
     return answer({"CachesDeleted": [], "SpaceReclaimed": 0})
 
 
-def _recipe(asked: AskedBuild, context: Path) -> builder.Recipe:
+def _recipe(asked: BuildOptions, context: Path) -> builder.Recipe:
     file = context / asked.dockerfile if asked.dockerfile else None
     if file is not None and not file.resolve().is_relative_to(context.resolve()):
         raise invalid(f"dockerfile: {asked.dockerfile!r} leads out of the files that were sent")
@@ -75,7 +75,7 @@ def _recipe(asked: AskedBuild, context: Path) -> builder.Recipe:
     )
 
 
-def _said_at_last(asked: AskedBuild, image_id: str) -> Sequence[Document]:
+def _said_at_last(asked: BuildOptions, image_id: str) -> Sequence[Document]:
     """Return the final progress messages of a build, from which clients read the image ID."""
     if asked.quiet:
         return ({"stream": f"{image_id}\n"},)

@@ -17,10 +17,10 @@ from swarmpy.buildkit import tunnel
 from swarmpy.buildkit.api.control_pb2 import StatusResponse
 from swarmpy.buildkit.control import SESSION
 from swarmpy.docker.build_request import BY_SESSION, asked_build
-from swarmpy.docker.solve_request import Source
+from swarmpy.docker.solve_request import BuildInputs
 from swarmpy.engine_api.call import JSON, Call, done
 from swarmpy.engine_api.errors import ApiError
-from swarmpy.engine_api.hijack import Hijacked
+from swarmpy.engine_api.hijack import HijackedConnection
 from swarmpy.engine_api.progress import Document, Told, progress
 from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import new_id
@@ -55,7 +55,7 @@ async def build(call: Call) -> web.StreamResponse:
             Code.NOT_SUPPORTED, "the files of a build are a directory here: for an archive set DOCKER_BUILDKIT=0"
         )
     asked = asked_build(lambda key: query.getall(key, []), call.switch)
-    source = Source.usual(call.query("session"))
+    source = BuildInputs.usual(call.query("session"))
 
     async def work(told: Told) -> Iterable[Document]:
         async def tell(status: StatusResponse) -> None:
@@ -79,7 +79,7 @@ async def cancel(call: Call) -> web.Response:
     return done(200)
 
 
-async def _hijacked(call: Call) -> Hijacked:
+async def _hijacked(call: Call) -> HijackedConnection:
     if call.request.headers.get("Upgrade", "") != _PROTOCOL:
         raise ApiError(400, f"this call is made to leave HTTP: ask with the header Upgrade: {_PROTOCOL}")
-    return await Hijacked.open(call.request, "application/grpc")
+    return await HijackedConnection.open(call.request, "application/grpc")

@@ -15,13 +15,13 @@ from swarmpy.client.containers import WaitFor
 from swarmpy.client.sessions import ContainerSession, Ended, Output, Ready
 from swarmpy.docker.container_request import terminal_size
 from swarmpy.docker.container_summary import labels_of
-from swarmpy.docker.figures import Look, figures_document
+from swarmpy.docker.figures import StatsSample, figures_document
 from swarmpy.engine_api import container_ids
 from swarmpy.engine_api.call import JSON, Call, done, line
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.frames import STDERR, STDOUT, SYSTEM_ERROR, content_type, frame
-from swarmpy.engine_api.hijack import Hijacked
-from swarmpy.engine_api.log_request import AskedLogs
+from swarmpy.engine_api.hijack import HijackedConnection
+from swarmpy.engine_api.log_request import LogQuery
 from swarmpy.engine_api.websocket import WebSocket
 from swarmpy.errors import SwarmError
 from swarmpy.model.container import Container
@@ -29,7 +29,7 @@ from swarmpy.model.log_attributes import chosen_attributes
 from swarmpy.model.log_options import keeps_lines
 from swarmpy.notation.detach_keys import DEFAULT, DetachKeys, parse_keys
 
-Connection: TypeAlias = Hijacked | WebSocket
+Connection: TypeAlias = HijackedConnection | WebSocket
 _CONDITIONS = {"": WaitFor.NOT_RUNNING, "not-running": WaitFor.NOT_RUNNING, "next-exit": WaitFor.NEXT_EXIT}
 _CONDITIONS["removed"] = WaitFor.REMOVED
 
@@ -61,7 +61,7 @@ async def wait(call: Call) -> web.StreamResponse:
 async def attach(call: Call) -> web.StreamResponse:
     """Attach the client to a container's streams. The container may be started afterwards."""
     await call.request.read()
-    return await _attach(call, lambda tty: Hijacked.open(call.request, content_type(call.version, tty=tty)))
+    return await _attach(call, lambda tty: HijackedConnection.open(call.request, content_type(call.version, tty=tty)))
 
 
 async def attach_by_websocket(call: Call) -> web.StreamResponse:
@@ -178,7 +178,7 @@ async def resize(call: Call) -> web.Response:
 
 
 async def logs(call: Call) -> web.StreamResponse:
-    asked = AskedLogs.of(call)
+    asked = LogQuery.of(call)
     ref = await call.container()
     one = await call.client.containers.get(ref)
     if not keeps_lines(one.config.task.log_driver):
@@ -210,16 +210,16 @@ async def stats(call: Call) -> web.StreamResponse:
     stream = call.switch("stream", default=True)
     cpus = os.cpu_count() or 1
 
-    def told(now: Look | None, before: Look | None) -> bytes:
+    def told(now: StatsSample | None, before: StatsSample | None) -> bytes:
         return line({**figures_document(one.name, now, before, cpus), "id": container_ids.to_docker(one.id)})
 
     if not (stream or one.state.pid):  # a stopped container has no samples
         return web.Response(body=told(None, None), headers={"Content-Type": JSON})
-    before: Look | None = None
+    before: StatsSample | None = None
     found = call.client.containers.stats((ref,), interval_s=1.0)
     async with call.stream(JSON) as response, contextlib.aclosing(found) as looks:
         async for figures in looks:
-            now = Look(figures[0], call.engine.now(), time.monotonic_ns() * cpus)
+            now = StatsSample(figures[0], call.engine.now(), time.monotonic_ns() * cpus)
             if before is not None or stream or call.switch("one-shot"):
                 await response.write(told(now, before))
                 if not stream:

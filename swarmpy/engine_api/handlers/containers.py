@@ -21,7 +21,7 @@ from swarmpy.client.containers import Pull
 from swarmpy.docker.commit_request import asked_changes
 from swarmpy.docker.container import container_document
 from swarmpy.docker.container_network import network_mode
-from swarmpy.docker.container_request import Asked, asked_container, asked_restart
+from swarmpy.docker.container_request import ContainerCreateRequest, asked_container, asked_restart
 from swarmpy.docker.container_summary import with_drivers
 from swarmpy.docker.fields import Fields
 from swarmpy.docker.limits_request import limit_warnings, with_limits
@@ -140,7 +140,7 @@ def _no_image_is_missing() -> Iterator[None]:
         raise ApiError(400, error.message) from error
 
 
-async def _asked(call: Call) -> Asked:
+async def _asked(call: Call) -> ContainerCreateRequest:
     """Parse a create request. On a project socket, also check that it is allowed and add the project's label."""
     body, project, is_old = await call.body(), call.project, call.version < CHOSEN_MACS
     lacking = await asyncio.to_thread(control_groups.lacking)

@@ -14,7 +14,7 @@ from swarmpy.engine_api.errors import ApiError, start_words
 from swarmpy.engine_api.execs import Exec
 from swarmpy.engine_api.frames import STDERR, content_type, frame
 from swarmpy.engine_api.handlers.container_streams import converse
-from swarmpy.engine_api.hijack import Hijacked
+from swarmpy.engine_api.hijack import HijackedConnection
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import ContainerStatus
 from swarmpy.notation.detach_keys import DEFAULT, parse_keys
@@ -87,7 +87,7 @@ async def start(call: Call) -> web.StreamResponse:
         one.started = True
         if isinstance(first, Ready):
             one.session, one.pid = session, first.pid
-        connection = await Hijacked.open(call.request, content_type(call.version, tty=tty))
+        connection = await HijackedConnection.open(call.request, content_type(call.version, tty=tty))
         try:
             if isinstance(first, Ended):
                 text = f"{start_words(first.error)}\r\n".encode()

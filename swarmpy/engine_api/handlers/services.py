@@ -22,7 +22,7 @@ from swarmpy.engine_api.call import Call, answer, done
 from swarmpy.engine_api.errors import ApiError, saying
 from swarmpy.engine_api.frames import content_type
 from swarmpy.engine_api.handlers.images import AUTH_HEADER
-from swarmpy.engine_api.log_request import AskedLogs
+from swarmpy.engine_api.log_request import LogQuery
 from swarmpy.engine_api.profiles import Profile
 from swarmpy.engine_api.registry_auth import image_auth
 from swarmpy.engine_api.service_changes import narrow_update, with_allowed_changes
@@ -174,7 +174,7 @@ async def logs(call: Call) -> web.StreamResponse:
 
 async def send_logs(call: Call, service: Service, ref: str) -> web.StreamResponse:
     """Stream the logs of a service or of one of its tasks; `ref` is the service or task ID."""
-    asked = AskedLogs.of(call)
+    asked = LogQuery.of(call)
     tty = service.spec.task.container.tty
     found = call.client.logs(ref, follow=asked.follow, tail=asked.tail, since=asked.since, until=asked.until)
     async with call.stream(content_type(call.version, tty=tty)) as response, contextlib.aclosing(found) as batches:

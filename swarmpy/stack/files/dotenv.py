@@ -22,7 +22,7 @@ from typing import Final, NamedTuple, cast
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.notation.pairs import read_text
 from swarmpy.stack.files.interpolate import Missing, ignore, interpolate
-from swarmpy.stack.files.limits import MAX_ENV_FILE_BYTES, Budget, LimitError
+from swarmpy.stack.files.limits import MAX_ENV_FILE_BYTES, ExpansionBudget, LimitError
 
 _LINE: Final = re.compile(
     r"""[^\S\n]*+
@@ -67,7 +67,7 @@ class DotEnv(NamedTuple):
     odd: dict[str, tuple[int, str]]
 
 
-def read_dot_env(path: Path, known: Mapping[str, str], budget: Budget | None = None) -> DotEnv:
+def read_dot_env(path: Path, known: Mapping[str, str], budget: ExpansionBudget | None = None) -> DotEnv:
     """Parse the implicit `.env` file. A missing file yields no variables.
 
     Invalid lines are never errors, because `docker stack deploy` ignores this file and it may be meant for other tools.
@@ -80,7 +80,7 @@ def read_dot_env(path: Path, known: Mapping[str, str], budget: Budget | None = N
     """
     found: dict[str, str] = {}
     odd: dict[str, tuple[int, str]] = {}
-    variables, budget = layered(known, found), budget or Budget()
+    variables, budget = layered(known, found), budget or ExpansionBudget()
     for number, match, line in _entries(path, budget) if path.is_file() else ():
         name, _, written = line.strip().removeprefix("export ").partition("=")
         name = (name if match is None else match["name"] or "").strip()
@@ -103,7 +103,7 @@ def read_dot_env(path: Path, known: Mapping[str, str], budget: Budget | None = N
 
 
 def read_variables(
-    path: Path, known: Mapping[str, str], *, missing: Missing = ignore, budget: Budget | None = None
+    path: Path, known: Mapping[str, str], *, missing: Missing = ignore, budget: ExpansionBudget | None = None
 ) -> dict[str, str]:
     """Parse an explicitly named env file.
 
@@ -115,7 +115,7 @@ def read_variables(
         SwarmError: INVALID_ARGUMENT if the file cannot be read or a line is invalid.
     """
     found: dict[str, str] = {}
-    variables, budget = layered(known, found), budget or Budget()
+    variables, budget = layered(known, found), budget or ExpansionBudget()
     for number, match, _ in _entries(path, budget):
         if match is None:
             raise _unreadable(path, number)
@@ -138,7 +138,9 @@ class ServiceVariables(NamedTuple):
     verbatim: Mapping[str, str] = MappingProxyType({})
 
 
-def read_service_variables(path: Path, known: Mapping[str, str], budget: Budget | None = None) -> ServiceVariables:
+def read_service_variables(
+    path: Path, known: Mapping[str, str], budget: ExpansionBudget | None = None
+) -> ServiceVariables:
     """Parse a service's `env_file`, tolerating the unquoted style used with `docker stack deploy`.
 
     A value that Compose cannot parse or that refers to an unset variable, such as a password with `$`, is kept
@@ -148,7 +150,7 @@ def read_service_variables(path: Path, known: Mapping[str, str], budget: Budget 
         SwarmError: INVALID_ARGUMENT if the file cannot be read or a line is invalid.
     """
     found: dict[str, str] = {}
-    variables, budget = layered(known, found), budget or Budget()
+    variables, budget = layered(known, found), budget or ExpansionBudget()
     others = {}
     for number, match, line in _entries(path, budget):
         name, equals, written = line.strip().partition("=")
@@ -168,7 +170,7 @@ def read_service_variables(path: Path, known: Mapping[str, str], budget: Budget 
     return ServiceVariables(found, tuple(others), others)
 
 
-def _complete_value(match: re.Match[str], variables: Mapping[str, str], budget: Budget) -> str | None:
+def _complete_value(match: re.Match[str], variables: Mapping[str, str], budget: ExpansionBudget) -> str | None:
     """Return an entry's interpolated value, or None if it refers to an unset variable or is malformed."""
     missing: list[str] = []
     try:
@@ -180,7 +182,7 @@ def _complete_value(match: re.Match[str], variables: Mapping[str, str], budget: 
     return None if missing else value
 
 
-def _entries(path: Path, budget: Budget) -> Iterator[tuple[int, re.Match[str] | None, str]]:
+def _entries(path: Path, budget: ExpansionBudget) -> Iterator[tuple[int, re.Match[str] | None, str]]:
     """Yield (line number, match, first line) for each entry. The match is None for an invalid line."""
     check_size(path)
     text = read_text(path)
@@ -199,7 +201,7 @@ def _unreadable(path: Path, number: int) -> SwarmError:
     return invalid(f"{path}:{number}: this is not NAME=value, with quotes around all of the value or none")
 
 
-def _value(match: re.Match[str], variables: Mapping[str, str], missing: Missing, budget: Budget) -> str:
+def _value(match: re.Match[str], variables: Mapping[str, str], missing: Missing, budget: ExpansionBudget) -> str:
     if match["single"] is not None:
         return match["single"].replace("\\'", "'")
     if match["double"] is None:

@@ -7,11 +7,11 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.stack.files.limits import MAX_DEPTH, Budget, LimitError
+from swarmpy.stack.files.limits import MAX_DEPTH, ExpansionBudget, LimitError
 from swarmpy.stack.files.merge import merge_below
-from swarmpy.stack.files.tree import Node, Place, spend_on_copy, spend_on_ports
+from swarmpy.stack.files.tree import Node, SourceLocation, spend_on_copy, spend_on_ports
 
-Open = Callable[[str, Place], Node]
+Open = Callable[[str, SourceLocation], Node]
 
 
 class _Step(NamedTuple):
@@ -21,7 +21,7 @@ class _Step(NamedTuple):
     name: str
 
 
-def extended(document: Node, read: Open, budget: Budget | None = None) -> Node:
+def extended(document: Node, read: Open, budget: ExpansionBudget | None = None) -> Node:
     """Return the document with each service's `extends` resolved.
 
     Args:
@@ -36,7 +36,7 @@ def extended(document: Node, read: Open, budget: Budget | None = None) -> Node:
     names = [name for name, node in services.value.items() if isinstance(node.value, dict) and "extends" in node.value]
     if not names:
         return document
-    resolver = _Resolver(read, budget or Budget())
+    resolver = _Resolver(read, budget or ExpansionBudget())
     whole = {**services.value, **{name: resolver.resolve(document, name)[0] for name in names}}
     return replace(document, value={**document.mapping, "services": replace(services, value=whole)})
 
@@ -44,7 +44,7 @@ def extended(document: Node, read: Open, budget: Budget | None = None) -> Node:
 class _Resolver:
     """Resolves `extends` chains, caching the result for each service."""
 
-    def __init__(self, read: Open, budget: Budget) -> None:
+    def __init__(self, read: Open, budget: ExpansionBudget) -> None:
         self._read = read
         self._budget = budget
         self._resolved: dict[_Step, tuple[Node, int]] = {}

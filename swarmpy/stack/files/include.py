@@ -9,19 +9,19 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.stack.files.tree import Node, Place, kind
+from swarmpy.stack.files.tree import Node, SourceLocation, kind
 
 _KINDS: Final = ("services", "networks", "volumes", "configs", "secrets")
 
 
 @dataclass(frozen=True)
-class Included:
+class IncludeEntry:
     """An `include` entry: the files to merge, their base directory and their env files.
 
     Without env files, variables come from `.env` in that directory.
     """
 
-    place: Place
+    place: SourceLocation
     files: tuple[Path, ...]
     directory: Path
     env_files: tuple[Path, ...] = ()
@@ -34,7 +34,7 @@ def without_include(document: Node) -> Node:
     return replace(document, value={name: node for name, node in document.value.items() if name != "include"})
 
 
-def included(document: Node, directory: Path) -> Iterator[Included]:
+def included(document: Node, directory: Path) -> Iterator[IncludeEntry]:
     """Yield the document's `include` entries.
 
     Args:
@@ -52,7 +52,7 @@ def included(document: Node, directory: Path) -> Iterator[Included]:
             raise invalid(f"{item.place}: include: {error.message}") from error
 
 
-def _item(item: Node, directory: Path) -> Included:
+def _item(item: Node, directory: Path) -> IncludeEntry:
     keys = item.mapping if isinstance(item.value, dict) else {"path": item}
     if unknown := sorted(keys.keys() - {"path", "project_directory", "env_file"}):
         raise invalid(f"{unknown[0]} is not a key of include")
@@ -60,7 +60,7 @@ def _item(item: Node, directory: Path) -> Included:
     if not files:
         raise invalid("name a file")
     own = _paths(keys.get("project_directory"), directory)
-    return Included(item.place, files, own[0] if own else files[0].parent, _paths(keys.get("env_file"), directory))
+    return IncludeEntry(item.place, files, own[0] if own else files[0].parent, _paths(keys.get("env_file"), directory))
 
 
 def _paths(node: Node | None, directory: Path) -> tuple[Path, ...]:

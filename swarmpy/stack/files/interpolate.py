@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.stack.files.limits import MAX_DEPTH, Budget, LimitError
+from swarmpy.stack.files.limits import MAX_DEPTH, ExpansionBudget, LimitError
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _SPECIAL: Final = re.compile(r"[${}]")
@@ -59,7 +59,7 @@ def literal(text: str) -> str:
 
 
 def interpolate(
-    text: str, variables: Mapping[str, str], *, missing: Missing = ignore, budget: Budget | None = None
+    text: str, variables: Mapping[str, str], *, missing: Missing = ignore, budget: ExpansionBudget | None = None
 ) -> str:
     """Return `text` with its variables substituted.
 
@@ -70,7 +70,7 @@ def interpolate(
     Raises:
         SwarmError: INVALID_ARGUMENT for a malformed `$`, a missing required (`?`) variable or an exceeded limit.
     """
-    result, end = _Expansion(text, variables, budget or Budget()).text(0, missing, depth=0)
+    result, end = _Expansion(text, variables, budget or ExpansionBudget()).text(0, missing, depth=0)
     assert end == len(text), "the outermost text ends at its end"
     return result
 
@@ -78,7 +78,7 @@ def interpolate(
 class _Expansion:
     """Recursive descent parser for interpolating one string. Each method returns a value and its end position."""
 
-    def __init__(self, text: str, variables: Mapping[str, str], budget: Budget) -> None:
+    def __init__(self, text: str, variables: Mapping[str, str], budget: ExpansionBudget) -> None:
         self._text = text
         self._variables = variables
         self._budget = budget

@@ -10,23 +10,23 @@ from typing import Final, NamedTuple, TextIO
 
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.notation.encodings import decoded, not_text
-from swarmpy.stack.faults import Fault
+from swarmpy.stack.faults import StackDiagnostic
 from swarmpy.stack.files.dotenv import layered, read_dot_env, read_variables
 from swarmpy.stack.files.extends import extended
-from swarmpy.stack.files.include import Included, included, with_included, without_include
+from swarmpy.stack.files.include import IncludeEntry, included, with_included, without_include
 from swarmpy.stack.files.interpolate import Missing, interpolate, referred_to, without_stray
-from swarmpy.stack.files.limits import MAX_DEPTH, MAX_FILE_BYTES, MAX_FILES, Budget, LimitError
+from swarmpy.stack.files.limits import MAX_DEPTH, MAX_FILE_BYTES, MAX_FILES, ExpansionBudget, LimitError
 from swarmpy.stack.files.merge import merge
 from swarmpy.stack.files.overrides import merge_files
 from swarmpy.stack.files.paths import with_absolute_paths
 from swarmpy.stack.files.profiles import active_profiles, chosen
-from swarmpy.stack.files.tree import Node, Place, map_text, parse, spend_on_ports
+from swarmpy.stack.files.tree import Node, SourceLocation, map_text, parse, spend_on_ports
 
 _PIPES: Final = ("/dev/fd/", "/dev/stdin", "/proc/self/fd/")
 
 
 @dataclass(frozen=True)
-class Loaded:
+class LoadedStack:
     """A merged Compose document, with its base directory and interpolation variables.
 
     `found` holds the errors and warnings from loading. For `compose_volumes`, see `Merged`.
@@ -35,7 +35,7 @@ class Loaded:
     document: Node
     directory: Path
     variables: Mapping[str, str]
-    found: tuple[Fault, ...] = ()
+    found: tuple[StackDiagnostic, ...] = ()
     compose_volumes: Mapping[str, Node] = field(default_factory=dict)
 
 
@@ -46,7 +46,7 @@ def load(
     stdin: Callable[[], TextIO],
     skip_interpolation: bool = False,
     profiles: Iterable[str] = (),
-) -> Loaded:
+) -> LoadedStack:
     """Load Compose files and merge them into one document.
 
     Args:
@@ -60,14 +60,14 @@ def load(
     """
     here = working_directory(environ)
     directory = here if files[0].startswith(_PIPES) or files[0] == "-" else (here / files[0]).parent
-    missing = _Missing()
+    missing = _UnsetVariableWarnings()
     reader = _Reader(here, missing, stdin, skip_interpolation=skip_interpolation)
     variables = reader.variables(directory, environ)
     documents = [reader.document(_File(file, here / file), directory, variables) for file in files]
     merged = merge_files(documents, variables, environ)
     document, faults = chosen(merged.document, active_profiles(profiles, variables))
     found = (*missing.found.values(), *reader.found, *merged.remarks, *faults)
-    return Loaded(document, directory, variables, found, merged.compose_volumes)
+    return LoadedStack(document, directory, variables, found, merged.compose_volumes)
 
 
 def working_directory(environ: Mapping[str, str]) -> Path:
@@ -82,21 +82,23 @@ class _File(NamedTuple):
 
     name: str
     path: Path
-    named_at: Place | None = None
+    named_at: SourceLocation | None = None
 
 
 class _Reader:
     """Loads Compose files along with the files that they include or extend."""
 
-    def __init__(self, here: Path, missing: _Missing, stdin: Callable[[], TextIO], *, skip_interpolation: bool) -> None:
+    def __init__(
+        self, here: Path, missing: _UnsetVariableWarnings, stdin: Callable[[], TextIO], *, skip_interpolation: bool
+    ) -> None:
         self._here = here
         self._missing = missing
         self._stdin = stdin
         self._skip_interpolation = skip_interpolation
-        self.found: list[Fault] = []
-        self._odd: dict[str, Fault] = {}
-        self._budget = Budget()
-        self._source = Budget()  # limits raw input, including comments and whitespace
+        self.found: list[StackDiagnostic] = []
+        self._odd: dict[str, StackDiagnostic] = {}
+        self._budget = ExpansionBudget()
+        self._source = ExpansionBudget()  # limits raw input, including comments and whitespace
         self._files = 0
 
     def variables(self, directory: Path, environ: Mapping[str, str]) -> dict[str, str]:
@@ -111,21 +113,21 @@ class _Reader:
         except LimitError:
             raise
         except SwarmError as error:
-            self._remark(Place(name, 1), "", f"is left out: {error.message}")
+            self._remark(SourceLocation(name, 1), "", f"is left out: {error.message}")
             return dict(environ)
         for variable, (line, sentence) in found.odd.items():
-            self._odd[variable] = Fault(Place(name, line), "", sentence, is_remark=True)
+            self._odd[variable] = StackDiagnostic(SourceLocation(name, line), "", sentence, is_remark=True)
         return {**found.values, **environ}
 
-    def _interpolated(self, text: str, variables: Mapping[str, str], at: Place) -> str:
+    def _interpolated(self, text: str, variables: Mapping[str, str], at: SourceLocation) -> str:
         self.found += [self._odd.pop(name) for name in referred_to(text) if name in self._odd]
         return interpolate(text, variables, missing=self._missing.at(at), budget=self._budget)
 
-    def _note(self, place: Place, path: str, sentence: str) -> None:
-        self.found.append(Fault(place, path, f": {sentence}"))
+    def _note(self, place: SourceLocation, path: str, sentence: str) -> None:
+        self.found.append(StackDiagnostic(place, path, f": {sentence}"))
 
-    def _remark(self, place: Place, path: str, sentence: str) -> None:
-        self.found.append(Fault(place, path, sentence, is_remark=True))
+    def _remark(self, place: SourceLocation, path: str, sentence: str) -> None:
+        self.found.append(StackDiagnostic(place, path, sentence, is_remark=True))
 
     def document(
         self, file: _File, directory: Path, variables: Mapping[str, str], trail: tuple[Path, ...] = ()
@@ -139,7 +141,7 @@ class _Reader:
         document = with_absolute_paths(self._parsed(file, variables), directory, Path.home())
         bases: dict[str, Node] = {}
 
-        def base(path: str, named_at: Place) -> Node:
+        def base(path: str, named_at: SourceLocation) -> Node:
             if path not in bases:  # cached: many services may extend the same file
                 bases[path] = self._extended(variables, path, named_at)
             return bases[path]
@@ -171,14 +173,14 @@ class _Reader:
         return document
 
     def _with_variables(self, document: Node, variables: Mapping[str, str]) -> Node:
-        def filled(text: str, at: Place) -> str:
+        def filled(text: str, at: SourceLocation) -> str:
             text, stray = without_stray(text)
             if stray:
                 sentence = f'"{stray}" is no variable and stays as it is: write "${stray}", as Docker wants it'
                 self._remark(at, "", sentence)
             return self._interpolated(text, variables, at)
 
-        def kept(text: str, at: Place) -> str:
+        def kept(text: str, at: SourceLocation) -> str:
             """Interpolate an `x-` extension value, keeping it on errors: its `$` may be meant for another tool."""
             try:
                 return self._interpolated(without_stray(text)[0], variables, at)
@@ -193,12 +195,12 @@ class _Reader:
         }
         return replace(document, value=keys)
 
-    def _extended(self, variables: Mapping[str, str], path: str, named_at: Place) -> Node:
+    def _extended(self, variables: Mapping[str, str], path: str, named_at: SourceLocation) -> Node:
         """Load a file named by `extends`. Its relative paths start at its own directory."""
         file = self._named(Path(path), named_at)
         return with_absolute_paths(self._parsed(file, variables), file.path.parent, Path.home())
 
-    def _included(self, item: Included, variables: Mapping[str, str], trail: tuple[Path, ...]) -> Node:
+    def _included(self, item: IncludeEntry, variables: Mapping[str, str], trail: tuple[Path, ...]) -> Node:
         """Load and merge the files of an `include` entry. The parent's variables override the entry's own."""
         files = [self._named(path, item.place) for path in item.files]
         if (again := next((file for file in files if file.path in trail), None)) is not None:
@@ -212,22 +214,22 @@ class _Reader:
         known = {**own, **variables} if item.env_files else self.variables(item.directory, variables)
         return merge(*(self.document(file, item.directory, known, trail) for file in files))
 
-    def _named(self, path: Path, named_at: Place | None = None) -> _File:
+    def _named(self, path: Path, named_at: SourceLocation | None = None) -> _File:
         name = path.relative_to(self._here) if path.is_relative_to(self._here) else path
         return _File(str(name), path, named_at)
 
 
-class _Missing:
+class _UnsetVariableWarnings:
     """Collects warnings about unset variables, one per variable and referring line."""
 
     def __init__(self) -> None:
-        self.found: dict[tuple[str, Place], Fault] = {}
+        self.found: dict[tuple[str, SourceLocation], StackDiagnostic] = {}
 
-    def at(self, place: Place) -> Missing:
+    def at(self, place: SourceLocation) -> Missing:
         def note(name: str) -> None:
             own = f"$${name} leaves it to the container"
             sentence = f"the variable {name} is not set: an empty text takes its place; {own}"
-            self.found[name, place] = Fault(place, "", sentence, is_remark=True, variable=name)
+            self.found[name, place] = StackDiagnostic(place, "", sentence, is_remark=True, variable=name)
 
         return note
 

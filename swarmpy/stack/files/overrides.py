@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from swarmpy.errors import SwarmError
-from swarmpy.stack.faults import Fault
+from swarmpy.stack.faults import StackDiagnostic
 from swarmpy.stack.files.merge import as_pairs, merge, merge_below
 from swarmpy.stack.files.tree import OVERRIDE, Node
 from swarmpy.stack.remarks import listed
@@ -23,18 +23,18 @@ _KEPT: Final = "is empty, so the earlier file's value is kept, as in `docker sta
 
 
 @dataclass
-class Merged:
+class MergedStackFiles:
     """The merged document and its warnings.
 
     `compose_volumes` holds each replaced volume declaration as Compose would have merged it.
     """
 
     document: Node
-    remarks: list[Fault] = field(default_factory=list)
+    remarks: list[StackDiagnostic] = field(default_factory=list)
     compose_volumes: dict[str, Node] = field(default_factory=dict)
 
 
-def merge_files(documents: Sequence[Node], variables: Mapping[str, str], shell: Mapping[str, str]) -> Merged:
+def merge_files(documents: Sequence[Node], variables: Mapping[str, str], shell: Mapping[str, str]) -> MergedStackFiles:
     """Merge the documents of a deploy, in order.
 
     Args:
@@ -45,7 +45,7 @@ def merge_files(documents: Sequence[Node], variables: Mapping[str, str], shell: 
     def is_filled(name: str, node: Node) -> bool:
         return bool((variables if node.value is None else shell).get(name))
 
-    merged = Merged(merge(documents[0]))
+    merged = MergedStackFiles(merge(documents[0]))
     for document in documents[1:]:
         keys = dict(document.mapping)
         for kind in _DECLARATIONS:
@@ -67,7 +67,7 @@ def _children(node: Node | None) -> dict[str, Node]:
     return node.value if node is not None and isinstance(node.value, dict) and not node.tag else {}
 
 
-def _replacing(merged: Merged, kind: str, later: Mapping[str, Node]) -> dict[str, Node]:
+def _replacing(merged: MergedStackFiles, kind: str, later: Mapping[str, Node]) -> dict[str, Node]:
     """Tag redeclared resources with `!override`, and warn about the keys that this drops."""
     earlier = _children(merged.document.mapping.get(kind))
     by_key = merged.compose_volumes if kind == "volumes" else {}
@@ -86,7 +86,7 @@ def _replacing(merged: Merged, kind: str, later: Mapping[str, Node]) -> dict[str
                 f"replaces the declaration at {earlier[name].place}, as in `docker stack deploy`; Compose would keep"
                 f" {listed(dropped)}: repeat here what should stay, or add !override"
             )
-            merged.remarks.append(Fault(node.place, f"{kind}.{name}", sentence, is_remark=True))
+            merged.remarks.append(StackDiagnostic(node.place, f"{kind}.{name}", sentence, is_remark=True))
     return found
 
 
@@ -111,20 +111,22 @@ def _dropped(combined: Node, later: Node) -> Iterator[str]:
 
 
 def _without_empty(
-    earlier: Node | None, later: Node, path: str, is_filled: Callable[[str, Node], bool], remarks: list[Fault]
+    earlier: Node | None, later: Node, path: str, is_filled: Callable[[str, Node], bool], remarks: list[StackDiagnostic]
 ) -> Node:
     """Return an override service without the empty values that would replace values from earlier files."""
     before, keys = _children(earlier), dict(_children(later))
     if not before or not keys:
         return later
     blank = [key for key in _KEPT_IF_EMPTY if key in keys and _blanks(before.get(key), keys[key])]
-    remarks += [Fault(keys.pop(key).place, f"{path}.{key}", _KEPT, is_remark=True) for key in blank]
+    remarks += [StackDiagnostic(keys.pop(key).place, f"{path}.{key}", _KEPT, is_remark=True) for key in blank]
     if "environment" in before and "environment" in keys and not keys["environment"].tag:
         known, environment = _children(as_pairs(before["environment"])), as_pairs(keys["environment"])
         entries = dict(_children(environment))
         for name in [name for name, node in entries.items() if _blanks(known.get(name), node)]:
             if not is_filled(name, entries[name]):
-                remarks.append(Fault(entries.pop(name).place, f"{path}.environment.{name}", _KEPT, is_remark=True))
+                remarks.append(
+                    StackDiagnostic(entries.pop(name).place, f"{path}.environment.{name}", _KEPT, is_remark=True)
+                )
                 keys["environment"] = replace(environment, value=entries)
     return replace(later, value=keys)
 

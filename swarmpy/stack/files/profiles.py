@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from swarmpy.stack.faults import Fault
+from swarmpy.stack.faults import StackDiagnostic
 from swarmpy.stack.files.tree import Node
 
 ALL: Final = "*"
@@ -18,14 +18,14 @@ def active_profiles(given: Iterable[str], variables: Mapping[str, str]) -> froze
     return frozenset((*given, *filter(None, map(str.strip, variables.get(VARIABLE, "").split(",")))))
 
 
-def chosen(document: Node, active: frozenset[str]) -> tuple[Node, list[Fault]]:
+def chosen(document: Node, active: frozenset[str]) -> tuple[Node, list[StackDiagnostic]]:
     """Remove the services whose profiles are not enabled. Return the document and errors for broken dependencies."""
     services = document.value.get("services") if isinstance(document.value, dict) else None
     if services is None or not isinstance(services.value, dict):
         return document, []
     profiles = {name: _profiles(node) for name, node in services.value.items()}
     absent = {name: own for name, own in profiles.items() if own and not active.intersection((ALL, *own))}
-    faults: list[Fault] = []
+    faults: list[StackDiagnostic] = []
     kept = {}
     for name, node in services.value.items():
         if name not in absent:
@@ -34,7 +34,7 @@ def chosen(document: Node, active: frozenset[str]) -> tuple[Node, list[Fault]]:
     if absent and not kept:
         first, own = next(iter(absent.items()))
         sentence = f": none is left without its profile: add --profile {own[0]} for {first}"
-        faults.append(Fault(services.place, "services", sentence))
+        faults.append(StackDiagnostic(services.place, "services", sentence))
     return replace(document, value={**document.mapping, "services": replace(services, value=kept)}), faults
 
 
@@ -45,12 +45,12 @@ def _profiles(service: Node) -> tuple[str, ...]:
     return tuple(str(item.value) for item in (node.value if isinstance(node.value, list) else [node]))
 
 
-def _missing(name: str, service: Node, absent: Mapping[str, tuple[str, ...]]) -> Iterator[Fault]:
+def _missing(name: str, service: Node, absent: Mapping[str, tuple[str, ...]]) -> Iterator[StackDiagnostic]:
     """Yield an error for each required dependency of a service whose profiles are all disabled."""
     for other, node in _dependencies(service):
         if other in absent and not is_optional(node):
             sentence = f": {other} is left out by its profile: add --profile {absent[other][0]}"
-            yield Fault(node.place, f"services.{name}.depends_on", sentence)
+            yield StackDiagnostic(node.place, f"services.{name}.depends_on", sentence)
 
 
 def _without_profiles(service: Node, absent: Collection[str]) -> Node:

@@ -44,14 +44,14 @@ _SENTENCES: Final = (
 )
 
 
-class Misspelt(NamedTuple):
+class YamlSyntaxProblem(NamedTuple):
     """A YAML syntax error: its 1-based line number and an explanation."""
 
     line: int
     why: str
 
 
-def misspelt(error: yaml.MarkedYAMLError, text: str) -> Misspelt:
+def misspelt(error: yaml.MarkedYAMLError, text: str) -> YamlSyntaxProblem:
     """Translate a PyYAML error into the offending line number and a helpful explanation."""
     mark = error.problem_mark or error.context_mark
     line = mark.line if mark else 0
@@ -64,27 +64,29 @@ def misspelt(error: yaml.MarkedYAMLError, text: str) -> Misspelt:
         # The previous line may be valid with any text in its value, so check only its key.
         suspect = lines[number] if number == line else lines[number].partition(": ")[0]
         if why := _what_has_no_place(suspect) or look_alike(outside_quotes(suspect), "this line"):
-            return Misspelt(number + 1, why)
+            return YamlSyntaxProblem(number + 1, why)
     if "unexpected end of stream" in problem:
-        return Misspelt(begins + 1, "a quote that begins here has no end")
+        return YamlSyntaxProblem(begins + 1, "a quote that begins here has no end")
     if match := re.match(r"expected ',' or '([\]}])'", problem):
         if line < len(lines) and "${" in outside_quotes(lines[line]):
-            return Misspelt(
+            return YamlSyntaxProblem(
                 line + 1, "put quotes around a text with ${ } in it: between [ ] or { } braces begin a mapping"
             )
         if line == begins and "<scalar>" in problem:
-            return Misspelt(line + 1, "a comma is missing between two items")
+            return YamlSyntaxProblem(line + 1, "a comma is missing between two items")
         opening = {"]": "[", "}": "{"}[match[1]]
-        return Misspelt(line + 1, f"{opening} of line {begins + 1} has no {match[1]} up to here")
+        return YamlSyntaxProblem(line + 1, f"{opening} of line {begins + 1} has no {match[1]} up to here")
     if problem == "could not find expected ':'":
         has_one = begins < len(lines) and re.match(r"\s*(?:- +)?[\w.-]+:\S", lines[begins])
-        return Misspelt(begins + 1, f"a key without a {'space behind its colon' if has_one else 'colon behind it'}")
+        return YamlSyntaxProblem(
+            begins + 1, f"a key without a {'space behind its colon' if has_one else 'colon behind it'}"
+        )
     if problem == "mapping values are not allowed here":
-        return Misspelt(line + 1, _second_colon(lines, line))
+        return YamlSyntaxProblem(line + 1, _second_colon(lines, line))
     for pattern, sentence in _SENTENCES:
         if match := re.fullmatch(pattern, problem):
-            return Misspelt(line + 1, match.expand(sentence))
-    return Misspelt(line + 1, problem)
+            return YamlSyntaxProblem(line + 1, match.expand(sentence))
+    return YamlSyntaxProblem(line + 1, problem)
 
 
 def odd_key(key: yaml.Node) -> str:

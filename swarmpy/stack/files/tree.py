@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 import yaml
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.stack.files.limits import MAX_DEPTH, MAX_KEY_LENGTH, MAX_NUMBER_LENGTH, Budget, LimitError
+from swarmpy.stack.files.limits import MAX_DEPTH, MAX_KEY_LENGTH, MAX_NUMBER_LENGTH, ExpansionBudget, LimitError
 from swarmpy.stack.files.look_alikes import look_alike
 from swarmpy.stack.files.syntax import misspelt, odd_key
 
@@ -22,7 +22,7 @@ RESET: Final = "!reset"
 
 
 @dataclass(frozen=True)
-class Place:
+class SourceLocation:
     """A source location, with a 1-based line. `path` is the original key path if the value was moved to another key."""
 
     file: str
@@ -42,7 +42,7 @@ class Node:
     """
 
     value: Scalar | list[Node] | dict[str, Node]
-    place: Place
+    place: SourceLocation
     tag: str = ""
     written: str = ""
 
@@ -123,7 +123,7 @@ _EMPTY: Final = ("", "---", "...")
 _LINE_ENDS: Final = ("\0", "\r", "\n", "\x85", "\u2028", "\u2029")
 
 
-def _check_depth(depth: int, place: Place) -> None:
+def _check_depth(depth: int, place: SourceLocation) -> None:
     if depth >= MAX_DEPTH:
         raise LimitError(f"{place}: its values are nested too deep: the limit is {MAX_DEPTH} levels")
 
@@ -140,7 +140,7 @@ class _Loader(yaml.SafeLoader):
         super().__init__(text)
         self._file = file
         self._depth = 0
-        self._budget = Budget()
+        self._budget = ExpansionBudget()
 
     def compose_node(self, parent: yaml.Node | None, index: Any) -> yaml.Node | None:
         """Compose a node, enforcing size and depth limits and allowing anchors to be redefined, as
@@ -149,7 +149,7 @@ class _Loader(yaml.SafeLoader):
         event = self.peek_event()  # type: ignore[no-untyped-call]  # stubs lack it
         if not self.check_event(yaml.AliasEvent):
             self.anchors.pop(event.anchor, None)
-        place = Place(self._file, event.start_mark.line + 1)
+        place = SourceLocation(self._file, event.start_mark.line + 1)
         _check_depth(self._depth, place)
         is_key = index is None and parent is not None
         self._budget.spend(values=not is_key, where=place)
@@ -244,16 +244,18 @@ _TAGS: Final[Mapping[type[yaml.Node], tuple[str, ...]]] = {
 }
 
 
-Note = Callable[[Place, str, str], None]
+Note = Callable[[SourceLocation, str, str], None]
 """Callback for errors and warnings. Takes the location, the key path (empty if unknown) and a message."""
 
 
-def refuse(place: Place, path: str, sentence: str) -> None:
+def refuse(place: SourceLocation, path: str, sentence: str) -> None:
     """Raise the error immediately. This is the default `Note` callback, for callers that do not collect errors."""
     raise invalid(f"{place}: {f'{path}: ' if path else ''}{sentence}")
 
 
-def parse(text: str, file: str, note: Note = refuse, remark: Note = refuse, budget: Budget | None = None) -> Node:
+def parse(
+    text: str, file: str, note: Note = refuse, remark: Note = refuse, budget: ExpansionBudget | None = None
+) -> Node:
     """Parse the first document of a YAML text. Like Docker, ignore any others.
 
     Args:
@@ -270,11 +272,13 @@ def parse(text: str, file: str, note: Note = refuse, remark: Note = refuse, budg
         try:
             root = loader.first_document()
             if root is None:
-                return Node({}, Place(file, 1))
+                return Node({}, SourceLocation(file, 1))
             if line := loader.line_of_next(text):
                 sentence = "another document begins here and is left out, as with Docker: put it in a file of its own"
-                remark(Place(file, line), "", sentence)
-            return _Builder(file, loader, note, budget or Budget()).build(root, Place(file, root.start_mark.line + 1))
+                remark(SourceLocation(file, line), "", sentence)
+            return _Builder(file, loader, note, budget or ExpansionBudget()).build(
+                root, SourceLocation(file, root.start_mark.line + 1)
+            )
         finally:
             loader.dispose()
     except yaml.MarkedYAMLError as error:
@@ -311,14 +315,14 @@ def _may_be_a_number(node: yaml.Node) -> bool:
 
 
 class _Builder:
-    def __init__(self, file: str, loader: _Loader, note: Note, budget: Budget) -> None:
+    def __init__(self, file: str, loader: _Loader, note: Note, budget: ExpansionBudget) -> None:
         self._file = file
         self._note = note
         self._loader = loader
         self._budget = budget
         self._open: set[int] = set()
 
-    def build(self, node: yaml.Node, place: Place) -> Node:
+    def build(self, node: yaml.Node, place: SourceLocation) -> Node:
         self._budget.spend(values=1, characters=len(node.value) if isinstance(node.value, str) else 0, where=place)
         _check_depth(len(self._open), place)
         if id(node) in self._open:
@@ -336,7 +340,7 @@ class _Builder:
         finally:
             self._open.discard(id(node))
 
-    def _value(self, node: yaml.Node, place: Place) -> Scalar | list[Node] | dict[str, Node]:
+    def _value(self, node: yaml.Node, place: SourceLocation) -> Scalar | list[Node] | dict[str, Node]:
         match node:
             case yaml.MappingNode():
                 return self._mapping(node)
@@ -345,7 +349,7 @@ class _Builder:
         assert isinstance(node, yaml.ScalarNode), "there is no other kind"
         return self._scalar(node, place)
 
-    def _scalar(self, node: yaml.ScalarNode, place: Place) -> Scalar:
+    def _scalar(self, node: yaml.ScalarNode, place: SourceLocation) -> Scalar:
         tag: str = node.tag
         if tag == OVERRIDE:  # this tag does not specify a type
             is_plain = node.style is None
@@ -386,7 +390,7 @@ class _Builder:
             entries[key.value] = self.build(value, place)
         return {name: child for source in (*reversed(merged), entries) for name, child in source.items()}
 
-    def _merged(self, value: yaml.Node, place: Place) -> dict[str, Node]:
+    def _merged(self, value: yaml.Node, place: SourceLocation) -> dict[str, Node]:
         sources = value.value if isinstance(value, yaml.SequenceNode) else [value]
         merged: dict[str, Node] = {}
         for source in reversed(sources):
@@ -395,11 +399,11 @@ class _Builder:
             merged.update(self.build(source, place).mapping)
         return merged
 
-    def _place(self, node: yaml.Node) -> Place:
-        return Place(self._file, node.start_mark.line + 1)
+    def _place(self, node: yaml.Node) -> SourceLocation:
+        return SourceLocation(self._file, node.start_mark.line + 1)
 
 
-def map_text(node: Node, change: Callable[[str, Place], Scalar], path: str = "", note: Note = refuse) -> Node:
+def map_text(node: Node, change: Callable[[str, SourceLocation], Scalar], path: str = "", note: Note = refuse) -> Node:
     """Return the tree with every string replaced by `change(text, place)`.
 
     Args:
@@ -424,7 +428,7 @@ def map_text(node: Node, change: Callable[[str, Place], Scalar], path: str = "",
     return node
 
 
-def spend_on_copy(node: Node, budget: Budget, place: Place) -> None:
+def spend_on_copy(node: Node, budget: ExpansionBudget, place: SourceLocation) -> None:
     """Charge the budget for one more copy of a value."""
     budget.spend(values=1, characters=len(node.value) if isinstance(node.value, str) else 0, where=place)
     if isinstance(node.value, dict):
@@ -436,7 +440,7 @@ def spend_on_copy(node: Node, budget: Budget, place: Place) -> None:
             spend_on_copy(child, budget, place)
 
 
-def spend_on_ports(service: Node, budget: Budget) -> None:
+def spend_on_ports(service: Node, budget: ExpansionBudget) -> None:
     """Charge the budget for the size of a service's port ranges before they are expanded."""
     keys = service.value if isinstance(service.value, dict) else {}
     for node in (keys[key] for key in ("ports", "expose") if key in keys):

@@ -18,9 +18,9 @@ from swarmpy.notation.gpus import with_gpus
 from swarmpy.notation.pairs import merge_env, parse_env
 from swarmpy.stack import values
 from swarmpy.stack.data import CONFIG, SECRET, StackData, seen
-from swarmpy.stack.faults import Faults
+from swarmpy.stack.faults import StackDiagnostics
 from swarmpy.stack.files.dotenv import layered, read_service_variables, read_variables
-from swarmpy.stack.files.limits import Budget
+from swarmpy.stack.files.limits import ExpansionBudget
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.networks import StackNetwork
 from swarmpy.stack.numbers import as_docker_has_it
@@ -37,7 +37,7 @@ READY_INTERVAL_S: Final = 1.0
 
 
 @dataclass(frozen=True)
-class Context:
+class StackConversionContext:
     """State shared by all services of a stack during conversion.
 
     `shell` is the part of `environ` that does not come from `.env`. `docker_env` collects, by service path, the
@@ -52,7 +52,7 @@ class Context:
     volumes: StackVolumes
     data: Mapping[str, Mapping[str, StackData]]
     services: frozenset[str] = frozenset()
-    budget: Budget = field(default_factory=Budget)
+    budget: ExpansionBudget = field(default_factory=ExpansionBudget)
     shell: Mapping[str, str] = field(default_factory=dict)
     docker_env: dict[str, dict[str, str]] = field(default_factory=dict)
 
@@ -66,7 +66,9 @@ def below(keys: Keys, name: str) -> Keys:
     return keys[name].mapping if name in keys else {}
 
 
-def container_spec(keys: Keys, path: str, context: Context, written: dict[str, str], faults: Faults) -> ContainerSpec:
+def container_spec(
+    keys: Keys, path: str, context: StackConversionContext, written: dict[str, str], faults: StackDiagnostics
+) -> ContainerSpec:
     """Build a service's `ContainerSpec`, recording each mount's Compose key in `written`."""
     extension = below(keys, "x-swarmpy")
     if "image" in keys and "entrypoint" in keys and keys["entrypoint"].value in ("", []):
@@ -108,7 +110,7 @@ def container_spec(keys: Keys, path: str, context: Context, written: dict[str, s
     return reduce(with_gpus, gpus(keys, path, faults), container)
 
 
-def _hostname(keys: Keys, path: str, faults: Faults) -> str | None:
+def _hostname(keys: Keys, path: str, faults: StackDiagnostics) -> str | None:
     """Parse `hostname`. An invalid one, often caused by an unset variable, is ignored with a warning."""
     name = faults.read(keys, "hostname", path, values.text)
     if not name or is_hostname(name):
@@ -117,7 +119,7 @@ def _hostname(keys: Keys, path: str, faults: Faults) -> str | None:
     return None
 
 
-def _servers(keys: Keys, path: str, faults: Faults) -> tuple[str, ...] | None:
+def _servers(keys: Keys, path: str, faults: StackDiagnostics) -> tuple[str, ...] | None:
     """Parse `dns`, dropping with a warning any servers beyond the resolver's limit."""
     found = faults.read(keys, "dns", path, values.one_or_more)
     for further in (found or ())[MOST_SERVERS:]:
@@ -125,7 +127,7 @@ def _servers(keys: Keys, path: str, faults: Faults) -> tuple[str, ...] | None:
     return found and found[:MOST_SERVERS]
 
 
-def _hosts(keys: Keys, path: str, faults: Faults) -> tuple[str, ...] | None:
+def _hosts(keys: Keys, path: str, faults: StackDiagnostics) -> tuple[str, ...] | None:
     """Parse `extra_hosts`. As in Docker, entries without an address are skipped."""
     found = faults.read(keys, "extra_hosts", path, values.hosts)
     if found is None:
@@ -145,7 +147,7 @@ def _hosts(keys: Keys, path: str, faults: Faults) -> tuple[str, ...] | None:
     return tuple(kept)
 
 
-def _labels(keys: Keys, path: str, context: Context, faults: Faults) -> dict[str, str] | None:
+def _labels(keys: Keys, path: str, context: StackConversionContext, faults: StackDiagnostics) -> dict[str, str] | None:
     """Return a service's container labels. `labels` overrides `label_file`."""
     own = faults.read(keys, "labels", path, values.labels)
     read = partial(read_variables, budget=context.budget)
@@ -153,7 +155,7 @@ def _labels(keys: Keys, path: str, context: Context, faults: Faults) -> dict[str
     return own if files is None else {**files, **(own or {})}
 
 
-def _environment(keys: Keys, path: str, context: Context, faults: Faults) -> tuple[str, ...]:
+def _environment(keys: Keys, path: str, context: StackConversionContext, faults: StackDiagnostics) -> tuple[str, ...]:
     """Return a service's environment. `environment` overrides `env_file`, whose values may refer to it."""
     docker_env = context.docker_env.setdefault(path, {})
 
@@ -192,7 +194,7 @@ def _environment(keys: Keys, path: str, context: Context, faults: Faults) -> tup
 
 
 def _filled(
-    entries: Iterable[str], key: str, keys: Keys, path: str, shell: Mapping[str, str], faults: Faults
+    entries: Iterable[str], key: str, keys: Keys, path: str, shell: Mapping[str, str], faults: StackDiagnostics
 ) -> list[str]:
     """Return entries that fill empty variables from the caller's environment, as the Docker CLI does, and warn."""
     names = [entry[:-1] for entry in entries if entry.endswith("=") and shell.get(entry[:-1])]
@@ -204,7 +206,7 @@ def _filled(
     return [f"{name}={shell[name]}" for name in names]
 
 
-def _probe(parent: Keys, key: str, path: str, default: Healthcheck, faults: Faults) -> Healthcheck | None:
+def _probe(parent: Keys, key: str, path: str, default: Healthcheck, faults: StackDiagnostics) -> Healthcheck | None:
     if key not in parent:
         return None
     keys = parent[key].mapping

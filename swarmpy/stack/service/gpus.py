@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from swarmpy.notation.gpus import ALL, Gpus, asked_gpus, parse_number
 from swarmpy.stack import values
-from swarmpy.stack.faults import Faults
+from swarmpy.stack.faults import StackDiagnostics
 from swarmpy.stack.files.tree import Node
 
 
-def gpus(keys: dict[str, Node], path: str, faults: Faults) -> list[Gpus]:
+def gpus(keys: dict[str, Node], path: str, faults: StackDiagnostics) -> list[Gpus]:
     """Parse all of a service's GPU requests."""
     if "gpus" in keys and not isinstance(keys["gpus"].value, list):
         found = faults.read(keys, "gpus", path, _number)

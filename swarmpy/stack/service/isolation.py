@@ -12,12 +12,12 @@ from swarmpy.model.spec import DeviceMapping, Isolation
 from swarmpy.model.states import NamespaceMode, word
 from swarmpy.notation.privileges import SECURITY_FIELDS, device_mapping, parse_device, parse_security_option
 from swarmpy.stack import values
-from swarmpy.stack.faults import Faults
+from swarmpy.stack.faults import StackDiagnostics
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.origins import node_at
 
 
-def isolation(keys: dict[str, Node], path: str, directory: Path, faults: Faults) -> Isolation:
+def isolation(keys: dict[str, Node], path: str, directory: Path, faults: StackDiagnostics) -> Isolation:
     """Parse a service's isolation settings.
 
     Args:
@@ -48,7 +48,7 @@ def isolation(keys: dict[str, Node], path: str, directory: Path, faults: Faults)
     return Isolation(**{name: value for name, value in found.items() if value is not None})
 
 
-def own_init(keys: dict[str, Node], path: str, faults: Faults) -> bool | None:
+def own_init(keys: dict[str, Node], path: str, faults: StackDiagnostics) -> bool | None:
     """Parse `init`. It is ignored with a warning under `pid: host`, where the host's init is PID 1."""
     wanted = faults.read(keys, "init", path, values.boolean)
     if wanted and "pid" in keys and keys["pid"].value == "host":
@@ -57,7 +57,7 @@ def own_init(keys: dict[str, Node], path: str, faults: Faults) -> bool | None:
     return wanted
 
 
-def own_sysctls(keys: dict[str, Node], path: str, faults: Faults) -> dict[str, str] | None:
+def own_sysctls(keys: dict[str, Node], path: str, faults: StackDiagnostics) -> dict[str, str] | None:
     """Return the service's namespaced sysctls. Host-wide ones are ignored with a warning."""
     found = faults.read(keys, "sysctls", path, values.labels)
     for name in [name for name in found or () if not is_namespaced(name)]:
@@ -70,7 +70,7 @@ def _security_option(node: Node, directory: Path) -> dict[str, Any]:
     return parse_security_option(values.text(node), directory)
 
 
-def _devices(keys: dict[str, Node], path: str, faults: Faults) -> tuple[DeviceMapping, ...]:
+def _devices(keys: dict[str, Node], path: str, faults: StackDiagnostics) -> tuple[DeviceMapping, ...]:
     """Parse `devices`, keeping only the first device for each container path."""
     found: dict[str, DeviceMapping] = {}
     for key, device in faults.read_each(keys, "devices", path, _device, idle=True):

@@ -6,12 +6,12 @@ from swarmpy.model.log_options import DRIVERS, without_idle
 from swarmpy.model.spec import LogDriver
 from swarmpy.notation.lenient import normalize_log_driver
 from swarmpy.stack import values
-from swarmpy.stack.faults import Faults
+from swarmpy.stack.faults import StackDiagnostics
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.origins import node_at
 
 
-def log_driver(keys: dict[str, Node], path: str, faults: Faults) -> LogDriver:
+def log_driver(keys: dict[str, Node], path: str, faults: StackDiagnostics) -> LogDriver:
     """Parse a service's log driver. An unsupported driver falls back to the default, which keeps logs on the node."""
     logging = keys["logging"].mapping if "logging" in keys else {}
     path = f"{path}.logging"

@@ -8,13 +8,13 @@ from swarmpy.model.spec import Schedule, ServiceMode, ServiceSpec, UpdateConfig,
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, UpdateOrder
 from swarmpy.notation.lenient import exclusive_port
 from swarmpy.stack import values
-from swarmpy.stack.faults import Faults
+from swarmpy.stack.faults import StackDiagnostics
 from swarmpy.stack.service.container import Keys, below, changed
 
 _SCHEDULE: Final = ("cron", "timezone", "concurrency", "history_limit")
 
 
-def service_mode(keys: Keys, path: str, faults: Faults) -> ServiceMode:
+def service_mode(keys: Keys, path: str, faults: StackDiagnostics) -> ServiceMode:
     """Parse a service's mode. Spec validation later checks that the settings suit that mode."""
     deploy, extension = below(keys, "deploy"), below(keys, "x-swarmpy")
     kind = faults.read(deploy, "mode", f"{path}.deploy", values.choice(ModeKind))
@@ -26,7 +26,7 @@ def service_mode(keys: Keys, path: str, faults: Faults) -> ServiceMode:
     )
 
 
-def with_ports_in_turn(spec: ServiceSpec, deploy: Keys, path: str, faults: Faults) -> ServiceSpec:
+def with_ports_in_turn(spec: ServiceSpec, deploy: Keys, path: str, faults: StackDiagnostics) -> ServiceSpec:
     """Change start-first to stop-first, with a warning, if a new task would need the old task's host port.
 
     Docker accepts such a service, but its updates hang forever.
@@ -42,7 +42,7 @@ def with_ports_in_turn(spec: ServiceSpec, deploy: Keys, path: str, faults: Fault
     return spec
 
 
-def _schedule(extension: Keys, path: str, faults: Faults) -> Schedule | None:
+def _schedule(extension: Keys, path: str, faults: StackDiagnostics) -> Schedule | None:
     """Parse a job's `x-swarmpy.schedule`: a cron expression, or a mapping with `cron` and further options."""
     if "schedule" not in extension:
         return None

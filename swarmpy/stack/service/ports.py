@@ -14,7 +14,7 @@ from swarmpy.model.spec import PortSpec, ServiceSpec
 from swarmpy.model.states import word
 from swarmpy.model.validate.ports import MOST_PORTS
 from swarmpy.notation.ports import MODES, parse_expose, parse_publish, port_specs, without_doubles
-from swarmpy.stack.faults import Faults
+from swarmpy.stack.faults import StackDiagnostics
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.values import text
 
@@ -24,7 +24,9 @@ _HTTP = "http"
 _ALL = "0.0.0.0"  # wildcard address in Compose files
 
 
-def published(keys: dict[str, Node], path: str, written: dict[str, str], faults: Faults) -> tuple[PortSpec, ...]:
+def published(
+    keys: dict[str, Node], path: str, written: dict[str, str], faults: StackDiagnostics
+) -> tuple[PortSpec, ...]:
     """Parse a service's published and exposed ports, recording each port's Compose key in `written`."""
     found = [
         (_on_ipv4(port, keys[kind], f"{path}.{key}", faults), key)
@@ -48,7 +50,7 @@ def published(keys: dict[str, Node], path: str, written: dict[str, str], faults:
     return ports
 
 
-def check_neighbours(specs: Mapping[str, ServiceSpec], services: Mapping[str, Node], faults: Faults) -> None:
+def check_neighbours(specs: Mapping[str, ServiceSpec], services: Mapping[str, Node], faults: StackDiagnostics) -> None:
     """Report ports that two services of the stack both publish, which would otherwise fail partway through a deploy."""
     taken: dict[int, deque[tuple[str, PortSpec]]] = {}
     for name, spec in specs.items():
@@ -61,7 +63,7 @@ def check_neighbours(specs: Mapping[str, ServiceSpec], services: Mapping[str, No
             taken[port.published].append((name, port))
 
 
-def _on_ipv4(port: PortSpec, node: Node, path: str, faults: Faults) -> PortSpec:
+def _on_ipv4(port: PortSpec, node: Node, path: str, faults: StackDiagnostics) -> PortSpec:
     """Map a port's IPv6 host address to IPv4: `::1` becomes 127.0.0.1, and any other means all addresses.
 
     Also warn about a specific IPv4 address, which Docker would ignore.

@@ -12,7 +12,7 @@ from typing import Final
 from swarmpy.errors import invalid
 from swarmpy.model.validate.names import alias
 from swarmpy.stack import values
-from swarmpy.stack.faults import Faults
+from swarmpy.stack.faults import StackDiagnostics
 from swarmpy.stack.files.tree import Node
 
 Keys = dict[str, Node]
@@ -32,7 +32,7 @@ RESTARTS: Final = {"no": "none", "false": "none", "always": "any", "unless-stopp
 _RESTART: Final = re.compile(r"no|false|always|unless-stopped|on-failure(?::(\d+))?")
 
 
-def spelled_out(service: Node, path: str, faults: Faults) -> Node:
+def spelled_out(service: Node, path: str, faults: StackDiagnostics) -> Node:
     """Return the service with shorthand keys such as `mem_limit` and `restart` rewritten as `deploy` keys."""
     keys = dict(service.mapping)
     for key, place in _SAME.items():
@@ -54,7 +54,7 @@ def spelled_out(service: Node, path: str, faults: Faults) -> Node:
     return Node(keys, service.place)
 
 
-def further_name(keys: Keys, path: str, faults: Faults) -> tuple[str, ...]:
+def further_name(keys: Keys, path: str, faults: StackDiagnostics) -> tuple[str, ...]:
     """Return `container_name` as an additional network alias, if it is set and valid."""
     name = faults.read(keys, "container_name", path, values.text)
     if name is None:
@@ -77,7 +77,7 @@ def _known_as(node: Node, path: str) -> Node:
     return replace(node, place=replace(node.place, path=path))
 
 
-def _put(keys: Keys, place: tuple[str, ...], value: Node, faults: Faults) -> None:
+def _put(keys: Keys, place: tuple[str, ...], value: Node, faults: StackDiagnostics) -> None:
     """Set a value under `deploy`, recording an error if a different value is already there."""
     at = keys
     for name in ("deploy", *place[:-1]):

@@ -17,7 +17,7 @@ from swarmpy.model.volume import LOCAL, option_fault
 from swarmpy.notation.lenient import normalize_volume_options
 from swarmpy.notation.mounts import OF_WINDOWS, PROPAGATIONS, VOLUME_WORDS, mount_of, parse_tmpfs, parse_volume
 from swarmpy.stack import values
-from swarmpy.stack.faults import Faults, meant
+from swarmpy.stack.faults import StackDiagnostics, meant
 from swarmpy.stack.files.merge import as_list
 from swarmpy.stack.files.tree import Node
 from swarmpy.stack.origins import node_at
@@ -59,7 +59,7 @@ class StackVolumes(NamedTuple):
         return self.declared.get(short)
 
 
-def stack_volumes(document: Node, stack: str, faults: Faults) -> StackVolumes:
+def stack_volumes(document: Node, stack: str, faults: StackDiagnostics) -> StackVolumes:
     """Parse the top-level volumes. Each is named `<stack>_<name>` unless it is external or sets `name`."""
     node = document.mapping.get("volumes")
     found = {}
@@ -83,7 +83,7 @@ def stack_volumes(document: Node, stack: str, faults: Faults) -> StackVolumes:
     return StackVolumes(stack, found)
 
 
-def _local_options(options: dict[str, str], keys: Keys, path: str, faults: Faults) -> dict[str, str]:
+def _local_options(options: dict[str, str], keys: Keys, path: str, faults: StackDiagnostics) -> dict[str, str]:
     """Normalize and validate the options of the `local` driver. `size` is ignored because there are no quotas."""
     if "size" in options:
         node = node_at(keys["driver_opts"], "size")
@@ -100,7 +100,7 @@ def mounts(
     volumes: StackVolumes,
     directory: Path,
     written: dict[str, str],
-    faults: Faults,
+    faults: StackDiagnostics,
 ) -> tuple[Mount, ...] | None:
     """Parse a service's `volumes` and `tmpfs` keys. Return None if there are no mounts.
 

@@ -14,7 +14,7 @@ from typing import Final
 import pytest
 
 from swarmpy.model.network_keys import STEP_S, Ring, next_ring
-from swarmpy.worker.network.esp.protection import Protection
+from swarmpy.worker.network.esp.protection import IpsecManager
 from swarmpy.worker.network.link.paths import Place
 from tests.support.netlab import Lab, Space, datagram, udp_server
 
@@ -37,7 +37,7 @@ class Host:
         self.inner = f"10.5.0.{number}"
         self.place = Place(folder / f"node{number}", f"{number:012x}", self.address)
         self.place.encrypted.parent.mkdir(parents=True)
-        self.protection = Protection(self.place)
+        self.protection = IpsecManager(self.place)
 
     def open(self, other: Host) -> None:
         """Have the wire and, behind the guards, the tunnel."""
@@ -52,7 +52,7 @@ class Host:
     def restart(self) -> None:
         """Go on as a worker does that was killed: first it knows neither keys nor nodes."""
         self.protection.close()
-        self.protection = Protection(self.place)
+        self.protection = IpsecManager(self.place)
         self.protection.use(())
         self.space.call(lambda: self.protection.guard(NETWORK))
 

@@ -16,7 +16,7 @@ from swarmpy.worker.machine import namespace
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.network.link.fabric import Segment
 from swarmpy.worker.network.link.forwarding import Neighbour
-from swarmpy.worker.network.link.lan import Berth
+from swarmpy.worker.network.link.lan import MacvlanConfig
 from swarmpy.worker.network.link.leases import LeaseDirectory
 from swarmpy.worker.network.link.links import Links
 from swarmpy.worker.network.link.request import Request
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
 WEB = Segment("web", 70001, IPv4Network("10.0.1.0/24"))
 REMOTE = Neighbour(IPv4Address("10.0.1.9"), IPv4Address("10.83.0.9"))
 ADDRESS = IPv4Interface("10.0.1.2/24")
-LAN = Berth("eth2", "eth0", IPv4Interface("10.83.0.65/24"))
+LAN = MacvlanConfig("eth2", "eth0", IPv4Interface("10.83.0.65/24"))
 # More than there are; the last ones end by themselves, which is looked at, too.
 STEPS = 60
 

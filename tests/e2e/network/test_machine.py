@@ -14,11 +14,11 @@ import pytest
 from swarmpy.clock import SystemClock
 from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.model.network import NetworkRow
-from swarmpy.worker.dataplane.protocol import LocalPlace
+from swarmpy.worker.dataplane.protocol import LocalNetworkEndpoint
 from swarmpy.worker.network.link.forwarding import Neighbour
-from swarmpy.worker.network.link.pool import Surroundings
+from swarmpy.worker.network.link.pool import SubnetConstraints
 from swarmpy.worker.network.machine import Machine
-from swarmpy.worker.network.reach import Reach
+from swarmpy.worker.network.reach import NetworkSnapshot
 from swarmpy.worker.network.wiring import Link, Wiring
 from tests.support.link_hosts import Host, Hosts, connect, listening, reaches
 
@@ -43,11 +43,11 @@ def on_host(host: Host, *command: str) -> str:
 
 @pytest.mark.needs("nft")
 def test_a_flushed_packet_filter_is_whole_again_at_the_next_look(host: Host) -> None:
-    machine = host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), Surroundings()))
+    machine = host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), SubnetConstraints()))
     with machine:
         for task_id, enclosed in (("open", False), ("inner", True)):
             wiring = Wiring(task_id=task_id, way_out="eth0", enclosed=enclosed)
-            joint = host.run(partial(machine.attach, wiring, Reach({}, (), NODES)))
+            joint = host.run(partial(machine.attach, wiring, NetworkSnapshot({}, (), NODES)))
             assert joint is not None
             ports = (HostPort(target=80, port=20000 + enclosed),)
             machine.publish(joint.address.ip, ports, private={(80, Transport.TCP)})
@@ -61,7 +61,7 @@ def test_a_flushed_packet_filter_is_whole_again_at_the_next_look(host: Host) -> 
 @pytest.mark.needs("nft", "sysctl")
 def test_a_machine_that_begins_to_forward_for_others_is_let_at_the_next_look(host: Host) -> None:
     on_host(host, "sysctl", "-qw", "net.ipv4.ip_forward=0")
-    with host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), Surroundings())) as machine:
+    with host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), SubnetConstraints())) as machine:
         assert 'iifname != "sp*"' in on_host(host, "nft", "list", "ruleset")
         on_host(host, "sysctl", "-qw", "net.ipv4.ip_forward=1")
         host.run(machine.keep)
@@ -73,7 +73,7 @@ def at_home(name: str) -> tuple[Wiring, str]:
     gateway = GATEWAYS[name]
     row = NetworkRow(id=name, subnet=f"{gateway[:-1]}0/24", gateway=gateway, local=True, internal=name == "inner")
     address = f"{gateway[:-1]}2"
-    place = LocalPlace(network_id=name, network=name, subnet=row.subnet, address=address, names=(name,))
+    place = LocalNetworkEndpoint(network_id=name, network=name, subnet=row.subnet, address=address, names=(name,))
     link = Link(row=row, address=address, inner="eth0")
     return Wiring(task_id=name, links=(link,), way_out="eth1", enclosed=row.internal, places=(place,)), address
 
@@ -84,7 +84,7 @@ def test_the_host_is_the_gateway_of_its_networks_and_no_way_between_them(host: H
     there = {name: host.place.namespace(name) for name in GATEWAYS}
 
     def open_machine() -> Machine:
-        return Machine(host.place, SystemClock(), random.Random(1), Surroundings())
+        return Machine(host.place, SystemClock(), random.Random(1), SubnetConstraints())
 
     with host.run(open_machine) as machine:
         host.run(partial(machine.hold, gateways))
@@ -107,7 +107,7 @@ def test_the_host_is_the_gateway_of_its_networks_and_no_way_between_them(host: H
 
 
 def test_a_published_port_is_reached_by_the_gateway_but_not_from_within(host: Host) -> None:
-    with host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), Surroundings())) as machine:
+    with host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), SubnetConstraints())) as machine:
         host.run(partial(machine.hold, frozenset(IPv4Interface(f"{gateway}/24") for gateway in GATEWAYS.values())))
         for name in GATEWAYS:
             joint = host.run(partial(machine.attach, at_home(name)[0], None))
@@ -126,11 +126,11 @@ def test_an_address_that_was_another_nodes_is_found_here_from_the_start(host: Ho
     row = NetworkRow(id="front", subnet="10.200.0.0/24", vni=77)
     address = IPv4Address("10.200.0.3")
     stale = {"front": (Neighbour(address, IPv4Address("10.83.0.2")),)}
-    with host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), Surroundings())) as machine:
+    with host.run(lambda: Machine(host.place, SystemClock(), random.Random(1), SubnetConstraints())) as machine:
         for task_id, number in (("taker", 3), ("asker", 4)):
             link = Link(row=row, address=f"10.200.0.{number}", inner="eth0")
             wiring = Wiring(task_id=task_id, links=(link,), way_out="eth1")
-            host.run(partial(machine.attach, wiring, Reach(stale, (), NODES)))
+            host.run(partial(machine.attach, wiring, NetworkSnapshot(stale, (), NODES)))
         asker, taker = map(host.place.namespace, ("asker", "taker"))
         assert reaches(asker, taker, address)
         machine.follow({"front": ()}, (), None)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.consensus import Lead
+from swarmpy.manager.consensus import LeaderTracker
 from swarmpy.manager.raft.types import ConfState, Leadership
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.node import ManagerStatus, Node
@@ -27,7 +27,7 @@ async def test_where_the_leader_is_and_the_others() -> None:
             nonlocal barriers
             barriers += 1
 
-        lead = Lead(store, barrier, lambda: status)
+        lead = LeaderTracker(store, barrier, lambda: status)
         assert (lead.is_leader, lead.leader_addr, lead.addresses) == (False, "", ())
         await put(store, NODES, manager(2), manager(1), Node(id="w"))
         assert (lead.leader_addr, lead.addresses) == ("", ("m1:2377", "m2:2377")), "this one is not ready to lead"
@@ -45,7 +45,7 @@ async def test_where_the_leader_is_and_the_others() -> None:
 
 async def test_whoever_waits_hears_of_each_change_until_he_leaves() -> None:
     async with running_store() as store:
-        lead = Lead(store, store.run, FakeGroup().status)
+        lead = LeaderTracker(store, store.run, FakeGroup().status)
         heard: list[bool] = []
         with lead.when_leader_changes(lambda: heard.append(lead.is_leader)):
             lead.set_leadership(Leadership(is_leader=True, term=2, leader_id=1))
@@ -62,7 +62,7 @@ async def test_one_that_has_joined_and_was_never_heard_of_says_why_it_knows_noth
         async def barrier() -> None:
             raise SwarmError(Code.UNAVAILABLE, "no leader answered in time")
 
-        lead = Lead(store, barrier, lambda: status, "m4:2377")
+        lead = LeaderTracker(store, barrier, lambda: status, "m4:2377")
         assert lead.unheard.startswith("no other manager reaches this one at m4:2377: let them connect there")
         with pytest.raises(SwarmError, match="no other manager reaches this one") as caught:
             await lead.read_barrier()

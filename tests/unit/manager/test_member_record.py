@@ -13,7 +13,7 @@ import pytest
 from swarmpy.api.v1 import membership_pb2 as pb
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.member_record import FILE, LOG, Known, MemberRecord, find_or_join
+from swarmpy.manager.member_record import FILE, LOG, InitialPeer, MemberRecord, find_or_join
 from swarmpy.manager.raft.api import Peer
 from swarmpy.manager.raft.log import storage
 from swarmpy.manager.raft.log.disk import OsDisk
@@ -70,7 +70,7 @@ async def test_a_founder_is_the_first_member(directory: Path, identity: Identity
 async def test_a_joiner_gets_its_place_once(directory: Path, identity: Identity, other: MembershipServer) -> None:
     other.answers = [given(4)]
     place = await take(directory, identity)
-    assert (place.member_id, place.members) == (4, {1: Known(node_id="n1", addr="m1:2377")})
+    assert (place.member_id, place.members) == (4, {1: InitialPeer(node_id="n1", addr="m1:2377")})
     assert place.peers == {1: Peer("n1", "m1:2377")}
     assert storage.exists(OsDisk(), directory / LOG)
     assert await take(directory, identity) == place

@@ -18,7 +18,7 @@ from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.relay import CALLER_KEY
 from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
-from swarmpy.manager.cluster_reads import Blanking
+from swarmpy.manager.cluster_reads import RedactionInterceptor
 from swarmpy.manager.peers import Admission, caller_of
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
@@ -28,13 +28,13 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType, NodeRole
 from swarmpy.rpc.dial import SERVER, manager_channel
-from swarmpy.rpc.server import Boundary
+from swarmpy.rpc.server import BoundaryInterceptor
 from swarmpy.rpc.status import to_error
 from swarmpy.rpc.tls import server_credentials
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import NodeName, spiffe_uri
 from swarmpy.security.x509 import Root, issue, new_csr_pem, new_key_pem
-from swarmpy.worker.membership.founding import Founding
+from swarmpy.worker.membership.founding import NewClusterState
 from tests.support.founding import found
 from tests.support.store import running_store
 
@@ -42,7 +42,7 @@ from tests.support.store import running_store
 @dataclass
 class Port:
     store: Store
-    founding: Founding
+    founding: NewClusterState
     address: str
 
     def holder(self, node_id: str, role: NodeRole = NodeRole.WORKER, cluster_id: str = "") -> Identity:
@@ -103,7 +103,9 @@ async def open_port(*, workers_read: bool = False) -> AsyncIterator[Port]:
     async with running_store() as store:
         await store.update(sow)
         admission = Admission(store, founding.identity.cluster_id, workers_read=workers_read)
-        server = grpc.aio.server(interceptors=(Boundary(admission.authorize), Blanking()), options=SERVER)
+        server = grpc.aio.server(
+            interceptors=(BoundaryInterceptor(admission.authorize), RedactionInterceptor()), options=SERVER
+        )
         control = ControlServicer(store, SystemClock(), os.urandom, no_broker, "", UNUSED, UNUSED)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(node_pb2.HealthResponse), server)

@@ -8,7 +8,7 @@ import pytest
 
 from swarmpy import template
 from swarmpy.cli.output import table
-from swarmpy.docker.optional_fields import Named, Present, Sparse
+from swarmpy.docker.optional_fields import MarkerObject, Sparse, UserKeyedDict
 from swarmpy.errors import SwarmError
 
 DATA: dict[str, Any] = {
@@ -109,14 +109,17 @@ def test_what_is_left_out_of_a_document_is_empty_in_templates() -> None:
 
 def test_names_that_people_choose_are_no_fields() -> None:
     """Scripts compare with what Go prints of such a mapping, of a list, and of what is not there."""
-    data = {"Labels": Named(b="2", a="1"), "Ports": Named({"80/tcp": [{"HostPort": "8080"}], "81/tcp": None})}
+    data = {
+        "Labels": UserKeyedDict(b="2", a="1"),
+        "Ports": UserKeyedDict({"80/tcp": [{"HostPort": "8080"}], "81/tcp": None}),
+    }
     assert template.parse("{{.Labels}} {{.Labels.a}} {{.Labels.nope.more}}").render(data) == "map[a:1 b:2] 1 <no value>"
     assert template.parse("{{if .Labels.nope}}x{{else}}none{{end}}").render(data) == "none"
     assert template.parse("{{.Ports}}").render(data) == 'map[80/tcp:[{"HostPort":"8080"}] 81/tcp:<nil>]'
 
 
 def test_fields_are_found_by_the_letters_of_go_and_of_json() -> None:
-    data = {"Id": "1", "HostConfig": {"NanoCpus": 5, "Dns": []}, "Labels": Named(id="2")}
+    data = {"Id": "1", "HostConfig": {"NanoCpus": 5, "Dns": []}, "Labels": UserKeyedDict(id="2")}
     assert template.parse("{{.ID}} {{.HostConfig.NanoCPUs}} {{.HostConfig.DNS}}").render(data) == "1 5 []"
     assert template.parse("{{.Labels.ID}}").render(data) == "<no value>"
 
@@ -141,7 +144,7 @@ def test_null_is_what_docker_has_there_in_templates() -> None:
 
 
 def test_an_object_without_fields_is_there() -> None:
-    data = {"Mode": Sparse({"Global": Present()}, Replicated=None)}
+    data = {"Mode": Sparse({"Global": MarkerObject()}, Replicated=None)}
     source = "{{if .Mode.Global}}global{{else}}{{.Mode.Replicated.Replicas}}{{end}} {{.Mode.Replicated}}"
     assert template.parse(source).render(data) == "global <nil>"
     assert template.parse("{{not .Mode.Global}} {{and .Mode.Global 1}}").render(data) == "false 1"

@@ -8,7 +8,16 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import PortHistory, TargetPort
 from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.model.states import TaskState
-from swarmpy.worker.assignments import AssignedRow, Assignment, Batch, Changes, Known, OnNetwork, diff, resolve
+from swarmpy.worker.assignments import (
+    AssignedRow,
+    Assignment,
+    AssignmentReferences,
+    Batch,
+    Changes,
+    TaskNetworkAttachment,
+    diff,
+    resolve,
+)
 from tests.support.dispatcher import service_version
 
 VERSION = service_version(name="web")
@@ -19,12 +28,12 @@ def row(task_id: str, desired: TaskState = TaskState.RUNNING, withdrawn_at: int 
 
 
 def changes(held: dict[str, Assignment], batch: Batch) -> Changes:
-    tasks, _ = resolve(batch, Known({VERSION.id: VERSION}))
+    tasks, _ = resolve(batch, AssignmentReferences({VERSION.id: VERSION}))
     return diff(held, batch, tasks)
 
 
 def held(*rows: AssignedRow) -> dict[str, Assignment]:
-    tasks, _ = resolve(Batch(tasks=rows), Known({VERSION.id: VERSION}))
+    tasks, _ = resolve(Batch(tasks=rows), AssignmentReferences({VERSION.id: VERSION}))
     return {t.id: t for t in tasks}
 
 
@@ -66,7 +75,7 @@ def test_a_jobs_desired_complete_lets_it_run() -> None:
 
 def test_a_version_is_remembered_until_it_is_removed() -> None:
     second = service_version(name="web", number=2)
-    _, known = resolve(Batch(versions=(second,)), Known({VERSION.id: VERSION}))
+    _, known = resolve(Batch(versions=(second,)), AssignmentReferences({VERSION.id: VERSION}))
     assert set(known.versions) == {VERSION.id, second.id}
     _, known = resolve(Batch(removed_versions=(VERSION.id,)), known)
     assert set(known.versions) == {second.id}
@@ -76,7 +85,7 @@ def test_a_version_is_remembered_until_it_is_removed() -> None:
 
 def test_a_task_without_its_version_asks_for_a_complete_set() -> None:
     with pytest.raises(SwarmError, match=r"task a without its service version service-web\.1") as caught:
-        resolve(Batch(tasks=(row("a"),)), Known())
+        resolve(Batch(tasks=(row("a"),)), AssignmentReferences())
     assert caught.value.code is Code.CORRUPT
 
 
@@ -84,8 +93,8 @@ def test_a_task_comes_with_the_networks_that_it_is_on() -> None:
     network = NetworkRow(id="n1", name="front", subnet="10.0.1.0/24", vni=5000)
     task = AssignedRow("a", VERSION.service_id, 1, 1, TaskState.RUNNING, networks=(NetworkAddress("n1", "10.0.1.9"),))
     batch = Batch(tasks=(task,), networks=(network,), removed_networks=("n1",))
-    (found,), known = resolve(batch, Known({VERSION.id: VERSION}))
-    assert found.networks == (OnNetwork(network, "10.0.1.9"),)
+    (found,), known = resolve(batch, AssignmentReferences({VERSION.id: VERSION}))
+    assert found.networks == (TaskNetworkAttachment(network, "10.0.1.9"),)
     assert known.networks == {}, "forgotten only after the tasks of the same batch"
 
 
@@ -94,12 +103,14 @@ def test_a_task_may_outlive_its_network(desired: TaskState) -> None:
     """Managers of an earlier release name networks that are gone, in each new session again."""
     gone = NetworkAddress("n1", "10.0.1.9")
     task = AssignedRow("a", VERSION.service_id, 1, 1, desired, networks=(gone,))
-    (found,), _ = resolve(Batch(complete=True, tasks=(task,), versions=(VERSION,)), Known())
+    (found,), _ = resolve(Batch(complete=True, tasks=(task,), versions=(VERSION,)), AssignmentReferences())
     assert (found.desired_state, found.networks) == (desired, ())
 
 
 def test_a_task_knows_its_node() -> None:
-    (found,), known = resolve(Batch(complete=True, tasks=(row("a"),), versions=(VERSION,)), Known(node_id="n1"))
+    (found,), known = resolve(
+        Batch(complete=True, tasks=(row("a"),), versions=(VERSION,)), AssignmentReferences(node_id="n1")
+    )
     assert (found.node_id, known.node_id) == ("n1", "n1")
     assert [task.node_id for task in diff(held(row("a")), Batch(tasks=(row("a"),)), (found,)).put] == ["n1"]
 

@@ -4,18 +4,18 @@ import asyncio
 
 import pytest
 
-from swarmpy.worker.brief_turns import BriefTurns
+from swarmpy.worker.brief_turns import ExpiringSemaphore
 from tests.support.clock import settle
 
 
-async def hang(turns: BriefTurns) -> None:
+async def hang(turns: ExpiringSemaphore) -> None:
     async with turns.take():
         await asyncio.get_running_loop().create_future()
 
 
 @pytest.mark.parametrize(("brief_s", "begins"), [(3600.0, False), (0.0, True)])
 async def test_who_takes_long_lets_others_begin(brief_s: float, begins: bool) -> None:
-    turns = BriefTurns(2, brief_s)
+    turns = ExpiringSemaphore(2, brief_s)
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(hang(turns)) for _ in range(2)]
         await settle()
@@ -27,11 +27,11 @@ async def test_who_takes_long_lets_others_begin(brief_s: float, begins: bool) ->
 
 
 async def test_a_turn_is_given_back_once() -> None:
-    turns = BriefTurns(1, 0.0)
+    turns = ExpiringSemaphore(1, 0.0)
     async with turns.take() as turn:
         await settle()  # the time is over
         turn.close()
-    turns = BriefTurns(1, 3600.0)
+    turns = ExpiringSemaphore(1, 3600.0)
     async with turns.take() as turn:
         turn.close()
     async with asyncio.TaskGroup() as group:

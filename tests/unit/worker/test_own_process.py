@@ -15,18 +15,18 @@ import pytest_asyncio
 
 from swarmpy import syscalls
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.worker.oci.facts import Memory
-from swarmpy.worker.own_process import OwnProcesses
+from swarmpy.worker.oci.facts import TmpfsMountSpec
+from swarmpy.worker.own_process import ForkServerClient
 
 
 @pytest_asyncio.fixture
-async def processes() -> AsyncIterator[OwnProcesses]:
-    made = OwnProcesses()
+async def processes() -> AsyncIterator[ForkServerClient]:
+    made = ForkServerClient()
     yield made
     made.close()
 
 
-def told(memory: Memory) -> tuple[int, Memory]:
+def told(memory: TmpfsMountSpec) -> tuple[int, TmpfsMountSpec]:
     return os.getpid(), memory
 
 
@@ -52,8 +52,8 @@ def endless(out: int) -> Iterator[int]:
     signal.pause()
 
 
-async def test_values_come_back(processes: OwnProcesses) -> None:
-    memory = Memory("/run", ("size=4096",))
+async def test_values_come_back(processes: ForkServerClient) -> None:
+    memory = TmpfsMountSpec("/run", ("size=4096",))
     pid, back = await processes.run(partial(told, memory))
     assert back == memory
     assert pid != os.getpid()
@@ -74,7 +74,7 @@ async def test_values_come_back(processes: OwnProcesses) -> None:
         ),
     ],
 )
-async def test_errors_come_back(processes: OwnProcesses, work: object, code: Code, sentence: str) -> None:
+async def test_errors_come_back(processes: ForkServerClient, work: object, code: Code, sentence: str) -> None:
     with pytest.raises(SwarmError, match=sentence) as caught:
         await processes.run(work)  # type: ignore[arg-type]  # it is called without arguments
     assert caught.value.code is code
@@ -86,14 +86,14 @@ async def ended(reading: int) -> None:
     os.close(reading)
 
 
-async def test_who_leaves_ends_the_process(processes: OwnProcesses) -> None:
+async def test_who_leaves_ends_the_process(processes: ForkServerClient) -> None:
     reading, writing = os.pipe()
     async with aclosing(processes.each(endless, os.fdopen(writing, "wb"))) as values:
         await anext(values)
     await ended(reading)
 
 
-async def test_all_end_with_the_worker(processes: OwnProcesses) -> None:
+async def test_all_end_with_the_worker(processes: ForkServerClient) -> None:
     reading, writing = os.pipe()
     async with aclosing(processes.each(endless, os.fdopen(writing, "wb"))) as values:
         await anext(values)
@@ -101,7 +101,7 @@ async def test_all_end_with_the_worker(processes: OwnProcesses) -> None:
         await ended(reading)
 
 
-async def test_a_fork_server_that_was_killed_is_replaced(processes: OwnProcesses) -> None:
+async def test_a_fork_server_that_was_killed_is_replaced(processes: ForkServerClient) -> None:
     reading, writing = os.pipe()
     async with aclosing(processes.each(endless, os.fdopen(writing, "wb"))) as values:
         os.kill(parent_of(await anext(values)), signal.SIGKILL)
@@ -116,7 +116,7 @@ def parent_of(pid: int) -> int:
 
 
 async def test_it_ends_when_nothing_is_asked_of_it() -> None:
-    processes = OwnProcesses(idle_s=0.0)
+    processes = ForkServerClient(idle_s=0.0)
     server = syscalls.pidfd_open(await processes.run(os.getppid))
     gone = asyncio.Event()
     asyncio.get_running_loop().add_reader(server, gone.set)

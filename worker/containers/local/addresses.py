@@ -11,8 +11,8 @@ from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.model.network import Network, NetworkSpec, is_mode, network_row
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.subnets import check_address
-from swarmpy.worker.assignments import OnNetwork
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.assignments import TaskNetworkAttachment
+from swarmpy.worker.containers.record import ContainerRecord
 
 
 def with_subnet(network: Network, subnet: IPv4Network) -> Network:
@@ -39,13 +39,13 @@ def check_apart(spec: NetworkSpec, networks: Iterable[Network], occupied: Iterab
 
 
 def places(
-    record: Record,
+    record: ContainerRecord,
     find: Callable[[str], Network | None],
-    others: Iterable[Record],
+    others: Iterable[ContainerRecord],
     last: Mapping[str, str],
     *,
     starts: bool,
-) -> dict[str, OnNetwork]:
+) -> dict[str, TaskNetworkAttachment]:
     """Allocate a container's addresses on local networks, keyed by the network reference in its config.
 
     Existing addresses are kept. Several containers may have the same static address as long as only one runs, so that a
@@ -76,16 +76,16 @@ def places(
         if network is not None:
             had = former.address if former is not None and former.row.id == network.id else ""
             address = _address(record, joined, network, had, others, last.get(network.id, ""), starts=starts)
-            found[joined.target] = OnNetwork(row=network_row(network), address=address, own=True)
+            found[joined.target] = TaskNetworkAttachment(row=network_row(network), address=address, own=True)
     return found
 
 
 def _address(
-    record: Record,
+    record: ContainerRecord,
     joined: NetworkAttachment,
     network: Network,
     had: str,
-    others: tuple[Record, ...],
+    others: tuple[ContainerRecord, ...],
     last: str,
     *,
     starts: bool,

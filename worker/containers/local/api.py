@@ -15,13 +15,13 @@ from swarmpy.model.network import BRIDGE, Network, NetworkRow, NetworkSpec
 from swarmpy.model.states import NetworkDriver, word
 from swarmpy.model.validate import validate_local_network
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.containers.keeper import Keeper
+from swarmpy.worker.containers.keeper import ContainerManager
 from swarmpy.worker.containers.local.addresses import check_apart, with_subnet
 from swarmpy.worker.containers.local.networks import LocalNetworks
 from swarmpy.worker.events import Events
 
 
-class Surroundings(Protocol):
+class HostNetworking(Protocol):
     """Host networking operations. See `swarmpy.worker.network.networks.NodeNetworks`."""
 
     async def occupied(self) -> Collection[IPv4Network]: ...
@@ -39,8 +39,8 @@ class NetworkApi:
     def __init__(
         self,
         networks: LocalNetworks,
-        keeper: Keeper,
-        around: Surroundings,
+        keeper: ContainerManager,
+        around: HostNetworking,
         tasks: Callable[[], Iterable[Assignment]],
         events: Events,
         clock: Clock,

@@ -15,9 +15,9 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.ids import SHORT_ID_LENGTH
 from swarmpy.model.network import PARENT, Network, is_mode
-from swarmpy.worker.assignments import OnNetwork
+from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.containers.local.addresses import places
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.machine.shortages import read_record
 
 _SUFFIX: Final = ".msgpack"
@@ -65,7 +65,7 @@ class LocalNetworks:
         prefixed = [row for row in self._rows.values() if len(ref) >= min_prefix and row.id.startswith(ref)]
         return exact or (prefixed[0] if len(prefixed) == 1 else None)
 
-    def with_full_ids(self, record: Record) -> Record:
+    def with_full_ids(self, record: ContainerRecord) -> ContainerRecord:
         """Return the record with id prefixes of local networks expanded to full ids."""
         task = record.config.task
         networks = tuple(
@@ -99,7 +99,9 @@ class LocalNetworks:
         del self._rows[network_id]
         self._last.pop(network_id, None)
 
-    def places(self, record: Record, others: Iterable[Record], *, starts: bool) -> dict[str, OnNetwork]:
+    def places(
+        self, record: ContainerRecord, others: Iterable[ContainerRecord], *, starts: bool
+    ) -> dict[str, TaskNetworkAttachment]:
         """Allocate a container's addresses with `addresses.places`. The caller must save them in its record at once."""
         found = places(record, self.find, others, self._last, starts=starts)
         had = {one.address for one in record.networks}

@@ -14,10 +14,10 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.model.endpoints import Backend, ServiceEndpoint, ServicePort
-from swarmpy.worker.dataplane.balancer_processes.child import Child
+from swarmpy.worker.dataplane.balancer_processes.child import BalancerChild
 from swarmpy.worker.dataplane.balancer_processes.counters import Totals
 from swarmpy.worker.dataplane.balancer_processes.messages import Phase
-from swarmpy.worker.dataplane.proxy.api import Arrival, CounterRow, Limits, ListenKey
+from swarmpy.worker.dataplane.proxy.api import ConnectionRoute, CounterRow, Limits, ListenKey
 from swarmpy.worker.dataplane.proxy.balancer import Balancer
 from swarmpy.worker.dataplane.proxy.reactor import Socket
 
@@ -39,12 +39,12 @@ class Balancers:
         self._own = Balancer(
             loop=asyncio.get_running_loop(), clock=clock, source=source, limits=limits, on_busy_changed=on_busy_changed
         )
-        self._turns: deque[Child | None] = deque([None])  # None is this process
+        self._turns: deque[BalancerChild | None] = deque([None])  # None is this process
         self._totals = Totals()
         self._has_had_children = self._is_stopping = False
 
     @property
-    def _children(self) -> list[Child]:
+    def _children(self) -> list[BalancerChild]:
         return [child for child in self._turns if child is not None]
 
     def has_connections(self) -> bool:
@@ -74,7 +74,7 @@ class Balancers:
         ours, theirs = socket.socketpair()
         with ours:
             async with start(theirs):
-                child = Child(ours, self._clock, self._on_busy_changed)
+                child = BalancerChild(ours, self._clock, self._on_busy_changed)
                 self._turns.append(child)
                 try:
                     return await child.watch()
@@ -82,7 +82,7 @@ class Balancers:
                     self._turns.remove(child)
                     self._on_busy_changed()
 
-    def _hand_over(self, sock: Socket, arrival: Arrival, ready: tuple[Backend, ...], has_room: bool) -> bool:
+    def _hand_over(self, sock: Socket, arrival: ConnectionRoute, ready: tuple[Backend, ...], has_room: bool) -> bool:
         """Assign a connection round-robin to the next process with capacity. Return whether a child took it."""
         for _ in range(len(self._turns)):
             child = self._turns[0]

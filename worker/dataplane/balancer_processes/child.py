@@ -14,7 +14,7 @@ from swarmpy.model.endpoints import Backend
 from swarmpy.worker.dataplane.balancer_processes import messages
 from swarmpy.worker.dataplane.balancer_processes.channel import Channel
 from swarmpy.worker.dataplane.protocol import FrameDecoder
-from swarmpy.worker.dataplane.proxy.api import Arrival, CounterRow
+from swarmpy.worker.dataplane.proxy.api import ConnectionRoute, CounterRow
 from swarmpy.worker.dataplane.proxy.reactor import Socket
 
 MOST_MISSED_COUNTS: Final = 6
@@ -22,7 +22,7 @@ _UNREAD_BYTES: Final = 16 * 1024
 """Send buffer for about 40 connections. It is small so that further ones do not queue for a slow or hung child."""
 
 
-class Child:
+class BalancerChild:
     """Talks to a child process over `sock`, which it owns.
 
     Attributes:
@@ -57,7 +57,7 @@ class Child:
             for over in self._over.values():
                 over.set()
 
-    def offer(self, sock: Socket, arrival: Arrival, ready: tuple[Backend, ...]) -> bool:
+    def offer(self, sock: Socket, arrival: ConnectionRoute, ready: tuple[Backend, ...]) -> bool:
         """Try to pass a client socket to the child, and return whether it was sent.
 
         `ready` are the service's backends, which are sent first if the child does not know the service yet.

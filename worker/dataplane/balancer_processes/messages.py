@@ -10,7 +10,7 @@ from typing import Final
 
 from swarmpy.model.endpoints import Backend
 from swarmpy.worker.dataplane.protocol import Message
-from swarmpy.worker.dataplane.proxy.api import Arrival, CounterRow
+from swarmpy.worker.dataplane.proxy.api import ConnectionRoute, CounterRow
 
 COUNT_EVERY_S: Final = 5.0
 
@@ -27,7 +27,7 @@ class Backends(Message, frozen=True):
 class Client(Message, frozen=True):
     """A client connection to proxy. Its file descriptor is attached to the frame."""
 
-    arrival: Arrival
+    arrival: ConnectionRoute
     family: int
 
 

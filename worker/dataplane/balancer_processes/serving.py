@@ -37,10 +37,10 @@ def main(log_level: str, source: str) -> None:
 
 async def serve(sock: socket.socket, *, clock: Clock, source: str, limits: Limits) -> None:
     """Proxy the connections received over `sock` until it closes, then abort the remaining ones."""
-    await _Serving(sock, clock, source, limits).run()
+    await _ChildServer(sock, clock, source, limits).run()
 
 
-class _Serving:
+class _ChildServer:
     def __init__(self, sock: socket.socket, clock: Clock, source: str, limits: Limits) -> None:
         self._clock = clock
         self._balancer = Balancer(

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 from swarmpy.worker.dataplane.dns import wire
 from swarmpy.worker.dataplane.dns.cache import AnswerCache, Hit
-from swarmpy.worker.dataplane.dns.view import Absence, View
-from swarmpy.worker.dataplane.dns.wire import QType, Query, RCode, Refusal
+from swarmpy.worker.dataplane.dns.view import LookupMiss, View
+from swarmpy.worker.dataplane.dns.wire import QType, Query, RCode, RejectedQuery
 from swarmpy.worker.dataplane.dns.zone import APEX, Name
 
 UDP_BYTES: Final = wire.EDNS_PAYLOAD_BYTES
@@ -121,7 +121,7 @@ class Responder:
         if query is None:
             self._results["dropped"] += 1
             return None
-        if isinstance(query, Refusal):
+        if isinstance(query, RejectedQuery):
             self._results[query.rcode.name.lower()] += 1
             flags = int.from_bytes(packet[2:4], "big") & ~wire.RA
             return packet[:2] + wire.head(flags, query.rcode, 0, 0, 0, questions=0)
@@ -129,20 +129,20 @@ class Responder:
         if rcode is not None:
             return self.refuse(packet, query, rcode)
         name = self._view.find(tuple(label.decode("latin-1") for label in query.labels))
-        if name is Absence.OUTSIDE:
+        if name is LookupMiss.OUTSIDE:
             return query
         if isinstance(name, Name) and name.unopened and self._on_unopened is not None:
             self._on_unopened(name.unopened)
             return query
-        if name is Absence.NOT_OURS:
+        if name is LookupMiss.NOT_OURS:
             return self.refuse(packet, query, RCode.REFUSED)
         return _in_case(packet, query.end, self._answer(packet, query, name))
 
-    def _answer(self, packet: bytes, query: Query, name: Name | Absence) -> bytes:
+    def _answer(self, packet: bytes, query: Query, name: Name | LookupMiss) -> bytes:
         """Build and cache the response, without its ID and with the question in lower case."""
         name_end = query.end - 4
         question = packet[wire.HEADER_BYTES : name_end].lower() + packet[name_end : query.end]
-        if isinstance(name, Absence):
+        if isinstance(name, LookupMiss):
             self._results["nxdomain"] += 1
             return question.join(self._plain(query, RCode.NXDOMAIN, _soa(query)))
         answers, additionals = _records(name, query.qtype)

@@ -18,7 +18,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.worker.dataplane.dns.upstream import Order, Worth, judge
+from swarmpy.worker.dataplane.dns.upstream import ResponseVerdict, UpstreamOrder, judge
 from swarmpy.worker.dataplane.dns.wire import Query
 
 PORT: Final = 53
@@ -32,7 +32,7 @@ Opener = Callable[[Callable[[], socket.socket]], socket.socket]
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class ForwardTimeouts:
     """Timeouts per upstream server and per query. The total is below the 5 s after which resolvers retry."""
 
     try_s: float = 1.5
@@ -74,7 +74,7 @@ class Forwarder:
         *,
         clock: Clock,
         rng: random.Random,
-        patience: Patience = Patience(),
+        patience: ForwardTimeouts = ForwardTimeouts(),
         port: int = PORT,
         most_in_flight: int = MOST_IN_FLIGHT,
     ) -> None:
@@ -83,7 +83,7 @@ class Forwarder:
         self._patience = patience
         self._port = port
         self._most = most_in_flight
-        self._order = Order()
+        self._order = UpstreamOrder()
         self._group: asyncio.TaskGroup | None = None
         self._in_flight = 0
         self._said_s: dict[str, float] = {}
@@ -138,7 +138,7 @@ class Forwarder:
                         self._order.silent(server, self._clock.monotonic(), asked_s=asked_s)
                         continue
                     self._order.spoke(server, self._clock.monotonic())
-                    if worth is not Worth.FAILURE:
+                    if worth is not ResponseVerdict.FAILURE:
                         return answer
                     last = answer
                     reasons[server] = "it refuses or fails"
@@ -147,22 +147,24 @@ class Forwarder:
         self._say(upstream, "; ".join(f"{server}: {reason}" for server, reason in reasons.items()) or "no answer")
         return last
 
-    async def _ask_one(self, request: Request, upstream: Upstream, server: str) -> tuple[Worth, bytes]:
+    async def _ask_one(self, request: Request, upstream: Upstream, server: str) -> tuple[ResponseVerdict, bytes]:
         """Query one server. Use TCP if the client did, or if the UDP response is truncated."""
         packet = self._rng.randbytes(2) + request.packet[2:]
         if request.tcp:
             return await self._by_tcp(packet, request, upstream, server)
         worth, answer = await self._by_udp(packet, request, upstream, server)
-        if worth is Worth.TRUNCATED:
+        if worth is ResponseVerdict.TRUNCATED:
             try:
                 whole = await self._by_tcp(packet, request, upstream, server)
             except (OSError, SwarmError):
                 return worth, answer  # the client can retry over TCP itself
-            if whole[0] is Worth.GOOD and len(whole[1]) <= request.limit_bytes:
+            if whole[0] is ResponseVerdict.GOOD and len(whole[1]) <= request.limit_bytes:
                 return whole
         return worth, answer
 
-    async def _by_udp(self, packet: bytes, request: Request, upstream: Upstream, server: str) -> tuple[Worth, bytes]:
+    async def _by_udp(
+        self, packet: bytes, request: Request, upstream: Upstream, server: str
+    ) -> tuple[ResponseVerdict, bytes]:
         loop = asyncio.get_running_loop()
         with upstream.open(lambda: _connected(server, self._port, socket.SOCK_DGRAM)) as sock:
             async with asyncio.timeout(self._patience.try_s):
@@ -170,10 +172,12 @@ class Forwarder:
                 while True:
                     answer = await loop.sock_recv(sock, _LARGEST_BYTES)
                     worth = judge(answer, packet, request.query)
-                    if worth is not Worth.FOREIGN:
+                    if worth is not ResponseVerdict.FOREIGN:
                         return worth, answer
 
-    async def _by_tcp(self, packet: bytes, request: Request, upstream: Upstream, server: str) -> tuple[Worth, bytes]:
+    async def _by_tcp(
+        self, packet: bytes, request: Request, upstream: Upstream, server: str
+    ) -> tuple[ResponseVerdict, bytes]:
         loop = asyncio.get_running_loop()
         with upstream.open(lambda: _connected(server, self._port, socket.SOCK_STREAM)) as sock:
             async with asyncio.timeout(self._patience.try_s):
@@ -182,7 +186,7 @@ class Forwarder:
                 size = int.from_bytes(await _exactly(sock, 2), "big")
                 answer = await _exactly(sock, size)
         worth = judge(answer, packet, request.query)
-        if worth is Worth.FOREIGN:
+        if worth is ResponseVerdict.FOREIGN:
             raise ConnectionError("it answers another question")
         return worth, answer
 

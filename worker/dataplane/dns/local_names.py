@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 from swarmpy.worker.dataplane.dns.wire import is_name
-from swarmpy.worker.dataplane.protocol import LocalPlace, TaskNamespace
+from swarmpy.worker.dataplane.protocol import LocalNetworkEndpoint, TaskNamespace
 
 
 class LocalNames:
@@ -21,7 +21,7 @@ class LocalNames:
     def __init__(self) -> None:
         self._tasks: dict[str, TaskNamespace] = {}
         self._named: defaultdict[tuple[str, str], dict[str, str]] = defaultdict(dict)
-        self._networks: dict[str, dict[str, LocalPlace]] = {}  # by network and task
+        self._networks: dict[str, dict[str, LocalNetworkEndpoint]] = {}  # by network and task
 
     def put(self, namespace: TaskNamespace) -> None:
         """Add or replace a task's names."""

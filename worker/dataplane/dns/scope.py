@@ -24,8 +24,8 @@ import msgspec
 from swarmpy.model.endpoints import Backend, HostPort, Neighbour, ServiceEndpoint, ServiceNetwork
 from swarmpy.model.place import Place
 from swarmpy.worker.dataplane.dns.view import (
-    Absence,
     Labels,
+    LookupMiss,
     NodeView,
     View,
     addresses_of,
@@ -51,8 +51,8 @@ class OutsiderView(NodeView):
     def __init__(self, zone: Zone) -> None:
         super().__init__(zone, local=False)
 
-    def find(self, labels: Labels) -> Name | Absence:
-        return _found(self, labels) or (Absence.NO_SUCH_NAME if self.is_ours(labels) else Absence.OUTSIDE)
+    def find(self, labels: Labels) -> Name | LookupMiss:
+        return _found(self, labels) or (LookupMiss.NO_SUCH_NAME if self.is_ours(labels) else LookupMiss.OUTSIDE)
 
 
 class ScopedView(View):
@@ -62,10 +62,10 @@ class ScopedView(View):
         super().__init__(zone)
         self._scope = scope
 
-    def find(self, labels: Labels) -> Name | Absence:
+    def find(self, labels: Labels) -> Name | LookupMiss:
         if tuple(labels[-2:]) == _REVERSE:
             return self._reverse(labels[:-2])
-        return _found(self, labels) or (Absence.NO_SUCH_NAME if self.is_ours(labels) else Absence.OUTSIDE)
+        return _found(self, labels) or (LookupMiss.NO_SUCH_NAME if self.is_ours(labels) else LookupMiss.OUTSIDE)
 
     def tasks(self, labels: Labels) -> Name | None:
         if not labels:
@@ -198,15 +198,15 @@ class ScopedView(View):
         networks = self.zone.table.neighbours.networks
         return [n for n in self._scope if n in networks and networks[n].name.lower() == name]
 
-    def _reverse(self, labels: Labels) -> Name | Absence:
+    def _reverse(self, labels: Labels) -> Name | LookupMiss:
         """Do a reverse (PTR) lookup of a task address or VIP on one of the client's networks."""
         try:
             address = IPv4Address(".".join(reversed(labels)))
         except AddressValueError:
-            return Absence.OUTSIDE
+            return LookupMiss.OUTSIDE
         local = self.zone.local.owner(self._scope, address)
         if local is not None:
-            return Name(pointer=local) if local else Absence.NO_SUCH_NAME
+            return Name(pointer=local) if local else LookupMiss.NO_SUCH_NAME
         neighbours = self.zone.table.neighbours
         known = [neighbours.networks[n] for n in sorted(self._scope) if n in neighbours.networks]
         for network in known:
@@ -219,13 +219,13 @@ class ScopedView(View):
             whole = (*own, *network.name.split("."))
             return Name(pointer=whole if is_name(whole) else own)
         within = any(network.subnet and address in IPv4Network(network.subnet) for network in known)
-        return Absence.NO_SUCH_NAME if within else Absence.OUTSIDE
+        return LookupMiss.NO_SUCH_NAME if within else LookupMiss.OUTSIDE
 
 
-def _found(view: View, labels: Labels) -> Name | Absence | None:
+def _found(view: View, labels: Labels) -> Name | LookupMiss | None:
     """Look up a name with or without `.swarm`. Return None if it is unknown and outside the `swarm.` zone."""
     if tuple(labels[-1:]) == (APEX,):
-        return view.below(labels[:-1]) or Absence.NO_SUCH_NAME
+        return view.below(labels[:-1]) or LookupMiss.NO_SUCH_NAME
     return view.bare(labels)
 
 

@@ -28,7 +28,7 @@ TCP_CACHE_BYTES: Final = 1 << 20
 log = structlog.get_logger()
 
 
-class Openings(Protocol):
+class VipPortOpener(Protocol):
     """Opens the ports of service VIPs on demand (see `swarmpy.worker.dataplane.vip_ports`)."""
 
     def ask(self, service_id: str) -> None: ...
@@ -57,7 +57,7 @@ class DnsServer:
         on_bound: Callable[[], None],
         on_problem: Callable[[Port, str], None],
         on_cleared: Callable[[Port], None],
-        vips: Openings | None = None,
+        vips: VipPortOpener | None = None,
     ) -> None:
         self._clock = clock
         self._sockets = sockets

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from swarmpy.model.endpoints import ServiceEndpoint
 
 
-class Shares:
+class NetworkServiceIndex:
     """Maps (network, lower-cased name or alias) and (network, VIP) to service IDs."""
 
     def __init__(self) -> None:

@@ -49,7 +49,7 @@ class Namespaces(Protocol):
 
 
 @dataclass(slots=True)
-class _Open:
+class _RunningTaskServer:
     """A running task DNS server, with the namespace and scope it serves."""
 
     namespace: TaskNamespace
@@ -88,7 +88,7 @@ class TaskServers:
         self._on_served = on_served
         self._on_lost = on_lost
         self._wanted: dict[str, TaskNamespace] = {}
-        self._open: dict[str, _Open] = {}
+        self._open: dict[str, _RunningTaskServer] = {}
         self._scopes: dict[Scope, Responders] = {}
         self._failing: dict[str, str] = {}
         self._counted: Counter[str] = Counter()
@@ -239,7 +239,7 @@ class TaskServers:
             upstream=lambda: self._upstream(namespace),
             clock=self._clock,
         )
-        self._open[namespace.task_id] = _Open(namespace, identity, scope, server)
+        self._open[namespace.task_id] = _RunningTaskServer(namespace, identity, scope, server)
         await server.start(tcp)
 
     async def _socket(self, transport: TransportName, namespace: TaskNamespace, identity: int) -> socket.socket:
@@ -271,7 +271,7 @@ class TaskServers:
         own = (namespace.task_id,) if namespace.nicknames else ()  # private aliases need a separate cache
         return frozenset((*namespace.networks, *known, *own))
 
-    def _rescope(self, there: _Open) -> None:
+    def _rescope(self, there: _RunningTaskServer) -> None:
         scope = self._scope(there.namespace)
         if scope != there.scope:
             before, there.scope = there.scope, scope

@@ -14,7 +14,7 @@ _FAILURES: Final = frozenset((RCode.FORMERR, RCode.SERVFAIL, RCode.NOTIMP, RCode
 TROUBLED_S: Final = 10.0
 
 
-class Worth(enum.Enum):
+class ResponseVerdict(enum.Enum):
     """The classification of an upstream response."""
 
     FOREIGN = enum.auto()  # does not match the query; ignore it
@@ -23,22 +23,22 @@ class Worth(enum.Enum):
     GOOD = enum.auto()
 
 
-def judge(answer: bytes, packet: bytes, query: Query) -> Worth:
+def judge(answer: bytes, packet: bytes, query: Query) -> ResponseVerdict:
     """Classify an upstream server's response to `packet`, whose parsed form is `query`."""
     if len(answer) < wire.HEADER_BYTES or answer[:2] != packet[:2]:
-        return Worth.FOREIGN
+        return ResponseVerdict.FOREIGN
     flags = int.from_bytes(answer[2:4], "big")
     if not flags & wire.QR or (flags ^ query.flags) & wire.OPCODE_MASK:
-        return Worth.FOREIGN
+        return ResponseVerdict.FOREIGN
     failed = flags & 0xF in _FAILURES
     questions = int.from_bytes(answer[4:6], "big")
     if failed and questions == 0:
-        return Worth.FAILURE
+        return ResponseVerdict.FAILURE
     if questions != 1 or not _asks(answer, query):
-        return Worth.FOREIGN
+        return ResponseVerdict.FOREIGN
     if failed:
-        return Worth.FAILURE
-    return Worth.TRUNCATED if flags & wire.TC else Worth.GOOD
+        return ResponseVerdict.FAILURE
+    return ResponseVerdict.TRUNCATED if flags & wire.TC else ResponseVerdict.GOOD
 
 
 def _asks(answer: bytes, query: Query) -> bool:
@@ -50,7 +50,7 @@ def _asks(answer: bytes, query: Query) -> bool:
     return labels == query.labels and answer[end : end + 4] == kind
 
 
-class Order:
+class UpstreamOrder:
     """Orders upstream servers as configured, but with recently unresponsive ones last."""
 
     def __init__(self) -> None:

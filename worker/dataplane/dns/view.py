@@ -17,7 +17,7 @@ from typing import Final
 
 from swarmpy.model.endpoints import Backend, Transport
 from swarmpy.model.place import Place
-from swarmpy.worker.dataplane.dns.zone import APEX, Front, Name, Zone, render_vip
+from swarmpy.worker.dataplane.dns.zone import APEX, Name, ServiceNameTarget, Zone, render_vip
 
 _TRANSPORTS: Final = {"_tcp": Transport.TCP, "_udp": Transport.UDP}
 _TASK_ID_LETTERS: Final = 25
@@ -25,7 +25,7 @@ _TASK_ID_LETTERS: Final = 25
 Labels = Sequence[str]
 
 
-class Absence(enum.Enum):
+class LookupMiss(enum.Enum):
     """The reason a lookup found nothing: the name does not exist, is refused, or is external and may be forwarded."""
 
     NO_SUCH_NAME = enum.auto()
@@ -40,7 +40,7 @@ class View(ABC):
         self.zone = zone
 
     @abstractmethod
-    def find(self, labels: Labels) -> Name | Absence:
+    def find(self, labels: Labels) -> Name | LookupMiss:
         """Resolve a name, or return why it has no records. `labels` are lower-cased and exclude the root."""
 
     @abstractmethod
@@ -124,10 +124,10 @@ class NodeView(View):
         super().__init__(zone)
         self._local = local
 
-    def find(self, labels: Labels) -> Name | Absence:
+    def find(self, labels: Labels) -> Name | LookupMiss:
         if labels[-1:] != (APEX,):
-            return Absence.NOT_OURS
-        return self.below(labels[:-1]) or Absence.NO_SUCH_NAME
+            return LookupMiss.NOT_OURS
+        return self.below(labels[:-1]) or LookupMiss.NO_SUCH_NAME
 
     def service(self, name: str, tokens: tuple[str, ...]) -> Name | None:
         endpoint = self.zone.endpoint(name)
@@ -135,9 +135,9 @@ class NodeView(View):
             return None
         backends = self.zone.table.backends(endpoint.service_id)
         has_vip = self._local and not endpoint.dnsrr and endpoint.vip_index and self.zone.vip_prefix
-        front = self.zone.front(endpoint.service_id) if has_vip else Front.NODES
-        vip = () if front is Front.NODES else (render_vip(self.zone.vip_prefix, endpoint.vip_index),)
-        unopened = endpoint.service_id if front is Front.UNOPENED else ""
+        front = self.zone.front(endpoint.service_id) if has_vip else ServiceNameTarget.NODES
+        vip = () if front is ServiceNameTarget.NODES else (render_vip(self.zone.vip_prefix, endpoint.vip_index),)
+        unopened = endpoint.service_id if front is ServiceNameTarget.UNOPENED else ""
         return Name(
             vip or addresses_of(backends), tokens, service=name, peers=backends, backends=backends, unopened=unopened
         )

@@ -81,7 +81,7 @@ class Query(NamedTuple):
     edns: Edns | None
 
 
-class Refusal(NamedTuple):
+class RejectedQuery(NamedTuple):
     """An invalid or unsupported packet, to be answered with only a header carrying `rcode`."""
 
     rcode: RCode
@@ -91,24 +91,24 @@ class MalformedError(ValueError):
     """The packet does not follow RFC 1035."""
 
 
-def parse(packet: bytes) -> Query | Refusal | None:
+def parse(packet: bytes) -> Query | RejectedQuery | None:
     """Parse a query. Return None if the packet must be dropped: it is a response, or too short for an ID and flags."""
     if len(packet) < 4 or packet[2] & 0x80:
         return None
     if len(packet) < HEADER_BYTES:
-        return Refusal(RCode.FORMERR)
+        return RejectedQuery(RCode.FORMERR)
     _, flags, questions, answers, authorities, additionals = _HEADER.unpack_from(packet)
     if flags & OPCODE_MASK:
-        return Refusal(RCode.NOTIMP)
+        return RejectedQuery(RCode.NOTIMP)
     if questions != 1 or answers or authorities or additionals > 4:
-        return Refusal(RCode.FORMERR)
+        return RejectedQuery(RCode.FORMERR)
     try:
         labels, end = read_name(packet, HEADER_BYTES)
         qtype, qclass = _TAIL.unpack_from(packet, end)
         end += _TAIL.size
         edns = _read_additionals(packet, end, additionals)
     except (MalformedError, struct.error):
-        return Refusal(RCode.FORMERR)
+        return RejectedQuery(RCode.FORMERR)
     return Query(flags, labels, qtype, qclass, end, edns)
 
 

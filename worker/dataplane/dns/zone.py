@@ -13,14 +13,14 @@ from typing import Final
 
 from swarmpy.model.endpoints import Backend, ServiceEndpoint, Transport
 from swarmpy.worker.dataplane.dns.local_names import LocalNames
-from swarmpy.worker.dataplane.dns.shares import Shares
+from swarmpy.worker.dataplane.dns.shares import NetworkServiceIndex
 from swarmpy.worker.dataplane.dns.wire import MAX_LABEL
 from swarmpy.worker.dataplane.endpoints import Change, EndpointTable
 
 APEX: Final = "swarm"
 
 
-class Front(enum.Enum):
+class ServiceNameTarget(enum.Enum):
     """The target of a service name for local clients: its VIP, its VIP once the ports are opened, or node addresses."""
 
     VIP = enum.auto()
@@ -90,10 +90,10 @@ class Zone:
     def __init__(self, table: EndpointTable, *, server_address: str) -> None:
         self.table = table
         self.server_address = server_address
-        self.shares = Shares()
+        self.shares = NetworkServiceIndex()
         self.local = LocalNames()
         self.vip_prefix = ""
-        self.front: Callable[[str], Front] = lambda _: Front.VIP
+        self.front: Callable[[str], ServiceNameTarget] = lambda _: ServiceNameTarget.VIP
         self.node_id = ""
         self._ids: dict[str, str] = {}
         self._known: dict[str, ServiceEndpoint] = {}

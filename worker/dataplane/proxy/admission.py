@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from swarmpy.worker.dataplane.proxy.api import Arrival
-from swarmpy.worker.dataplane.proxy.connection import Shared
+from swarmpy.worker.dataplane.proxy.api import ConnectionRoute
+from swarmpy.worker.dataplane.proxy.connection import BalancerState
 from swarmpy.worker.dataplane.proxy.end import RESET
 from swarmpy.worker.dataplane.proxy.http_connection import HttpConnection
 from swarmpy.worker.dataplane.proxy.pool import Pool, Service
@@ -17,7 +17,7 @@ from swarmpy.worker.dataplane.proxy.tcp import TcpConnection
 _MOST_CUT: Final = 4
 
 
-def admit(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble: bytes) -> None:
+def admit(shared: BalancerState, pool: Pool, sock: Socket, is_http: bool, preamble: bytes) -> None:
     """Proxy a client to a backend of `pool`, or reset the connection if the service is at its limit.
 
     A reset makes the client see an error rather than an empty response.
@@ -32,12 +32,12 @@ def admit(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble: byt
         sock.close()
 
 
-def hand_over(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble: bytes) -> bool:
+def hand_over(shared: BalancerState, pool: Pool, sock: Socket, is_http: bool, preamble: bytes) -> bool:
     """Offer a client, with the next backend in the rotation, to other processes. Return whether one took it."""
     offer, member, service = shared.hand_over, pool.rotation.next(), pool.service
     if offer is None or member is None:
         return False
-    arrival = Arrival(service.service_id, pool.port, member.task_id, is_http, preamble)
+    arrival = ConnectionRoute(service.service_id, pool.port, member.task_id, is_http, preamble)
     if not offer(sock, arrival, service.backends, _has_room(shared, service)):
         return False
     pool.rotation.skip()
@@ -45,11 +45,11 @@ def hand_over(shared: Shared, pool: Pool, sock: Socket, is_http: bool, preamble:
     return True
 
 
-def _has_room(shared: Shared, service: Service) -> bool:
+def _has_room(shared: BalancerState, service: Service) -> bool:
     return len(service.clients) < share(shared.limits, connections=len(shared.connections))
 
 
-def _make_room(shared: Shared, service: Service) -> bool:
+def _make_room(shared: BalancerState, service: Service) -> bool:
     """Close a few of the service's idle connections, and return whether it now has capacity for another."""
     for _ in range(_MOST_CUT):
         idle = service.clients.idle(shared.clock.monotonic(), shared.limits.reclaim_idle_s)

@@ -26,7 +26,7 @@ class ListenKey(NamedTuple):
     transport: TransportName = "tcp"
 
 
-class Arrival(NamedTuple):
+class ConnectionRoute(NamedTuple):
     """Routing information for an accepted connection that is handed to another process.
 
     Attributes:

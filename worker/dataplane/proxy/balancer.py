@@ -13,8 +13,8 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import Backend, ServiceEndpoint, ServicePort, Transport
 from swarmpy.worker.dataplane.proxy.admission import admit
-from swarmpy.worker.dataplane.proxy.api import Arrival, CounterRow, Limits, ListenKey
-from swarmpy.worker.dataplane.proxy.connection import Connection, HandOver, Shared
+from swarmpy.worker.dataplane.proxy.api import ConnectionRoute, CounterRow, Limits, ListenKey
+from swarmpy.worker.dataplane.proxy.connection import BalancerState, Connection, HandOver
 from swarmpy.worker.dataplane.proxy.deadlines import Deadlines
 from swarmpy.worker.dataplane.proxy.listener import Listener
 from swarmpy.worker.dataplane.proxy.pool import BusySet, Pool, Service
@@ -46,7 +46,7 @@ class Balancer:
         on_busy_changed: Callable[[], None],
     ) -> None:
         limits = limits if limits is not None else Limits()
-        self._shared = Shared(
+        self._shared = BalancerState(
             loop=loop,
             clock=clock,
             limits=limits,
@@ -166,7 +166,7 @@ class Balancer:
         """Offer each accepted connection to other processes from now on."""
         self._shared.hand_over = others
 
-    def adopt(self, sock: Socket, arrival: Arrival) -> None:
+    def adopt(self, sock: Socket, arrival: ConnectionRoute) -> None:
         """Proxy a connection that another process accepted, and take ownership of its socket."""
         self._shared.reactor.has_copies = True
         pool = self._pool(arrival.service_id, arrival.target, Transport.TCP)

@@ -10,24 +10,24 @@ from typing import Final
 
 from swarmpy.clock import Clock
 from swarmpy.model.endpoints import Backend
-from swarmpy.worker.dataplane.proxy.api import Arrival, Limits
+from swarmpy.worker.dataplane.proxy.api import ConnectionRoute, Limits
 from swarmpy.worker.dataplane.proxy.deadlines import Deadlines
-from swarmpy.worker.dataplane.proxy.end import End
-from swarmpy.worker.dataplane.proxy.pool import Member, Passing, Pool
+from swarmpy.worker.dataplane.proxy.end import ProxySocket
+from swarmpy.worker.dataplane.proxy.pool import DatagramClient, Member, Pool
 from swarmpy.worker.dataplane.proxy.reactor import BROKEN, WRITABLE, Reactor, Socket
 
 OUT_OF_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 _HUP: Final = 0x10
 
-HandOver = Callable[[Socket, Arrival, tuple[Backend, ...], bool], bool]
+HandOver = Callable[[Socket, ConnectionRoute, tuple[Backend, ...], bool], bool]
 """Offers a client to other processes, and returns whether one took it.
 
-The arguments are the socket, its `Arrival`, the service's backends, and whether this process has capacity.
+The arguments are the socket, its `ConnectionRoute`, the service's backends, and whether this process has capacity.
 """
 
 
 @dataclass(slots=True)
-class Shared:
+class BalancerState:
     """State shared by all connections of one load balancer.
 
     Attributes:
@@ -59,8 +59,8 @@ class Shared:
     patient: bool = False
     leaving: set[Connection] = field(default_factory=set)
     left: asyncio.Event = field(default_factory=asyncio.Event)
-    flows: set[Passing] = field(default_factory=set)
-    parting: Deadlines[Passing] = field(default_factory=lambda: Deadlines(Limits().answer_s))
+    flows: set[DatagramClient] = field(default_factory=set)
+    parting: Deadlines[DatagramClient] = field(default_factory=lambda: Deadlines(Limits().answer_s))
     flowless: asyncio.Event = field(default_factory=asyncio.Event)
     hand_over: HandOver | None = None
 
@@ -115,13 +115,13 @@ class Connection:
         "was_held",
     )
 
-    def __init__(self, shared: Shared, pool: Pool, sock: Socket, preamble: bytes = b"") -> None:
+    def __init__(self, shared: BalancerState, pool: Pool, sock: Socket, preamble: bytes = b"") -> None:
         self.shared = shared
         self.pool = pool
         self.preamble = preamble
         self.client = self._make_end(sock)
         self.member: Member | None = None
-        self.upstream: End | None = None
+        self.upstream: ProxySocket | None = None
         self.tried: tuple[Member, ...] = ()
         self.closed = False
         self.was_held = False
@@ -133,8 +133,8 @@ class Connection:
         shared.connections.add(self)
         shared.reactor.add(sock, self.client)
 
-    def _make_end(self, sock: Socket) -> End:
-        return End(self.shared.reactor, sock, self)
+    def _make_end(self, sock: Socket) -> ProxySocket:
+        return ProxySocket(self.shared.reactor, sock, self)
 
     def begin(self) -> None:
         """Start handling the connection. Called once, after construction."""
@@ -241,7 +241,7 @@ class Connection:
 
     # -- for subclasses
 
-    def _start(self, upstream: End) -> None:
+    def _start(self, upstream: ProxySocket) -> None:
         """Start transferring data between `client` and `upstream`."""
         raise NotImplementedError
 
@@ -339,15 +339,15 @@ class Connection:
         self.pool.failed += 1
         self.abort()
 
-    # -- `End` callbacks
+    # -- `ProxySocket` callbacks
 
-    def on_broken(self, end: End) -> None:
+    def on_broken(self, end: ProxySocket) -> None:
         if not self.closed:
             self.pool.failed += 1
             self.abort()
 
-    def on_end_of_stream(self, end: End) -> None:
+    def on_end_of_stream(self, end: ProxySocket) -> None:
         raise NotImplementedError
 
-    def on_flushed(self, end: End) -> None:
+    def on_flushed(self, end: ProxySocket) -> None:
         raise NotImplementedError

@@ -21,23 +21,23 @@ _ROUNDS: Final = 8
 RESET: Final = struct.pack("ii", 1, 0)
 
 
-class Owner(Protocol):
-    """The connection that owns an `End`. It gets callbacks for everything except ordinary data."""
+class ProxySocketOwner(Protocol):
+    """The connection that owns a `ProxySocket`. It gets callbacks for everything except ordinary data."""
 
-    def on_end_of_stream(self, end: End) -> None:
+    def on_end_of_stream(self, end: ProxySocket) -> None:
         """Handle EOF on `end`."""
 
-    def on_flushed(self, end: End) -> None:
+    def on_flushed(self, end: ProxySocket) -> None:
         """Handle the send buffer of `end` becoming empty."""
 
-    def on_broken(self, end: End) -> None:
+    def on_broken(self, end: ProxySocket) -> None:
         """Handle a socket error on `end`."""
 
     def crash(self) -> None:
         """Abort the connection after an unexpected exception."""
 
 
-class End:
+class ProxySocket:
     """A connected, non-blocking stream socket: one side of a proxied connection.
 
     Attributes:
@@ -73,9 +73,9 @@ class End:
 
     __deletable__ = ("peer",)  # for mypyc
 
-    peer: End
+    peer: ProxySocket
 
-    def __init__(self, reactor: Reactor, sock: Socket, owner: Owner) -> None:
+    def __init__(self, reactor: Reactor, sock: Socket, owner: ProxySocketOwner) -> None:
         self._reactor = reactor
         self._buffer = reactor.buffer
         self._buffer_bytes = len(reactor.buffer)

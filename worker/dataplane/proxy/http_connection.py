@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.worker.dataplane.proxy.connection import Shared
-from swarmpy.worker.dataplane.proxy.end import ORDINARY, End
+from swarmpy.worker.dataplane.proxy.connection import BalancerState
+from swarmpy.worker.dataplane.proxy.end import ORDINARY, ProxySocket
 from swarmpy.worker.dataplane.proxy.http_tracker import Exchange, announce_close, error_response
 from swarmpy.worker.dataplane.proxy.pool import Pool
 from swarmpy.worker.dataplane.proxy.reactor import Reactor, Socket
@@ -17,8 +17,8 @@ _UNAVAILABLE: Final = error_response(
 )
 
 
-class HttpEnd(End):
-    """An `End` that passes its data through the connection's HTTP tracker, until the connection becomes a tunnel."""
+class HttpProxySocket(ProxySocket):
+    """A `ProxySocket` that passes its data through the HTTP tracker, until the connection becomes a tunnel."""
 
     __slots__ = ("_connection",)
 
@@ -75,7 +75,7 @@ class HttpConnection(TcpConnection):
 
     __slots__ = ("announced", "exchange", "finishing", "replay", "reused")
 
-    def __init__(self, shared: Shared, pool: Pool, sock: Socket, preamble: bytes = b"") -> None:
+    def __init__(self, shared: BalancerState, pool: Pool, sock: Socket, preamble: bytes = b"") -> None:
         super().__init__(shared, pool, sock, preamble)
         self.announced = False
         self.exchange = Exchange()
@@ -83,8 +83,8 @@ class HttpConnection(TcpConnection):
         self.reused = False
         self.finishing = False
 
-    def _make_end(self, sock: Socket) -> End:
-        return HttpEnd(self.shared.reactor, sock, self)
+    def _make_end(self, sock: Socket) -> ProxySocket:
+        return HttpProxySocket(self.shared.reactor, sock, self)
 
     def begin(self) -> None:
         self.client.unblock()
@@ -120,13 +120,13 @@ class HttpConnection(TcpConnection):
     def _has_bytes(self) -> bool:
         return bool(self.preamble or self.replay)
 
-    def _start(self, upstream: End) -> None:
+    def _start(self, upstream: ProxySocket) -> None:
         self.reused = False
         upstream.blocked = False
         if upstream.write(self.preamble + self.replay):
             self.client.unblock()
 
-    def on_response(self, upstream: End, data: memoryview) -> None:
+    def on_response(self, upstream: ProxySocket, data: memoryview) -> None:
         if self.exchange.idle:
             # An unsolicited response, such as a 408 before the backend closes an idle connection.
             self._detach()
@@ -235,9 +235,9 @@ class HttpConnection(TcpConnection):
             super().close(reset=reset)
             self.exchange.end()
 
-    # -- `End` callbacks
+    # -- `ProxySocket` callbacks
 
-    def on_end_of_stream(self, end: End) -> None:
+    def on_end_of_stream(self, end: ProxySocket) -> None:
         exchange = self.exchange
         if self.is_tunnel():
             super().on_end_of_stream(end)
@@ -250,7 +250,7 @@ class HttpConnection(TcpConnection):
         elif exchange.begun != exchange.complete:
             self.abort()  # an incomplete request will never be answered
 
-    def on_broken(self, end: End) -> None:
+    def on_broken(self, end: ProxySocket) -> None:
         if self.closed:
             return
         if self.is_tunnel():
@@ -266,7 +266,7 @@ class HttpConnection(TcpConnection):
             end.hung_up = True
             end.pump()  # forward what it sent before failing; this method runs again at EOF
 
-    def on_flushed(self, end: End) -> None:
+    def on_flushed(self, end: ProxySocket) -> None:
         if self.is_tunnel():
             super().on_flushed(end)
         elif end is self.upstream:

@@ -11,7 +11,7 @@ import structlog
 from swarmpy.model.endpoints import AppProtocol, ServiceEndpoint, ServicePort
 from swarmpy.worker.dataplane.proxy.admission import admit, hand_over
 from swarmpy.worker.dataplane.proxy.api import ListenKey
-from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, Shared
+from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, BalancerState
 from swarmpy.worker.dataplane.proxy.pool import Pool, set_keepalive, set_no_pacing
 from swarmpy.worker.dataplane.proxy.proxy_protocol import Endpoint, preamble
 from swarmpy.worker.dataplane.proxy.reactor import Socket
@@ -26,7 +26,9 @@ _STREAM: Final = int(socket.SOCK_STREAM)
 class Listener:
     """A listening socket of a service port. Accepted sockets inherit the options set here."""
 
-    def __init__(self, shared: Shared, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort) -> None:
+    def __init__(
+        self, shared: BalancerState, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort
+    ) -> None:
         self._shared = shared
         self._sock = sock
         self._family = int(sock.family)

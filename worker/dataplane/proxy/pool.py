@@ -14,13 +14,13 @@ from swarmpy.model.endpoints import Backend, TargetPort, Transport, backends_for
 from swarmpy.worker.dataplane.proxy.api import TRANSPORT_NAMES, CounterRow
 from swarmpy.worker.dataplane.proxy.reactor import Socket
 from swarmpy.worker.dataplane.proxy.rotation import Rotation
-from swarmpy.worker.dataplane.proxy.share import Holder, Holders
+from swarmpy.worker.dataplane.proxy.share import IdleTracker, TrackedConnection
 
 _STREAM: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
 _CONGESTION: Final = Path("/proc/sys/net/ipv4/tcp_congestion_control")
 
 
-class Attached(Holder, Protocol):
+class BackendUser(TrackedConnection, Protocol):
     """The pool's interface to a TCP connection or UDP flow that uses a backend."""
 
     def on_withdrawn(self) -> None:
@@ -30,14 +30,14 @@ class Attached(Holder, Protocol):
         """Return the bytes (in, out) transferred since attaching to the current backend."""
 
 
-class Passing(Attached, Hashable, Protocol):
+class DatagramClient(BackendUser, Hashable, Protocol):
     """The pool's interface to a UDP flow, which has no explicit end."""
 
     def close(self) -> None:
         """Close the flow."""
 
 
-class Client(Attached, Protocol):
+class Client(BackendUser, Protocol):
     """The pool's interface to a TCP client connection."""
 
     def dial(self) -> None:
@@ -108,7 +108,7 @@ class Member:
         self.family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
         self.loopback = ipaddress.ip_address(address[0]).is_loopback
         self.source = "" if source == address[0] else source
-        self.attached: set[Attached] = set()
+        self.attached: set[BackendUser] = set()
         self.withdrawn = False
         self.connections = 0
         self.failed = 0
@@ -202,8 +202,8 @@ class Service:
         self.source = source
         self.backends: tuple[Backend, ...] = ()
         self.pools: dict[tuple[int, Transport], Pool] = {}
-        self.clients: Holders[Client] = Holders()
-        self.flows: Holders[Passing] = Holders()
+        self.clients: IdleTracker[Client] = IdleTracker()
+        self.flows: IdleTracker[DatagramClient] = IdleTracker()
 
 
 class Pool:
@@ -295,12 +295,12 @@ class Pool:
         for client in list(self.waiting):
             client.on_hold_expired()
 
-    def attach(self, member: Member, client: Attached) -> None:
+    def attach(self, member: Member, client: BackendUser) -> None:
         """Count `client` as connected, or connecting, to `member`."""
         member.attached.add(client)
         member.connections += 1
 
-    def release(self, member: Member, client: Attached, *, bytes_in: int, bytes_out: int) -> None:
+    def release(self, member: Member, client: BackendUser, *, bytes_in: int, bytes_out: int) -> None:
         """Detach `client` from `member`, and record the bytes transferred since `attach`."""
         member.attached.remove(client)
         member.bytes_in += bytes_in
@@ -367,6 +367,6 @@ def backend_address(backend: Backend, target: int, transport: Transport = Transp
     return None
 
 
-def _traffic(clients: Collection[Attached]) -> tuple[int, int]:
+def _traffic(clients: Collection[BackendUser]) -> tuple[int, int]:
     pairs = [client.traffic() for client in clients]
     return sum(pair[0] for pair in pairs), sum(pair[1] for pair in pairs)

@@ -10,7 +10,7 @@ from swarmpy.worker.dataplane.proxy.api import Limits
 _LOOKS: Final = 16
 
 
-class Holder(Protocol):
+class TrackedConnection(Protocol):
     """A TCP connection or UDP flow that counts against its service's limit."""
 
     def total_bytes(self) -> int:
@@ -20,7 +20,7 @@ class Holder(Protocol):
         """Return whether the client is waiting for a response. Such a connection never counts as idle."""
 
 
-H = TypeVar("H", bound=Holder)
+H = TypeVar("H", bound=TrackedConnection)
 
 
 def share(limits: Limits, *, connections: int) -> int:
@@ -35,7 +35,7 @@ def share(limits: Limits, *, connections: int) -> int:
     return left if most is None else min(left, most)
 
 
-class Holders(Generic[H]):
+class IdleTracker(Generic[H]):
     """A service's connections in a second-chance queue, used to find idle ones.
 
     Data transfer needs no bookkeeping. `idle` examines a few connections at the front of the queue, and moves those

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.worker.dataplane.proxy.connection import Connection
-from swarmpy.worker.dataplane.proxy.end import End
+from swarmpy.worker.dataplane.proxy.end import ProxySocket
 
 
 class TcpConnection(Connection):
@@ -17,24 +17,24 @@ class TcpConnection(Connection):
     def _has_bytes(self) -> bool:
         return bool(self.preamble) or self.client.has_input()
 
-    def _start(self, upstream: End) -> None:
+    def _start(self, upstream: ProxySocket) -> None:
         upstream.blocked = False
         if not self.preamble or upstream.write(self.preamble):
             self.client.unblock()
 
-    def on_end_of_stream(self, end: End) -> None:
+    def on_end_of_stream(self, end: ProxySocket) -> None:
         peer = end.peer
         if not peer.pending:
             self._pass_end(end, peer)
 
-    def on_flushed(self, end: End) -> None:
+    def on_flushed(self, end: ProxySocket) -> None:
         source = end.peer
         if source.at_eof:
             self._pass_end(source, end)
         else:
             source.unblock()
 
-    def _pass_end(self, source: End, sink: End) -> None:
+    def _pass_end(self, source: ProxySocket, sink: ProxySocket) -> None:
         if sink.at_eof and not source.pending:
             self.close()
         else:

@@ -15,7 +15,7 @@ import structlog
 
 from swarmpy.model.endpoints import ServiceEndpoint, ServicePort
 from swarmpy.worker.dataplane.proxy.api import ListenKey
-from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, Shared
+from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, BalancerState
 from swarmpy.worker.dataplane.proxy.pool import Member, Pool
 
 log = structlog.get_logger()
@@ -158,7 +158,9 @@ class Flow:
 class Relay:
     """A bound UDP socket of a service port, and its flows."""
 
-    def __init__(self, shared: Shared, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort) -> None:
+    def __init__(
+        self, shared: BalancerState, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort
+    ) -> None:
         self.shared = shared
         self.key = key
         self.pool = pool
@@ -318,7 +320,9 @@ class Relay:
 class WildcardRelay(Relay):
     """A relay on a wildcard address. It sends each response from the address that the client used."""
 
-    def __init__(self, shared: Shared, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort) -> None:
+    def __init__(
+        self, shared: BalancerState, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort
+    ) -> None:
         super().__init__(shared, key, sock, pool, port)
         self._info = _IPV6 if sock.family == socket.AF_INET6 else _IPV4
         sock.setsockopt(self._info.level, self._info.option, 1)
@@ -334,7 +338,7 @@ class WildcardRelay(Relay):
         self._sock.sendmsg([data], [(info.level, info.kind, info.before + asked + _NONE)], 0, tuple(to))
 
 
-def relay(shared: Shared, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort) -> Relay:
+def relay(shared: BalancerState, key: ListenKey, sock: socket.socket, pool: Pool, port: ServicePort) -> Relay:
     """Return a relay for a bound UDP socket. The relay takes ownership of the socket."""
     kind = WildcardRelay if ip_address(key.address).is_unspecified else Relay
     return kind(shared, key, sock, pool, port)

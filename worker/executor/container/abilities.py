@@ -13,14 +13,14 @@ from swarmpy import control_groups
 from swarmpy.errors import precondition
 from swarmpy.model.seccomp import UNCONFINED
 from swarmpy.worker.oci.capabilities import of_bits
-from swarmpy.worker.oci.facts import Abilities
+from swarmpy.worker.oci.facts import NodeContainerFeatures
 
 # Prefer static binaries: a dynamically linked one needs its libraries in the image.
 _INITS: Final = ("docker-init", "tini-static", "tini")
 _PACKAGE: Final = "tini"
 
 
-def find_abilities(arch: str, *, proc: Path = Path("/proc"), sys: Path = Path("/sys")) -> Abilities:
+def find_abilities(arch: str, *, proc: Path = Path("/proc"), sys: Path = Path("/sys")) -> NodeContainerFeatures:
     """Detect this machine's container features.
 
     Args:
@@ -30,7 +30,7 @@ def find_abilities(arch: str, *, proc: Path = Path("/proc"), sys: Path = Path("/
     bounding = re.search(r"^CapBnd:\s*([0-9a-f]+)$", status, re.MULTILINE)
     cgroup = sys / "fs/cgroup"
     unified = (cgroup / "cgroup.controllers").exists()
-    return Abilities(
+    return NodeContainerFeatures(
         arch=arch,
         unified=unified,
         seccomp=re.search(r"^Seccomp:", status, re.MULTILINE) is not None,
@@ -51,7 +51,7 @@ def _limits_swap(cgroup: Path, *, unified: bool) -> bool:
     return (cgroup / "memory" / "memory.memsw.limit_in_bytes").exists()
 
 
-def init_program(abilities: Abilities) -> str:
+def init_program(abilities: NodeContainerFeatures) -> str:
     """Return the path of the init binary for `--init`.
 
     Raises:

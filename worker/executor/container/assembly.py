@@ -26,24 +26,24 @@ from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from swarmpy.worker.containerd.runtime import namespace_of
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.abilities import find_abilities
-from swarmpy.worker.executor.container.ending import Ending
+from swarmpy.worker.executor.container.ending import ContainerTeardown
 from swarmpy.worker.executor.container.executor import ContainerExecutor
 from swarmpy.worker.executor.container.mount_setup import MountSetup
 from swarmpy.worker.executor.container.parts import Networks, Outputs
-from swarmpy.worker.executor.container.preparation import Preparation
+from swarmpy.worker.executor.container.preparation import ContainerPreparer
 from swarmpy.worker.executor.container.rootfs import Rootfs
-from swarmpy.worker.executor.container.unfinished import Unfinished
+from swarmpy.worker.executor.container.unfinished import AbortedStartTracker
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
 from swarmpy.worker.executor.limits import Cgroups
 from swarmpy.worker.executor.ports import PortPool
-from swarmpy.worker.image.assembly import ImageRoom, image_room
+from swarmpy.worker.image.assembly import ImageComponents, image_room
 from swarmpy.worker.image.images import Images
 from swarmpy.worker.image.settings import node_settings
-from swarmpy.worker.image.types import Image, Root, Watch
+from swarmpy.worker.image.types import Image, RootSnapshot, Watch
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine.node import NodeFacts
 from swarmpy.worker.machine.permissions import check_permitted
-from swarmpy.worker.own_process import OwnProcesses
+from swarmpy.worker.own_process import ForkServerClient
 from swarmpy.worker.payload.files import TaskFiles
 from swarmpy.worker.templates import filled
 from swarmpy.worker.volume.catalog import VolumeCatalog
@@ -69,14 +69,14 @@ class NodeImages:
         self._driver = driver
         self._clock = clock
         self._rng = rng
-        self._room: ImageRoom | None = None
+        self._room: ImageComponents | None = None
         self._opening = asyncio.Lock()
 
     async def open(self) -> Images:
         """Return the image store. Raises the same errors as `room`."""
         return (await self.room()).images
 
-    async def room(self) -> ImageRoom:
+    async def room(self) -> ImageComponents:
         """Return the image components, initializing them on first use.
 
         Raises:
@@ -104,7 +104,7 @@ class NodeImages:
         tasks = (await self.room()).tasks
         return await tasks.ensure(reference, task_id=task_id, version_id=version_id, auth=auth, watch=watch)
 
-    async def snapshot(self, key: str, image: Image) -> Root:
+    async def snapshot(self, key: str, image: Image) -> RootSnapshot:
         """Return a container's root snapshot, and write its layer name where Docker tools expect it."""
         root = await (await self.open()).snapshot(key, image)
         file = layer_file(self._state_dir, self.snapshotter, key)
@@ -148,7 +148,7 @@ class Containers:
         cgroups: Cgroups,
         node: Callable[[], NodeFacts],
         tasks: Callable[[], Iterable[Assignment]],
-        processes: OwnProcesses,
+        processes: ForkServerClient,
         clock: Clock,
         rng: random.Random,
         file: NodeFile,
@@ -182,7 +182,7 @@ class Containers:
             outputs=outputs,
             ports=ports,
             cgroups=cgroups,
-            unfinished=Unfinished(state_dir / "run" / "containerd", namespace_of(state_dir), cgroups, clock),
+            unfinished=AbortedStartTracker(state_dir / "run" / "containerd", namespace_of(state_dir), cgroups, clock),
             data_addr=node().data_addr,
             clock=clock,
             rng=rng,
@@ -196,8 +196,8 @@ class Containers:
         logs: LogStore,
         outputs: Outputs,
         cgroups: Cgroups,
-    ) -> Ending:
-        return Ending(
+    ) -> ContainerTeardown:
+        return ContainerTeardown(
             client=self.client,
             images=self.images,
             networks=networks,
@@ -218,8 +218,8 @@ class Containers:
         node: Callable[[], NodeFacts],
         cgroups: Cgroups,
         file: NodeFile,
-    ) -> Preparation:
-        return Preparation(
+    ) -> ContainerPreparer:
+        return ContainerPreparer(
             client=self.client,
             images=self.images,
             networks=networks,

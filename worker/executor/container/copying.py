@@ -15,7 +15,7 @@ _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _ENTRY: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
 
 
-class Marks(NamedTuple):
+class FileMetadata(NamedTuple):
     """The metadata of a file or directory: owner, mode, extended attributes and timestamps."""
 
     uid: int
@@ -25,7 +25,7 @@ class Marks(NamedTuple):
     times_ns: tuple[int, int]
 
     @classmethod
-    def of(cls, entry: int) -> Marks:
+    def of(cls, entry: int) -> FileMetadata:
         about = os.fstat(entry)
         attributes = {name: os.getxattr(entry, name) for name in os.listxattr(entry)}
         mode = stat.S_IMODE(about.st_mode)
@@ -87,7 +87,7 @@ class _Copy:
             self._root = target
         for name in os.listdir(source):
             self._entry(source, target, name, f"{path}{name}")
-        Marks.of(source).give(target)
+        FileMetadata.of(source).give(target)
 
     def _entry(self, source: int, target: int, name: str, path: str) -> None:
         about = os.lstat(name, dir_fd=source)
@@ -116,7 +116,7 @@ class _Copy:
                     self.directory(old, new, below)
                 else:
                     _data(old, new)
-                    Marks.of(old).give(new)
+                    FileMetadata.of(old).give(new)
             finally:
                 os.close(new)
         finally:

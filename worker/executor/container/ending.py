@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.brief_turns import BriefTurns
+from swarmpy.worker.brief_turns import ExpiringSemaphore
 from swarmpy.worker.executor.container.parts import Client, Images, Networks, Outputs
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.executor.limits import Cgroups
@@ -27,7 +27,7 @@ _KILL_WITHIN_S: Final = 10.0
 _log = structlog.get_logger()
 
 
-class Ending:
+class ContainerTeardown:
     """Releases and removes containers. Every step is idempotent and can be repeated after an interruption."""
 
     def __init__(
@@ -54,7 +54,7 @@ class Ending:
         self._logs = logs
         self._outputs = outputs
         self._cgroups = cgroups
-        self._ending = BriefTurns(MOST_ENDINGS, BRIEF_S)
+        self._ending = ExpiringSemaphore(MOST_ENDINGS, BRIEF_S)
         self._alone: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def release(self, task_id: str) -> None:

@@ -17,17 +17,17 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model import network
 from swarmpy.model.endpoints import HostPort
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.brief_turns import BriefTurns
+from swarmpy.worker.brief_turns import ExpiringSemaphore
 from swarmpy.worker.containerd.types import Exited, Mount, ProcessStatus
 from swarmpy.worker.executor.container.bindings import Bindings
-from swarmpy.worker.executor.container.ending import Ending, unless_gone
+from swarmpy.worker.executor.container.ending import ContainerTeardown, unless_gone
 from swarmpy.worker.executor.container.failures import is_unfinished
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.parts import Client, Images, Outputs
-from swarmpy.worker.executor.container.preparation import Preparation
+from swarmpy.worker.executor.container.preparation import ContainerPreparer
 from swarmpy.worker.executor.container.probes import Probes, heard
-from swarmpy.worker.executor.container.unfinished import Unfinished
-from swarmpy.worker.executor.container.watch import Watch
+from swarmpy.worker.executor.container.unfinished import AbortedStartTracker
+from swarmpy.worker.executor.container.watch import ContainerExitWatcher
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
 from swarmpy.worker.executor.exit import Exit, signal_number
 from swarmpy.worker.executor.limits import Cgroups
@@ -62,14 +62,14 @@ class ContainerExecutor:
         *,
         client: Client,
         images: Images,
-        preparation: Preparation,
-        ending: Ending,
+        preparation: ContainerPreparer,
+        ending: ContainerTeardown,
         directories: TaskDirectories,
         logs: LogStore,
         outputs: Outputs,
         ports: PortPool,
         cgroups: Cgroups,
-        unfinished: Unfinished,
+        unfinished: AbortedStartTracker,
         data_addr: str,
         clock: Clock,
         rng: random.Random,
@@ -90,13 +90,13 @@ class ContainerExecutor:
         self._unfinished = unfinished
         self._data_addr = data_addr
         self._clock = clock
-        self._watch = Watch(client, clock, rng, start_time, self._describe)
+        self._watch = ContainerExitWatcher(client, clock, rng, start_time, self._describe)
         self._probes = Probes(
             client.tasks, partial(proc.kill_group, signum=signal.SIGKILL), lambda: client.containers.list("id==none")
         )
         self._bindings = Bindings(ports)
         self.window_sizes: dict[str, tuple[int, int]] = {}
-        self._starting = BriefTurns(STARTS_A_CORE * (os.cpu_count() or 1), BRIEF_S)
+        self._starting = ExpiringSemaphore(STARTS_A_CORE * (os.cpu_count() or 1), BRIEF_S)
         self._configs: dict[str, ImageConfig] = {}
         self._roots: dict[str, tuple[Mount, ...]] = {}  # of prepared containers that have not started
         self._signalled: set[str] = set()

@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.own_thread import in_thread_of_its_own
 from swarmpy.worker.containerd.types import Mount
-from swarmpy.worker.executor.container.copying import Marks
+from swarmpy.worker.executor.container.copying import FileMetadata
 from swarmpy.worker.executor.container.rootfs import Rootfs
 from swarmpy.worker.volume.store import Volumes
 
@@ -20,7 +20,7 @@ LOOK_S: Final = 30.0
 """Timeout for checking whether a volume on a file server is empty."""
 
 
-class Filling:
+class VolumePopulator:
     """Populates this node's volumes from images. Non-empty volumes are left unchanged."""
 
     def __init__(self, volumes: Volumes, rootfs: Rootfs) -> None:
@@ -87,7 +87,7 @@ class Filling:
             ) from error
 
 
-async def _hand_over(place: Path, marks: Marks) -> None:
+async def _hand_over(place: Path, marks: FileMetadata) -> None:
     """Chown an empty, root-owned volume to the image's user, if the file server allows it."""
 
     def give() -> None:

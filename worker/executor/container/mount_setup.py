@@ -15,17 +15,17 @@ from swarmpy.model.spec import ContainerSpec
 from swarmpy.own_thread import in_thread_of_its_own
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Mount
-from swarmpy.worker.executor.container.filling import Filling
+from swarmpy.worker.executor.container.filling import VolumePopulator
 from swarmpy.worker.executor.container.mounts import VolumeMount, node_mounts, volume_mounts, with_flags
 from swarmpy.worker.executor.container.rootfs import Rootfs
 from swarmpy.worker.image.types import Image
 from swarmpy.worker.machine.node import NodeFacts
-from swarmpy.worker.oci.facts import Bind, Memory
+from swarmpy.worker.oci.facts import Bind, TmpfsMountSpec
 from swarmpy.worker.oci.mounts import depth
 from swarmpy.worker.templates import expand
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.mounts import VolumeMounts
-from swarmpy.worker.volume.plugins.mounts import Use
+from swarmpy.worker.volume.plugins.mounts import PluginVolumeUse
 
 SOURCES_S: Final = 30.0
 """Timeout for accessing mount sources, which may be on a file server."""
@@ -42,7 +42,7 @@ class MountSetup:
         self._catalog = catalog
         self._mounts = mounts
         self._node = node
-        self._filling = Filling(catalog.local, rootfs)
+        self._filling = VolumePopulator(catalog.local, rootfs)
 
     async def create_volumes(self, assignment: Assignment, image: Image, root: Sequence[Mount]) -> None:
         """Create the volumes of a new standalone container, and fill those on the node's disk; mount nothing."""
@@ -51,14 +51,16 @@ class MountSetup:
             if not (volume.driver or volume.options or asked.subpath or asked.nocopy):
                 await self._filling.fill(volume.name, asked.target, root, again=True)
 
-    async def prepare(self, assignment: Assignment, image: Image, root: Sequence[Mount]) -> tuple[Bind | Memory, ...]:
+    async def prepare(
+        self, assignment: Assignment, image: Image, root: Sequence[Mount]
+    ) -> tuple[Bind | TmpfsMountSpec, ...]:
         """Return the mounts of a container that is about to start. Its volumes stay mounted until it is released."""
         return await self._resolve(assignment, image, root, assignment.id, is_new=not assignment.local)
 
     @asynccontextmanager
     async def at_rest(
         self, assignment: Assignment, image: Image, root: Sequence[Mount]
-    ) -> AsyncIterator[tuple[Bind | Memory, ...]]:
+    ) -> AsyncIterator[tuple[Bind | TmpfsMountSpec, ...]]:
         """Yield a stopped container's mounts, outermost first, and keep their volumes mounted inside the context."""
         visitor = new_id(os.urandom)  # a separate ID, since the container may start and stop meanwhile
         try:
@@ -69,7 +71,7 @@ class MountSetup:
 
     async def _resolve(
         self, assignment: Assignment, image: Image, root: Sequence[Mount], user: str, *, is_new: bool
-    ) -> tuple[Bind | Memory, ...]:
+    ) -> tuple[Bind | TmpfsMountSpec, ...]:
         """Mount the container's volumes and return all its mounts.
 
         Args:
@@ -89,7 +91,7 @@ class MountSetup:
     async def _mount_volume(self, asked: VolumeMount, root: Sequence[Mount], user: str, *, is_new: bool) -> Path:
         volume = await self._catalog.provide(asked.volume, update=is_new)
         if volume.driver:
-            path = await self._mounts.plugged.use(Use(volume.driver, volume.name), user)
+            path = await self._mounts.plugged.use(PluginVolumeUse(volume.driver, volume.name), user)
         else:
             path = self._catalog.local.place(volume)
             if volume.options:

@@ -20,7 +20,7 @@ from swarmpy.model.states import MountType
 from swarmpy.node_file import read_node_file
 from swarmpy.notation import engine_places
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.oci.facts import Bind, Memory
+from swarmpy.worker.oci.facts import Bind, TmpfsMountSpec
 from swarmpy.worker.volume.mounting import is_shared
 from swarmpy.worker.volume.store import Volume, Volumes, anonymous_name
 
@@ -74,13 +74,15 @@ def volume_mounts(task: Assignment, image_volumes: Sequence[str], expand: Callab
     return found
 
 
-def node_mounts(container: ContainerSpec, volumes: Volumes, expand: Callable[[str], str]) -> list[Bind | Memory]:
+def node_mounts(
+    container: ContainerSpec, volumes: Volumes, expand: Callable[[str], str]
+) -> list[Bind | TmpfsMountSpec]:
     """Return a container's bind and tmpfs mounts. May block on a file server.
 
     Raises:
         SwarmError: FAILED_PRECONDITION if a bind source is missing; INVALID_ARGUMENT for an invalid option.
     """
-    mounts: list[Bind | Memory] = []
+    mounts: list[Bind | TmpfsMountSpec] = []
     for mount in container.mounts:
         target = _clean(expand(mount.target))
         if mount.type is MountType.BIND:
@@ -90,9 +92,9 @@ def node_mounts(container: ContainerSpec, volumes: Volumes, expand: Callable[[st
     return mounts
 
 
-def with_flags(mount: Bind | Memory) -> Bind | Memory:
+def with_flags(mount: Bind | TmpfsMountSpec) -> Bind | TmpfsMountSpec:
     """Add the flags (ro, nosuid, nodev, noexec) of a bind source's host mount. May block on a file server."""
-    if isinstance(mount, Memory):
+    if isinstance(mount, TmpfsMountSpec):
         return mount
     try:
         bits = os.statvfs(mount.source).f_flag
@@ -149,7 +151,7 @@ def _bind(mount: Mount, source: str, target: str) -> Bind:
     return Bind(source, target, mount.read_only, propagation, mount.options.get("recursive", ""))
 
 
-def _memory(mount: Mount, target: str) -> Memory:
+def _memory(mount: Mount, target: str) -> TmpfsMountSpec:
     given = mount.options
     mode = given.get("mode", "")
     if mode and _MODE.fullmatch(mode) is None:
@@ -158,4 +160,4 @@ def _memory(mount: Mount, target: str) -> Memory:
     options += [f"{name}={given[name]}" for name in TMPFS_NUMBERS if name in given]
     if size := given.get("size", ""):
         options.append(f"size={size if size.endswith('%') else units.parse_memory_bytes(size)}")
-    return Memory(target, tuple(options), int(mode, 8) if mode else None)
+    return TmpfsMountSpec(target, tuple(options), int(mode, 8) if mode else None)

@@ -31,12 +31,12 @@ from swarmpy.worker.executor.container.root_directory import settle_modes
 from swarmpy.worker.executor.container.rootfs import Rootfs
 from swarmpy.worker.executor.exit import signal_number
 from swarmpy.worker.executor.plan import identity_variables, spec_variables
-from swarmpy.worker.image.types import Image, Root, Watch, image_labels
+from swarmpy.worker.image.types import Image, RootSnapshot, Watch, image_labels
 from swarmpy.worker.machine.namespace import is_pinned
 from swarmpy.worker.machine.node import NodeFacts
 from swarmpy.worker.network.attachment import Attachment
 from swarmpy.worker.oci.command import INIT_TARGET, environment
-from swarmpy.worker.oci.facts import Abilities, Bind, Bundle, Device, Memory
+from swarmpy.worker.oci.facts import Bind, Bundle, Device, NodeContainerFeatures, TmpfsMountSpec
 from swarmpy.worker.oci.limits import resources
 from swarmpy.worker.oci.mounts import is_on_root
 from swarmpy.worker.oci.spec import build_spec
@@ -47,7 +47,7 @@ from swarmpy.worker.templates import host_name
 _LABEL: Final = "swarmpy"
 
 
-class Preparation:
+class ContainerPreparer:
     """Prepares containers. Each step is idempotent and reuses the results of earlier attempts."""
 
     def __init__(
@@ -60,7 +60,7 @@ class Preparation:
         files: TaskFiles,
         rootfs: Rootfs,
         node: Callable[[], NodeFacts],
-        abilities: Abilities,
+        abilities: NodeContainerFeatures,
         permit: Callable[[Isolation], None],
         runtimes: OciRuntimes,
         cgroup: Callable[[str], str],
@@ -117,7 +117,7 @@ class Preparation:
             reference, task_id=assignment.id, version_id=version_id, auth=auth, watch=watch
         )
 
-    async def user(self, assignment: Assignment, image: Image, root: Root) -> User:
+    async def user(self, assignment: Assignment, image: Image, root: RootSnapshot) -> User:
         """Resolve the container's user from the passwd and group files in its root file system.
 
         The image's cached accounts are used only for a new root, because a container that ran before may have changed
@@ -138,17 +138,19 @@ class Preparation:
         given = await self._files.provide(assignment)
         return tuple(Bind(str(source), target, read_only=True) for target, source in given.items())
 
-    async def with_modes(self, root: Sequence[Mount], mounts: tuple[Bind | Memory, ...]) -> tuple[Bind | Memory, ...]:
+    async def with_modes(
+        self, root: Sequence[Mount], mounts: tuple[Bind | TmpfsMountSpec, ...]
+    ) -> tuple[Bind | TmpfsMountSpec, ...]:
         """Give a tmpfs and its mount point the same mode: the tmpfs's if it is set, otherwise the directory's.
 
         This makes the runtimes agree: runc always uses the directory's mode, while crun uses the requested one.
         """
-        wanted = {one.target: one.mode for one in mounts if isinstance(one, Memory) and is_on_root(one, mounts)}
+        wanted = {one.target: one.mode for one in mounts if isinstance(one, TmpfsMountSpec) and is_on_root(one, mounts)}
         if not wanted:
             return mounts
         found = await self._rootfs.look(self._rootfs.of(root, writable=True), lambda: settle_modes(wanted))
         return tuple(
-            replace(one, mode=found[one.target]) if isinstance(one, Memory) and one.target in found else one
+            replace(one, mode=found[one.target]) if isinstance(one, TmpfsMountSpec) and one.target in found else one
             for one in mounts
         )
 
@@ -232,7 +234,7 @@ class Preparation:
         image: Image,
         user: User,
         attached: tuple[Attachment, dict[str, str], tuple[Bind, ...]],
-        mounts: tuple[Bind | Memory, ...],
+        mounts: tuple[Bind | TmpfsMountSpec, ...],
         devices: tuple[Device, ...],
         joined: Mapping[str, str],
     ) -> dict[str, Any]:
@@ -305,5 +307,5 @@ def _away(other: str) -> SwarmError:
     return SwarmError(Code.UNAVAILABLE, f"the container {short_id(other)}, with which it is to share, does not run")
 
 
-def _init(wanted: bool, abilities: Abilities) -> tuple[Bind, ...]:
+def _init(wanted: bool, abilities: NodeContainerFeatures) -> tuple[Bind, ...]:
     return (Bind(str(Path(init_program(abilities)).resolve()), INIT_TARGET, read_only=True),) if wanted else ()

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.brief_turns import BriefTurns
+from swarmpy.worker.brief_turns import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ProcessStatus
 from swarmpy.worker.executor.container.failures import start_failure
 from swarmpy.worker.executor.container.files import ContainerFiles
@@ -71,7 +71,7 @@ class Probes:
         self._tasks = tasks
         self._greet = greet
         self._end_group = end_group
-        self._starting = BriefTurns(MOST_STARTS, BRIEF_S)
+        self._starting = ExpiringSemaphore(MOST_STARTS, BRIEF_S)
 
     async def run(self, task_id: str, files: ContainerFiles, check: Check) -> ProbeResult:
         """Run a check's command once, with the same settings as the container's main process.

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.containerd.types import Mount
-from swarmpy.worker.executor.container.copying import Marks, copy_into
+from swarmpy.worker.executor.container.copying import FileMetadata, copy_into
 from swarmpy.worker.volume import mounting
 
 _OPEN_TO_ALL: Final = 0o1777
@@ -35,7 +35,7 @@ Move = Callable[[], None]
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-class Beside(NamedTuple):
+class RootfsSubmount(NamedTuple):
     """A mount inside a container's root. Without a `source` it is a tmpfs, which appears empty.
 
     `recursive` is as in `swarmpy.worker.oci.facts.Bind`.
@@ -47,7 +47,9 @@ class Beside(NamedTuple):
     recursive: str = ""
 
 
-def move_in(place: Path, mounts: Sequence[Mount], beside: Sequence[Beside] = (), *, writable: bool = False) -> None:
+def move_in(
+    place: Path, mounts: Sequence[Mount], beside: Sequence[RootfsSubmount] = (), *, writable: bool = False
+) -> None:
     """Mount a root file system at `place` in a new mount namespace for this thread, and chroot into it."""
     place.mkdir(parents=True, exist_ok=True, mode=0o700)
     _check(_libc.unshare(_CLONE_NEWNS), "unshare")
@@ -131,7 +133,7 @@ def see_as(pid: int, *, devices: bool = True) -> None:
     os.chdir("/")
 
 
-def _mount_beside(mount: Beside, source: Path) -> None:
+def _mount_beside(mount: RootfsSubmount, source: Path) -> None:
     """Recreate one of a container's mounts. This runs after chroot, so symlinks in the target cannot escape.
 
     Args:
@@ -216,7 +218,7 @@ def settle_modes(modes: Mapping[str, int | None]) -> dict[str, int]:
 class Directory(NamedTuple):
     """The metadata of an image directory that a volume is populated from, and whether it is empty."""
 
-    marks: Marks
+    marks: FileMetadata
     is_empty: bool
 
 
@@ -228,7 +230,7 @@ def find_directory(path: str) -> Directory | None:
         return None
     try:
         with os.scandir(descriptor) as entries:
-            return Directory(Marks.of(descriptor), next(entries, None) is None)
+            return Directory(FileMetadata.of(descriptor), next(entries, None) is None)
     finally:
         os.close(descriptor)
 

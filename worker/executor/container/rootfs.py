@@ -16,11 +16,11 @@ from swarmpy.errors import SwarmError
 from swarmpy.own_thread import in_thread_of_its_own
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container import root_directory
-from swarmpy.worker.executor.container.root_directory import Beside, Directory, Move
+from swarmpy.worker.executor.container.root_directory import Directory, Move, RootfsSubmount
 from swarmpy.worker.image.single_flight import SingleFlight
-from swarmpy.worker.oci.facts import Bind, Memory
+from swarmpy.worker.oci.facts import Bind, TmpfsMountSpec
 from swarmpy.worker.oci.users import Accounts
-from swarmpy.worker.own_process import OwnProcesses
+from swarmpy.worker.own_process import ForkServerClient
 
 MAX_KNOWN: Final = 64
 """Maximum number of images whose accounts are cached."""
@@ -30,7 +30,7 @@ _T = TypeVar("_T")
 class Rootfs:
     """Runs operations inside container root file systems, which are selected with `of` or `of_process`."""
 
-    def __init__(self, place: Path, processes: OwnProcesses) -> None:
+    def __init__(self, place: Path, processes: ForkServerClient) -> None:
         """
         Args:
             place: an empty directory, created if missing, used as the mount point in private mount namespaces.
@@ -40,7 +40,9 @@ class Rootfs:
         self._of_images: OrderedDict[str, Accounts] = OrderedDict()
         self._reading: SingleFlight[Accounts] = SingleFlight(share_failures=False)
 
-    def of(self, mounts: Sequence[Mount], beside: Sequence[Bind | Memory] = (), *, writable: bool = False) -> Move:
+    def of(
+        self, mounts: Sequence[Mount], beside: Sequence[Bind | TmpfsMountSpec] = (), *, writable: bool = False
+    ) -> Move:
         """Return a function that mounts a root file system and enters it.
 
         Args:
@@ -48,9 +50,9 @@ class Rootfs:
                 to it would be lost.
         """
         rows = tuple(
-            Beside(one.target, one.source, one.read_only, one.recursive)
+            RootfsSubmount(one.target, one.source, one.read_only, one.recursive)
             if isinstance(one, Bind)
-            else Beside(one.target)
+            else RootfsSubmount(one.target)
             for one in beside
         )
         return partial(root_directory.move_in, self._place, tuple(mounts), rows, writable=writable)
@@ -116,7 +118,7 @@ class Rootfs:
         return await in_thread_of_its_own(partial(_in_thread, move, work))
 
     async def work(self, move: Move, work: Callable[..., _T], *files: IO[bytes]) -> _T:
-        """Like `look`, but in a subprocess. See `OwnProcesses.run` for the rules on `work` and `files`."""
+        """Like `look`, but in a subprocess. See `ForkServerClient.run` for the rules on `work` and `files`."""
         return await self._processes.run(partial(root_directory.inside, move, work), *files)
 
 

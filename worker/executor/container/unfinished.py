@@ -32,7 +32,7 @@ _SHIM: Final = b"containerd-shim"
 _log = structlog.get_logger()
 
 
-class Unfinished:
+class AbortedStartTracker:
     """Tracks containers that may have an aborted start, and how long it has been blocking them."""
 
     def __init__(

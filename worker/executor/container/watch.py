@@ -16,7 +16,7 @@ from swarmpy.worker.backoff import full_jitter_s
 from swarmpy.worker.containerd.types import Exited, Process, ProcessStatus, TaskExit
 from swarmpy.worker.executor.container.parts import Client
 from swarmpy.worker.executor.exit import Exit
-from swarmpy.worker.executor.protocol import Found, Listener, Started
+from swarmpy.worker.executor.protocol import InventoryEntry, Listener, Started
 
 _FILTER: Final = 'topic=="/tasks/exit"'
 _RETRY_BASE_S: Final = 0.02
@@ -30,7 +30,7 @@ Describe = Callable[[str, Exited], Awaitable[Exit]]
 """Converts containerd's exit status to an `Exit` with details for users."""
 
 
-class Watch:
+class ContainerExitWatcher:
     """Reports the inventory and exits of the containers in one containerd namespace to a listener."""
 
     def __init__(
@@ -86,14 +86,14 @@ class Watch:
                     exited = Exited(event.status, event.at_s)
                     telling.create_task(self.tell(listener, event.container_id, exited))
 
-    def _begun_since(self, found: Mapping[str, Found]) -> dict[str, Found]:
+    def _begun_since(self, found: Mapping[str, InventoryEntry]) -> dict[str, InventoryEntry]:
         """Return the processes started since the inventory request that the inventory does not include.
 
         For a restarted container, the inventory may list the old process, which may have exited.
         """
         told = {task_id: one.started.pid for task_id, one in found.items()}
         begun = {task_id: pid for task_id, pid in self._new.items() if told.get(task_id) != pid}
-        return {task_id: Found(Started(pid, self._start_time(pid))) for task_id, pid in begun.items()}
+        return {task_id: InventoryEntry(Started(pid, self._start_time(pid))) for task_id, pid in begun.items()}
 
     async def _answered(self) -> tuple[Process, ...]:
         """List all containerd tasks, retrying while any shim is unresponsive.
@@ -124,9 +124,9 @@ class Watch:
         pid = self._pids.get(event.container_id)
         return pid is not None and (event.pid in (pid, 0) or not pid)
 
-    async def _found(self, process: Process) -> Found:
+    async def _found(self, process: Process) -> InventoryEntry:
         started = Started(process.pid, self._start_time(process.pid))
         if process.status is not ProcessStatus.STOPPED:
-            return Found(started)
+            return InventoryEntry(started)
         exited = process.exited or Exited(0, self._clock.now())
-        return Found(started, await self._describe(process.container_id, exited))
+        return InventoryEntry(started, await self._describe(process.container_id, exited))

@@ -31,7 +31,7 @@ class RejectedError(Exception):
     """The receiver rejected a batch, and would reject it again."""
 
 
-class Link(Protocol):
+class ReceiverConnection(Protocol):
     """An open connection to a log receiver."""
 
     async def send(self, messages: Sequence[bytes]) -> None:
@@ -93,7 +93,7 @@ class _Stream:
 @asynccontextmanager
 async def connect(
     receiver: LogReceiver, trust: Callable[[], SSLContext] | None = None, *, is_answered: bool = False
-) -> AsyncIterator[Link]:
+) -> AsyncIterator[ReceiverConnection]:
     """Connect to a log receiver for the duration of the block.
 
     Args:

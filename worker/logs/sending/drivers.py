@@ -27,7 +27,7 @@ from swarmpy.model.log_receivers import (
 )
 from swarmpy.model.loki_options import loki_address
 from swarmpy.model.spec import LogDriver
-from swarmpy.worker.logs.sending.connection import Link, connect
+from swarmpy.worker.logs.sending.connection import ReceiverConnection, connect
 from swarmpy.worker.logs.sending.fluentd import fluentd_encoder
 from swarmpy.worker.logs.sending.gelf import gelf_encoder
 from swarmpy.worker.logs.sending.journald import SOCKET as JOURNAL
@@ -214,7 +214,7 @@ def _send_policy(options: Options) -> SendPolicy:
 
 
 @asynccontextmanager
-async def _local(path: str) -> AsyncIterator[Link]:
+async def _local(path: str) -> AsyncIterator[ReceiverConnection]:
     """Connect to the host's syslog socket, trying datagram mode first and then stream mode."""
     async with AsyncExitStack() as opened:
         try:

@@ -10,7 +10,7 @@ import msgspec
 
 from swarmpy.model.log_options import switch
 from swarmpy.worker.logs.format import LogLine, Stream
-from swarmpy.worker.logs.sending.parts import PartCount
+from swarmpy.worker.logs.sending.parts import FragmentCounter
 from swarmpy.worker.logs.sending.source import LogSource
 
 
@@ -22,7 +22,7 @@ def fluentd_encoder(
     facts = {"container_id": source.id, "container_name": f"/{source.name}", **source.attributes(options)}
     is_exact = switch(options.get("fluentd-sub-second-precision", "false"))
     is_answered = switch(options.get("fluentd-request-ack", "false"))
-    parts = PartCount(random_bytes)
+    parts = FragmentCounter(random_bytes)
 
     def encode(line: LogLine) -> list[bytes]:
         text = line.data.removesuffix(b"\n").decode("utf-8", "replace")

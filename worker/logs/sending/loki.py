@@ -15,7 +15,7 @@ import msgspec
 from swarmpy.model.loki_options import LABELS, LokiAddress, loki_labels
 from swarmpy.own_thread import in_thread_of_its_own
 from swarmpy.worker.logs.format import LogLine
-from swarmpy.worker.logs.sending.connection import TAKE_WITHIN_S, Link, RejectedError
+from swarmpy.worker.logs.sending.connection import TAKE_WITHIN_S, ReceiverConnection, RejectedError
 from swarmpy.worker.logs.sending.source import LogSource
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def loki_encoder(source: LogSource, options: Mapping[str, str], *, hostname: str
 @asynccontextmanager
 async def posting(
     address: LokiAddress, tenant: str = "", trust: Callable[[], SSLContext] | None = None
-) -> AsyncIterator[Link]:
+) -> AsyncIterator[ReceiverConnection]:
     """Provide a connection to Loki for the duration of the block. Each batch is sent as one POST.
 
     Args:
@@ -78,12 +78,12 @@ async def posting(
         pair = f"{address.user}:{address.password}".encode()
         headers["Authorization"] = f"Basic {base64.b64encode(pair).decode()}"
     try:
-        yield _Posts(connection, address.path, headers)
+        yield _LokiConnection(connection, address.path, headers)
     finally:
         connection.close()
 
 
-class _Posts:
+class _LokiConnection:
     def __init__(self, connection: http.client.HTTPConnection, path: str, headers: Mapping[str, str]) -> None:
         self._connection = connection
         self._path = path

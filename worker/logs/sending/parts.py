@@ -9,7 +9,7 @@ from swarmpy.worker.logs.format import LogLine, Stream
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class LineFragment:
     """A fragment of a long line. `id` is shared by the line's fragments; `number` starts at 1."""
 
     id: str
@@ -17,20 +17,20 @@ class Part:
     is_last: bool
 
 
-class PartCount:
+class FragmentCounter:
     """Numbers the line fragments of one task. It must be given all of the task's entries, in order."""
 
     def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
         self._random_bytes = random_bytes
-        self._begun: dict[Stream, Part] = {}
+        self._begun: dict[Stream, LineFragment] = {}
 
-    def part(self, line: LogLine) -> Part | None:
+    def part(self, line: LogLine) -> LineFragment | None:
         """Return an entry's fragment id and number, or None if it is a whole line."""
         before = self._begun.pop(line.stream, None)
         if before is None and not line.goes_on:
             return None
         line_id, number = (before.id, before.number + 1) if before else (self._random_bytes(32).hex(), 1)
-        part = Part(line_id, number, is_last=not line.goes_on)
+        part = LineFragment(line_id, number, is_last=not line.goes_on)
         if line.goes_on:
             self._begun[line.stream] = part
         return part

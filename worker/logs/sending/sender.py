@@ -15,7 +15,7 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.worker.backoff import full_jitter_s
 from swarmpy.worker.logs.format import LogLine, Stream
-from swarmpy.worker.logs.sending.connection import Link, RejectedError
+from swarmpy.worker.logs.sending.connection import ReceiverConnection, RejectedError
 from swarmpy.worker.logs.sending.line_queue import LineQueue
 
 LINGER_S: Final = 10.0
@@ -41,7 +41,7 @@ class Destination:
 
     name: str
     encode: Callable[[LogLine], Sequence[bytes]]
-    connect: Callable[[], AbstractAsyncContextManager[Link]]
+    connect: Callable[[], AbstractAsyncContextManager[ReceiverConnection]]
     batch_bytes: int = 64 * 1024
     batch_text_bytes: float = math.inf
 
@@ -147,7 +147,7 @@ class Sender:
             await self._wake.wait()
         return True
 
-    async def _send_batch(self, link: Link) -> None:
+    async def _send_batch(self, link: ReceiverConnection) -> None:
         if not self._batch_lines:  # otherwise this is a retry
             self._encode_batch()
         try:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
-from swarmpy.docker.optional_fields import Named
+from swarmpy.docker.optional_fields import UserKeyedDict
 from swarmpy.ids import short_id
 from swarmpy.model.log_attributes import chosen_attributes, fill_tag
 from swarmpy.worker.logs.format import Stream
@@ -56,8 +56,8 @@ class LogSource:
             "ContainerArgs": self.argv[1:],
             "ContainerCreated": self.created,
             "ContainerEnv": [f"{name}={value}" for name, value in self.variables.items()],
-            "ContainerLabels": Named(self.labels),
-            "Config": Named(options),
+            "ContainerLabels": UserKeyedDict(self.labels),
+            "Config": UserKeyedDict(options),
         }
         return fill_tag(options.get("tag") or default, fields)
 

@@ -16,7 +16,7 @@ from swarmpy.worker.machine.netfilter.attributes import (
     text,
 )
 from swarmpy.worker.machine.netfilter.batch import COMMENT, INTERVAL_END, IPV4, SUBSYSTEM, Element, Kind
-from swarmpy.worker.machine.netfilter.expressions import Outcome, Verdict
+from swarmpy.worker.machine.netfilter.expressions import NftVerdictCode, Verdict
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 
 
@@ -122,7 +122,7 @@ def _value(data: Attributes) -> bytes | Verdict | None:
     if 2 not in data:
         return None
     parts = parse(data[2])
-    return Verdict(Outcome(signed(parts[1])), string(parts.get(2, b"")))
+    return Verdict(NftVerdictCode(signed(parts[1])), string(parts.get(2, b"")))
 
 
 def comment(raw: bytes) -> str:

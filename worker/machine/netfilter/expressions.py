@@ -60,7 +60,7 @@ class Operator(enum.IntEnum):
     NOT_EQUAL = 1
 
 
-class Outcome(enum.IntEnum):
+class NftVerdictCode(enum.IntEnum):
     """nftables verdict codes."""
 
     DROP = 0
@@ -108,7 +108,7 @@ def data(kind: int, value: bytes) -> bytes:
 class Verdict:
     """A verdict, which ends the rule. `chain` is the target of JUMP and GOTO."""
 
-    code: Outcome
+    code: NftVerdictCode
     chain: str = ""
 
     @property
@@ -123,8 +123,8 @@ class Verdict:
         return nested(2, u32(1, self.code), chain)
 
 
-ACCEPT: Final = Verdict(Outcome.ACCEPT)
-DROP: Final = Verdict(Outcome.DROP)
+ACCEPT: Final = Verdict(NftVerdictCode.ACCEPT)
+DROP: Final = Verdict(NftVerdictCode.DROP)
 
 
 @dataclass(frozen=True)

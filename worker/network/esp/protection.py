@@ -15,15 +15,15 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.files import write_atomic
 from swarmpy.model.network_keys import Ring
 from swarmpy.worker.network.esp import messages
-from swarmpy.worker.network.esp.standing import GUARDS, Standing, standing, way
+from swarmpy.worker.network.esp.standing import GUARDS, IpsecState, standing, way
 from swarmpy.worker.network.link.paths import ENCRYPTED_PORT, Place
 from swarmpy.worker.network.link.rtnl import Rtnl
 
-_NOTHING: Final = Standing()
+_NOTHING: Final = IpsecState()
 _Peers = dict[str, frozenset[IPv4Address] | None]
 
 
-class Protection:
+class IpsecManager:
     """Manages the IPsec policies that guard the encrypted VXLAN port, and the security associations with peer nodes.
 
     It does nothing if the data address is loopback. Such nodes share a machine, so their traffic never leaves it.
@@ -33,7 +33,7 @@ class Protection:
         self._place = place
         self._port = place.tunnel_port(encrypted=True)
         self._xfrm: Rtnl | None = None
-        self._present: Standing | None = None
+        self._present: IpsecState | None = None
         self._ring: Ring = ()
         # Peer nodes by network ID. None means not known yet, for example after a restart.
         self._peers: _Peers = {}
@@ -126,7 +126,7 @@ class Protection:
             known = (nodes for nodes in peers.values() if nodes is not None)
             wanted = standing(own, spoken_to.union(*known), self._ring)
         else:
-            wanted = Standing(present.associations, present.policies | GUARDS)
+            wanted = IpsecState(present.associations, present.policies | GUARDS)
         if wanted == present:
             self._present = present
             return
@@ -134,15 +134,15 @@ class Protection:
         self._go(own, present, wanted)
         self._present = wanted
 
-    def _go(self, own: IPv4Address, present: Standing, wanted: Standing, port: int = 0) -> None:
+    def _go(self, own: IPv4Address, present: IpsecState, wanted: IpsecState, port: int = 0) -> None:
         port = port or self._port
         self._open().run(*(messages.request(change, own, port) for change in way(present, wanted)))
 
-    def read(self, own: IPv4Address, port: int = 0) -> Standing:
+    def read(self, own: IPv4Address, port: int = 0) -> IpsecState:
         """Read the kernel's IPsec state for a node address, whichever worker created it. Port 0 means the node's."""
         port = port or self._port
         associations, policies = map(self._open().dump, map(messages.dump, messages.GET_ALL))
-        return Standing(
+        return IpsecState(
             frozenset(one for row in associations if (one := messages.read_association(row, own)) is not None),
             frozenset(rule for row in policies if (rule := messages.read_policy(row, own, port)) is not None),
         )

@@ -68,7 +68,7 @@ GUARDS: Final = frozenset({ENTRY, NO_WAY_OUT})
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class IpsecState:
     """A node's current or desired IPsec state."""
 
     associations: frozenset[Association] = frozenset()
@@ -112,19 +112,19 @@ def association(key: NetworkKey, sender: IPv4Address, receiver: IPv4Address) -> 
     return Association(sender, receiver, spi_of(key, sender), derived[:CIPHER_KEY_BYTES], derived[CIPHER_KEY_BYTES:])
 
 
-def standing(own: IPv4Address, peers: Collection[IPv4Address], ring: Ring) -> Standing:
+def standing(own: IPv4Address, peers: Collection[IPv4Address], ring: Ring) -> IpsecState:
     """Return the desired IPsec state of a node with these peers. Without keys, all outbound traffic is blocked."""
     if not ring:
-        return Standing(policies=GUARDS)
+        return IpsecState(policies=GUARDS)
     pairs = [pair for peer in peers for pair in ((own, peer), (peer, own))]
     by = spi_of(spoken(ring), own)
-    return Standing(
+    return IpsecState(
         frozenset(association(key, *pair) for key in ring for pair in pairs),
         GUARDS | {Policy(outbound=True, peer=peer, spi=by) for peer in peers},
     )
 
 
-def way(present: Standing, wanted: Standing) -> Iterator[Change]:
+def way(present: IpsecState, wanted: IpsecState) -> Iterator[Change]:
     """Yield the changes from `present` to `wanted`, ordered so that no packet is lost or sent in cleartext.
 
     The catch-all policies come first. An association is added before any policy uses it, and deleted only after none

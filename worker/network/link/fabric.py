@@ -60,7 +60,7 @@ class Segment:
 
 
 @dataclass(slots=True)
-class _Present:
+class _FabricNetwork:
     """A network that this process has set up: its device indexes and cached forwarding entries (None if unread)."""
 
     segment: Segment
@@ -82,7 +82,7 @@ class Fabric:
         self._host = host
         self._place = place
         self._own: Rtnl | None = None
-        self._networks: dict[str, _Present] = {}
+        self._networks: dict[str, _FabricNetwork] = {}
 
     def close(self) -> None:
         if self._own is not None:
@@ -112,7 +112,7 @@ class Fabric:
         bridge = own.index(name)
         own.run(messages.set_link(bridge, f"set up the bridge {name}", up=True, mtu=fitting))
         tunnel = self._tunnel(own, segment, bridge, fitting) if segment.vxlan else 0
-        self._networks[segment.network_id] = _Present(segment, fitting, bridge, tunnel)
+        self._networks[segment.network_id] = _FabricNetwork(segment, fitting, bridge, tunnel)
         return fitting
 
     def remove(self, network_id: str) -> None:
@@ -209,7 +209,7 @@ class Fabric:
             self._own = Rtnl(self._place.fabric)
         return self._own
 
-    def _network(self, network_id: str) -> _Present:
+    def _network(self, network_id: str) -> _FabricNetwork:
         network = self._networks.get(network_id)
         if network is None:
             raise precondition(f"the network {network_id} is not on this node yet")

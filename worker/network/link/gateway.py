@@ -1,7 +1,7 @@
 """Task egress: one routed veth pair from each task to the host, and address allocation for those links.
 
-The same link connects task and host at their addresses on node-local networks (`Home`). The host is the gateway of
-those networks, but never a port of their bridges.
+The same link connects task and host at their addresses on node-local networks (`LocalNetworkAddress`). The host is
+the gateway of those networks, but never a port of their bridges.
 
 The node's subnet is recorded in `network/gateway.json` and reused unless something else has taken it. Address leases
 are in `run/addresses/` (see `leases`).
@@ -24,9 +24,9 @@ from swarmpy.model.network import mac_of
 from swarmpy.worker.network.link import messages, mtu, names, routing, sysctl
 from swarmpy.worker.network.link.leases import LeaseDirectory
 from swarmpy.worker.network.link.paths import Place
-from swarmpy.worker.network.link.pool import POOLS, Leases, Reached, in_the_way, pick_subnet
+from swarmpy.worker.network.link.pool import POOLS, HostRoutes, Leases, in_the_way, pick_subnet
 from swarmpy.worker.network.link.rtnl import Rtnl
-from swarmpy.worker.network.link.veth import Home, VethPair, configure
+from swarmpy.worker.network.link.veth import LocalNetworkAddress, VethPair, configure
 
 _TRIES: Final = 8
 _DEFAULT: Final = IPv4Network("0.0.0.0/0")
@@ -53,7 +53,7 @@ class Gateway:
         return self.address.network
 
 
-class WaysOut:
+class EgressLinks:
     """Manages the egress links of all tasks on a node. All methods are idempotent."""
 
     def __init__(
@@ -117,7 +117,9 @@ class WaysOut:
             *(messages.new_address(index, address, self._device) for address in sorted(wanted - there)),
         )
 
-    def join(self, task_id: str, inner: str, *, default_route: bool, homes: Sequence[Home] = ()) -> VethPair:
+    def join(
+        self, task_id: str, inner: str, *, default_route: bool, homes: Sequence[LocalNetworkAddress] = ()
+    ) -> VethPair:
         """Connect a task's namespace to the host, and return the veth pair.
 
         Args:
@@ -240,7 +242,7 @@ class WaysOut:
     def _in_the_way(self) -> list[IPv4Network]:
         return in_the_way(self.reached(), self._avoid, self._pools)
 
-    def reached(self, prefix: str = "") -> Reached:
+    def reached(self, prefix: str = "") -> HostRoutes:
         """Return the networks that the host routes through links other than ours.
 
         Args:
@@ -249,7 +251,7 @@ class WaysOut:
         rows = [messages.read_link(row) for row in self._rtnl.dump(messages.dump(messages.GET_LINK))]
         ours = {row.index for row in rows if row.name.startswith(prefix or self._prefix)}
         others = [route for route in self._routes() if route.destination != _DEFAULT and route.index not in ours]
-        return Reached(
+        return HostRoutes(
             tuple(route.destination for route in others if route.near),
             tuple(route.destination for route in others if not route.near),
         )

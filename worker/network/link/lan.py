@@ -35,7 +35,7 @@ log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Berth:
+class MacvlanConfig:
     """The configuration of a task's macvlan interface.
 
     Args:
@@ -56,10 +56,10 @@ class Berth:
 
 
 @dataclass(slots=True)
-class _Held:
+class _TrackedMacvlan:
     """A tracked macvlan: its parent's index at creation (0 until then), and whether its loss has been logged."""
 
-    berth: Berth
+    berth: MacvlanConfig
     parent: int = 0
     is_lost: bool = False
 
@@ -77,20 +77,20 @@ class Lan:
         self._place = place
         self.group = int(place.key[:7], 16) + 1
         """The link group that marks the VLAN interfaces created by this node."""
-        self._held: dict[str, dict[str, _Held]] = {}  # by task and interface
+        self._held: dict[str, dict[str, _TrackedMacvlan]] = {}  # by task and interface
 
-    def take_over(self, task_id: str, berths: Collection[Berth]) -> None:
+    def take_over(self, task_id: str, berths: Collection[MacvlanConfig]) -> None:
         """Adopt a task's macvlans from a previous worker. `keep` recreates any that are missing."""
-        self._held[task_id] = {berth.inner: _Held(berth) for berth in berths}
+        self._held[task_id] = {berth.inner: _TrackedMacvlan(berth) for berth in berths}
 
-    def join(self, task_id: str, berth: Berth) -> None:
+    def join(self, task_id: str, berth: MacvlanConfig) -> None:
         """Create a macvlan in a task's namespace.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the parent does not exist; NOT_FOUND if the task has no namespace; or the
                 kernel rejects a request.
         """
-        held = self._held.setdefault(task_id, {})[berth.inner] = _Held(berth)
+        held = self._held.setdefault(task_id, {})[berth.inner] = _TrackedMacvlan(berth)
         parent = self._parent(berth.parent)
         path = self._place.namespace(task_id)
         with Rtnl(path) as task:
@@ -144,7 +144,7 @@ class Lan:
         self._held = {task_id: there for task_id, there in self._held.items() if task_id in tasks}
         self._drop_unused()
 
-    def _join_again(self, task_id: str, held: _Held) -> None:
+    def _join_again(self, task_id: str, held: _TrackedMacvlan) -> None:
         try:
             self.join(task_id, held.berth)
         except SwarmError as error:
@@ -169,7 +169,7 @@ class Lan:
             raise precondition(f"this node has no link {name or 'named'} by which a container could be on the LAN")
         return messages.read_link(found)
 
-    def _make(self, task_id: str, berth: Berth, parent: messages.Link) -> None:
+    def _make(self, task_id: str, berth: MacvlanConfig, parent: messages.Link) -> None:
         descriptor = os.open(self._place.namespace(task_id), os.O_RDONLY | os.O_CLOEXEC)
         try:
             mac = berth.mac or mac_of(berth.address.ip)

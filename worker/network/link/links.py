@@ -15,12 +15,12 @@ from swarmpy.worker.machine import namespace
 from swarmpy.worker.network.link import messages, names, sysctl
 from swarmpy.worker.network.link.fabric import Fabric, Segment
 from swarmpy.worker.network.link.forwarding import Difference, Neighbour
-from swarmpy.worker.network.link.gateway import Gateway, WaysOut
+from swarmpy.worker.network.link.gateway import EgressLinks, Gateway
 from swarmpy.worker.network.link.lan import Lan
 from swarmpy.worker.network.link.paths import Place
 from swarmpy.worker.network.link.pool import POOLS
 from swarmpy.worker.network.link.rtnl import Rtnl
-from swarmpy.worker.network.link.veth import Home, VethPair
+from swarmpy.worker.network.link.veth import LocalNetworkAddress, VethPair
 
 _LOOPBACK: Final = 1
 
@@ -28,7 +28,7 @@ log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Swept:
+class SweptLinks:
     """The namespaces and links (on the host and in the fabric) that a sweep removed."""
 
     namespaces: tuple[str, ...]
@@ -60,7 +60,7 @@ class Links:
         """
         self._place = place
         self._host = Rtnl()
-        self._ways_out = WaysOut(self._host, place, clock=clock, pools=pools, avoid=avoid)
+        self._ways_out = EgressLinks(self._host, place, clock=clock, pools=pools, avoid=avoid)
         self._fabric = Fabric(self._host, place)
         self.lan = Lan(self._host, place)
 
@@ -115,7 +115,12 @@ class Links:
         return frozenset(self._ways_out.reached(names.COMMON_PREFIX).near)
 
     def join_gateway(
-        self, task_id: str, inner: str = "eth0", *, default_route: bool = True, homes: Sequence[Home] = ()
+        self,
+        task_id: str,
+        inner: str = "eth0",
+        *,
+        default_route: bool = True,
+        homes: Sequence[LocalNetworkAddress] = (),
     ) -> VethPair:
         """Create a task's egress interface `inner`, by default with the default route through it."""
         return self._ways_out.join(task_id, inner, default_route=default_route, homes=homes)
@@ -158,7 +163,7 @@ class Links:
 
     # -- cleanup ------------------------------------------------------------------------------------------------
 
-    def sweep(self, tasks: Collection[str], networks: Collection[str]) -> Swept:
+    def sweep(self, tasks: Collection[str], networks: Collection[str]) -> SweptLinks:
         """Remove this node's namespaces and links that are not for `tasks` or `networks`, as left by a crash."""
         pins = namespace.pinned(self._place.pins) - {names.FABRIC} - set(tasks)
         for name in sorted(pins):
@@ -167,7 +172,7 @@ class Links:
         self.lan.sweep(tasks)
         if pins or links:
             log.info("swept", namespaces=len(pins), links=len(links))
-        return Swept(tuple(sorted(pins)), tuple(links))
+        return SweptLinks(tuple(sorted(pins)), tuple(links))
 
     def clear(self) -> None:
         """Remove all of this node's namespaces and links, when it leaves its cluster for good."""

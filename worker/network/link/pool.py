@@ -30,7 +30,7 @@ POOLS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class SubnetConstraints:
     """Constraints on the node's subnet that the routing table cannot show, because the default route hides them.
 
     Args:
@@ -55,14 +55,14 @@ class Surroundings:
 
 
 @dataclass(frozen=True, slots=True)
-class Reached:
+class HostRoutes:
     """The host's non-default routes: directly connected networks (`near`) and all others (`far`)."""
 
     near: tuple[IPv4Network, ...] = ()
     far: tuple[IPv4Network, ...] = ()
 
 
-def in_the_way(reached: Reached, others: Iterable[IPv4Network], pools: Sequence[IPv4Network]) -> list[IPv4Network]:
+def in_the_way(reached: HostRoutes, others: Iterable[IPv4Network], pools: Sequence[IPv4Network]) -> list[IPv4Network]:
     """Return the networks that a subnet from `pools` must not overlap.
 
     A non-connected route that is wider than a whole pool says as little about that pool as the default route does. For

@@ -31,7 +31,7 @@ class VethPair:
 
 
 @dataclass(frozen=True, slots=True)
-class Home:
+class LocalNetworkAddress:
     """A task's address on a node-local network, and that network's gateway address, which the host holds."""
 
     address: IPv4Address
@@ -45,7 +45,7 @@ def configure(
     *,
     beyond: IPv4Network | None = None,
     master: int = 0,
-    homes: Iterable[Home] = (),
+    homes: Iterable[LocalNetworkAddress] = (),
 ) -> int:
     """Create a veth pair, configure its end in the task's namespace, and return the index of the outer end.
 

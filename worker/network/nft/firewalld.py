@@ -12,7 +12,7 @@ from typing import Final
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import INET, Batch
-from swarmpy.worker.machine.netfilter.expressions import ACCEPT, Counter, Outcome, Verdict
+from swarmpy.worker.machine.netfilter.expressions import ACCEPT, Counter, NftVerdictCode, Verdict
 from swarmpy.worker.machine.netfilter.phrases import comes_from, leaves_by
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.network.nft.host_table import ASTRAY
@@ -51,7 +51,7 @@ class Firewalld:
             for phrase in (leaves_by(self._prefix), comes_from(self._prefix)):
                 batch.add_rule(TABLE, CHAIN, *phrase, Counter(), ACCEPT, comment=self._mark, after=0)
             if POLICIES in chains:
-                asked = (*comes_from(self._prefix), Verdict(Outcome.JUMP, POLICIES))
+                asked = (*comes_from(self._prefix), Verdict(NftVerdictCode.JUMP, POLICIES))
                 batch.add_rule(TABLE, CHAIN, *asked, comment=self._mark, after=0)
         there = self._ours()
         if len(there) == len(batch.requests):

@@ -21,7 +21,7 @@ _DROPS: Final = 0
 _LEGACY: Final = "the host's packet filter (iptables, legacy) may drop what is led on, which cannot be told"
 
 
-class Objections(NamedTuple):
+class FirewallConflicts(NamedTuple):
     """Reasons not to use DNAT for published ports. Each is empty if there is no known conflict.
 
     `everywhere` applies to all ports, and `elsewhere` only to ports with tasks on other machines.
@@ -31,7 +31,7 @@ class Objections(NamedTuple):
     elsewhere: str = ""
 
 
-def objections(sock: Netfilter, *, legacy: bool, careful: bool) -> Objections:
+def objections(sock: Netfilter, *, legacy: bool, careful: bool) -> FirewallConflicts:
     """Inspect the host's current firewall rules, and return the reasons not to use DNAT.
 
     Args:
@@ -40,7 +40,7 @@ def objections(sock: Netfilter, *, legacy: bool, careful: bool) -> Objections:
             FORWARD rule is assumed to drop.
     """
     if legacy:
-        return Objections(_LEGACY if careful else "", _LEGACY)
+        return FirewallConflicts(_LEGACY if careful else "", _LEGACY)
     everywhere = elsewhere = ""
     for family, row in _filters(sock):
         name = f"chain {row.name} of the nf_tables table {family} {row.table}"
@@ -53,7 +53,7 @@ def objections(sock: Netfilter, *, legacy: bool, careful: bool) -> Objections:
             # iptables' FORWARD chain has our accept rules for local containers (see `forwarding`).
             if careful and (family, row.table, row.name) != ("ip", TABLE, CHAIN):
                 everywhere = everywhere or f"{name} {'drops' if drops else 'may drop'} what is led on to containers"
-    return Objections(everywhere, everywhere or elsewhere)
+    return FirewallConflicts(everywhere, everywhere or elsewhere)
 
 
 def _filters(sock: Netfilter) -> Iterator[tuple[str, dump.ChainRow]]:

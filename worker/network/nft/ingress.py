@@ -39,9 +39,9 @@ from swarmpy.worker.machine.netfilter.expressions import (
     Lookup,
     Meta,
     MetaKey,
+    NftVerdictCode,
     NumberGenerator,
     Operator,
-    Outcome,
     Payload,
     SourceNat,
     TimeoutReference,
@@ -295,7 +295,7 @@ class IngressTable:
             self._add_targets(batch, entry, targets)
             if entry not in have:
                 name, key = _key(entry)
-                batch.add_elements(self._table, name, [Element(key, Verdict(Outcome.GOTO, chain(entry)))])
+                batch.add_elements(self._table, name, [Element(key, Verdict(NftVerdictCode.GOTO, chain(entry)))])
 
     def _add_targets(self, batch: Batch, entry: Entry, targets: tuple[Target, ...]) -> None:
         for number, target in enumerate(targets):

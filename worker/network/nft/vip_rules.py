@@ -30,8 +30,8 @@ from swarmpy.worker.machine.netfilter.expressions import (
     DestinationNat,
     Immediate,
     Lookup,
+    NftVerdictCode,
     NumberGenerator,
-    Outcome,
     Reject,
     RejectKind,
     Verdict,
@@ -61,7 +61,7 @@ BACKENDS: Final = "backends"
 OUTPUT: Final = "output"
 PORTS: Final = "ports"
 REFUSE: Final = "refuse"
-REFUSED: Final = Verdict(Outcome.GOTO, REFUSE)
+REFUSED: Final = Verdict(NftVerdictCode.GOTO, REFUSE)
 
 SETS: Final = (
     Set(VIPS, (Field.ADDRESS,), verdict=True),
@@ -95,7 +95,7 @@ def add_layout(batch: Batch, names_port: int = 0) -> None:
     batch.add_rule(TABLE, REFUSE, Reject())
     batch.add_chain(TABLE, OUTPUT, Base("nat", Hook.OUTPUT, -100))
     batch.add_chain(TABLE, PORTS)
-    batch.add_rule(TABLE, OUTPUT, Verdict(Outcome.JUMP, PORTS))
+    batch.add_rule(TABLE, OUTPUT, Verdict(NftVerdictCode.JUMP, PORTS))
     batch.add_rule(TABLE, OUTPUT, destination(), Lookup(VIPS, into=VERDICT_REGISTER))
     if not names_port:
         return
@@ -157,7 +157,7 @@ def _open(batch: Batch, vip: IPv4Address, have: Backends | None, count: int) -> 
         return
     if have is not None:  # the VIP currently maps to `refuse`
         batch.delete_elements(TABLE, VIPS, [Element(vip.packed)])
-    batch.add_elements(TABLE, VIPS, [Element(vip.packed, Verdict(Outcome.GOTO, name))])
+    batch.add_elements(TABLE, VIPS, [Element(vip.packed, Verdict(NftVerdictCode.GOTO, name))])
 
 
 def _close(batch: Batch, vip: IPv4Address, wanted: Backends | None) -> None:

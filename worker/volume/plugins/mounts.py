@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _log = structlog.get_logger()
 
 
-class Use(Model, frozen=True):
+class PluginVolumeUse(Model, frozen=True):
     """A task's use of a plugin volume. `place` is the mount point, empty until the driver has returned it."""
 
     driver: str
@@ -45,7 +45,7 @@ class PluginMounts:
         self.drivers = drivers
         self._root = run_dir / "plugged"
 
-    async def use(self, use: Use, task_id: str) -> Path:
+    async def use(self, use: PluginVolumeUse, task_id: str) -> Path:
         """Mount a plugin volume for a task and return the mount point.
 
         The Mount call completes even if the task is stopped meanwhile; `leave` then unmounts the volume.
@@ -81,7 +81,7 @@ class PluginMounts:
             if not is_held(directory.name):
                 await self.leave(directory.name)
 
-    def _mark(self, task_id: str, use: Use) -> Path:
+    def _mark(self, task_id: str, use: PluginVolumeUse) -> Path:
         named = hashlib.sha256(f"{use.driver}\0{use.volume}".encode()).hexdigest()[:32]
         return self._root / task_id / f"{named}.json"
 
@@ -91,7 +91,7 @@ class PluginMounts:
             shutil.rmtree(directory, ignore_errors=True)
 
 
-async def _mount(plugin: VolumePlugin, use: Use, task_id: str, mark: Path) -> Path:
+async def _mount(plugin: VolumePlugin, use: PluginVolumeUse, task_id: str, mark: Path) -> Path:
     place = await plugin.mount(use.volume, task_id)
     _write(mark, msgspec.structs.replace(use, place=place))
     return Path(place)
@@ -101,13 +101,13 @@ def _marks(directory: Path) -> list[Path]:
     return sorted(directory.glob("*.json"))
 
 
-def _read(mark: Path) -> Use | None:
+def _read(mark: Path) -> PluginVolumeUse | None:
     try:
-        return msgspec.json.decode(read_record(mark), type=Use)
+        return msgspec.json.decode(read_record(mark), type=PluginVolumeUse)
     except (OSError, msgspec.DecodeError):
         return None
 
 
-def _write(mark: Path, use: Use) -> None:
+def _write(mark: Path, use: PluginVolumeUse) -> None:
     mark.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     write_atomic(mark, msgspec.json.encode(use))

@@ -8,7 +8,7 @@ from itertools import count
 import msgspec
 
 from swarmpy.manager.allocator.addresses import REUSE_AFTER_S, AddressPool
-from swarmpy.manager.allocator.subnets import FIRST_VNI, VNIS, Taken, allocated, pick_subnet, pick_vni
+from swarmpy.manager.allocator.subnets import FIRST_VNI, VNIS, ReservedRanges, allocated, pick_subnet, pick_vni
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.states import NetworkDriver
 from swarmpy.model.subnets import spans
@@ -18,7 +18,7 @@ SINCE_EVER = float("-inf")
 
 def network(subnet: str, *, cursor: int = 0, ip_range: str = "", gateway: str = "") -> Network:
     made = Network(id="n", spec=NetworkSpec(name="web", subnet=subnet, ip_range=ip_range, gateway=gateway))
-    return msgspec.structs.replace(allocated(made, Taken(()), (), 24), cursor=cursor)
+    return msgspec.structs.replace(allocated(made, ReservedRanges(()), (), 24), cursor=cursor)
 
 
 def all_of(pool: AddressPool, now_s: float = 0.0) -> list[str]:
@@ -97,12 +97,12 @@ def test_a_subnet_is_clear_of_what_nodes_reach() -> None:
 
 def test_subnets_that_are_asked_for_are_kept_clear_before_they_are_given() -> None:
     asked = Network(id="a", spec=NetworkSpec(name="a", subnet="10.0.0.0/24"))
-    picked = allocated(Network(id="b", spec=NetworkSpec(name="b")), Taken((asked,)), ["10.0.0.0/8"], 24)
+    picked = allocated(Network(id="b", spec=NetworkSpec(name="b")), ReservedRanges((asked,)), ["10.0.0.0/8"], 24)
     assert (picked.subnet, picked.gateway) == ("10.0.1.0/24", "10.0.1.1")
 
 
 def test_no_subnet_is_a_problem_that_says_what_to_do() -> None:
-    full = Taken((), spans(["10.0.0.0/24"]))
+    full = ReservedRanges((), spans(["10.0.0.0/24"]))
     lacking = allocated(Network(id="b", spec=NetworkSpec(name="b")), full, ["10.0.0.0/24"], 24)
     assert lacking.subnet == ""
     assert lacking.problem == ("no subnet of /24 is free in 10.0.0.0/24: remove a network, or create it with --subnet")
@@ -120,4 +120,4 @@ def test_a_number_is_the_network_s_own_unless_another_has_it() -> None:
 
 def test_a_bridge_needs_no_number() -> None:
     local = Network(id="b", spec=NetworkSpec(name="b", driver=NetworkDriver.BRIDGE))
-    assert allocated(local, Taken(()), ["10.0.0.0/8"], 24).vni == 0
+    assert allocated(local, ReservedRanges(()), ["10.0.0.0/8"], 24).vni == 0

@@ -19,7 +19,7 @@ from swarmpy.errors import Code, NotLeaderError, SwarmError
 from swarmpy.manager.api.relay import CALLER_KEY, FORWARDED_KEY, LeaderCalls, Relay
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.rpc.failures import STALE_KEY
-from swarmpy.rpc.server import Boundary
+from swarmpy.rpc.server import BoundaryInterceptor
 from swarmpy.rpc.status import to_error
 from tests.support.clock import FakeClock
 
@@ -139,7 +139,7 @@ async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
             lambda _: "node-w1",
             manager.check,
         )
-        server = grpc.aio.server(interceptors=(Boundary(), relay))
+        server = grpc.aio.server(interceptors=(BoundaryInterceptor(), relay))
         control_pb2_grpc.add_ControlServicer_to_server(manager, server)
         server.add_insecure_port(f"unix:{tmp_path / manager.name}")
         await server.start()

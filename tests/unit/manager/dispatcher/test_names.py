@@ -10,7 +10,7 @@ import pytest
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.dispatcher.names import NameDesk
+from swarmpy.manager.dispatcher.names import DnsQueryRelay
 from swarmpy.model.states import TaskState
 from tests.support.cluster import random_source
 from tests.support.dispatching import dispatching
@@ -18,7 +18,7 @@ from tests.support.dispatching import dispatching
 
 async def test_the_worker_of_the_task_is_asked(tmp_path: Path) -> None:
     async with dispatching(tmp_path) as desk, desk.worker() as worker:
-        names = NameDesk(desk.dispatcher, desk.store, random_source())
+        names = DnsQueryRelay(desk.dispatcher, desk.store, random_source())
         first = asyncio.ensure_future(names.ask(desk.task(), b"query"))
         question = await worker.next("name_question")
         assert isinstance(question, pb.NameQuestion)
@@ -36,7 +36,7 @@ async def test_the_worker_of_the_task_is_asked(tmp_path: Path) -> None:
 
 async def test_who_cannot_be_asked_is_said(tmp_path: Path) -> None:
     async with dispatching(tmp_path) as desk:
-        names = NameDesk(desk.dispatcher, desk.store, random_source())
+        names = DnsQueryRelay(desk.dispatcher, desk.store, random_source())
         with pytest.raises(SwarmError, match="is not connected") as raised:
             await names.ask(desk.task(), b"query")
         assert raised.value.code is Code.UNAVAILABLE

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 from swarmpy.manager.allocator.allocator import Allocator
-from swarmpy.manager.dispatcher.roll_call import FEW, QUIET_S, RollCall
+from swarmpy.manager.dispatcher.roll_call import FEW, QUIET_S, ReconnectTracker
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.tables import NODES
@@ -18,13 +18,13 @@ from tests.support.store import put, running_store
 from tests.unit.manager.scheduler.test_place import make_node
 
 
-def called(clock: FakeClock, nodes: int) -> RollCall:
-    roll_call = RollCall(clock)
+def called(clock: FakeClock, nodes: int) -> ReconnectTracker:
+    roll_call = ReconnectTracker(clock)
     roll_call.begin(f"n{number}" for number in range(nodes))
     return roll_call
 
 
-async def holds_up(roll_call: RollCall) -> bool:
+async def holds_up(roll_call: ReconnectTracker) -> bool:
     waiting = asyncio.create_task(roll_call.give_way())
     await settle()
     return waiting.cancel()

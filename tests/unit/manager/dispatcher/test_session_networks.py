@@ -17,7 +17,7 @@ from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from swarmpy.wire.convert import from_proto
-from swarmpy.worker.assignments import Known, OnNetwork, diff, resolve
+from swarmpy.worker.assignments import AssignmentReferences, TaskNetworkAttachment, diff, resolve
 from swarmpy.worker.session.messages import batch_of, ring_of
 from tests.support.dispatching import dispatching
 from tests.support.store import put
@@ -68,8 +68,8 @@ async def test_tasks_outlive_their_network_and_no_worker_stumbles_over_them(tmp_
         await put(desk.store, NETWORKS, front)
         await desk.change_task("t1", join)
         async with desk.worker() as worker:
-            (held,), known = resolve(batch_of(await worker.next("assignments")), Known())
-            assert held.networks == (OnNetwork(network_row(front), "10.0.0.2"),)
+            (held,), known = resolve(batch_of(await worker.next("assignments")), AssignmentReferences())
+            assert held.networks == (TaskNetworkAttachment(network_row(front), "10.0.0.2"),)
             await desk.store.update(lambda tx: tx.delete(NETWORKS, "front1"))
             _, known = resolve(batch_of(await worker.next("assignments")), known)
             await desk.change_task("t1", shut_down)
@@ -80,7 +80,7 @@ async def test_tasks_outlive_their_network_and_no_worker_stumbles_over_them(tmp_
         async with desk.worker() as worker:
             message = await worker.next("assignments")
             assert [(task.id, list(task.networks)) for task in message.tasks] == [("t1", [])]
-            (task,), _ = resolve(batch_of(message), Known())
+            (task,), _ = resolve(batch_of(message), AssignmentReferences())
             assert task.must_stop
 
 

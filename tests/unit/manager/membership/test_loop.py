@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError, node_removed, precondition
-from swarmpy.manager.membership.admission import PATIENCE_S, RETRY_S, SPARED_WITHIN_S, Placed, Placement
+from swarmpy.manager.membership.admission import PATIENCE_S, RETRY_S, SPARED_WITHIN_S, ManagerJoinResult, Placement
 from swarmpy.manager.membership.loop import LOOK_S, Members
 from swarmpy.manager.raft.types import ConfChangeKind
 from swarmpy.manager.store.store import Store
@@ -62,7 +62,7 @@ class Room:
 
         await self.change(node_id, changed)
 
-    async def join(self, node_id: str, request_id: str = "", level: int = 2) -> Placed:
+    async def join(self, node_id: str, request_id: str = "", level: int = 2) -> ManagerJoinResult:
         return await self.placement.join(node_id, f"{node_id}:2377", level, request_id or f"join-{node_id}")
 
 
@@ -89,7 +89,7 @@ async def test_a_manager_joins_as_a_learner_and_gets_its_vote() -> None:
     async with room() as r:
         r.group.behind = {2}
         placed = await r.join("m2")
-        assert placed == Placed(2, ((1, "m1", "m1:2377"), (2, "m2", "m2:2377")), 2)
+        assert placed == ManagerJoinResult(2, ((1, "m1", "m1:2377"), (2, "m2", "m2:2377")), 2)
         await r.settle()
         assert (r.manager("m2").learner, r.group.changes) == (True, [(ADD_LEARNER, 2)])
         r.group.behind = set()

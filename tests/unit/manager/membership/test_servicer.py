@@ -9,7 +9,7 @@ import pytest
 from swarmpy.api.v1 import membership_pb2 as pb
 from swarmpy.api.v1 import node_pb2
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.membership.admission import Placed, Placement
+from swarmpy.manager.membership.admission import ManagerJoinResult, Placement
 from swarmpy.manager.membership.servicer import MembershipServicer
 
 
@@ -17,9 +17,9 @@ class FakePlacement:
     def __init__(self) -> None:
         self.calls: list[tuple[Any, ...]] = []
 
-    async def join(self, node_id: str, addr: str, feature_level: int, request_id: str) -> Placed:
+    async def join(self, node_id: str, addr: str, feature_level: int, request_id: str) -> ManagerJoinResult:
         self.calls.append(("join", node_id, addr, feature_level, request_id))
-        return Placed(2, ((1, "n1", "m1:2377"), (2, node_id, addr)), 2)
+        return ManagerJoinResult(2, ((1, "n1", "m1:2377"), (2, node_id, addr)), 2)
 
     async def leave(self, node_id: str, request_id: str) -> None:
         self.calls.append(("leave", node_id, request_id))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.manager.orchestrator.phase import STEADY, Phase, Standing
+from swarmpy.manager.orchestrator.phase import STEADY, Phase, SlotUpdateStatus
 from swarmpy.manager.orchestrator.rollout import Rollout
 from swarmpy.model.place import Place
 
@@ -16,27 +16,27 @@ def test_what_was_done_before_this_leader_looked_counts_from_then_but_not_from_t
     since: float, settled_at: float
 ) -> None:
     rollout = Rollout()
-    rollout.put(Place(1), Standing(Phase.DONE, "t1", since), NOW)
+    rollout.put(Place(1), SlotUpdateStatus(Phase.DONE, "t1", since), NOW)
     assert rollout.settled_at == {Place(1): settled_at}
 
 
 def test_what_this_leader_saw_counts_by_its_own_clock() -> None:
     rollout = Rollout()
-    rollout.put(Place(1), Standing(Phase.SWITCHING, "t1", NOW), NOW)
-    rollout.put(Place(1), Standing(Phase.DONE, "t1", 5000.0), NOW + 1)
-    rollout.put(Place(1), Standing(Phase.DONE, "t1", 5000.0), NOW + 9)
+    rollout.put(Place(1), SlotUpdateStatus(Phase.SWITCHING, "t1", NOW), NOW)
+    rollout.put(Place(1), SlotUpdateStatus(Phase.DONE, "t1", 5000.0), NOW + 1)
+    rollout.put(Place(1), SlotUpdateStatus(Phase.DONE, "t1", 5000.0), NOW + 9)
     assert rollout.settled_at == {Place(1): NOW + 1}
-    rollout.put(Place(1), Standing(Phase.SWITCHING, "t2", NOW + 10), NOW + 10)
+    rollout.put(Place(1), SlotUpdateStatus(Phase.SWITCHING, "t2", NOW + 10), NOW + 10)
     assert rollout.settled_at == {}
 
 
 def test_a_slot_is_counted_where_it_stands_now() -> None:
     rollout = Rollout()
     for slot in (1, 2, 3):
-        rollout.put(Place(slot), Standing(Phase.OUTDATED, f"t{slot}"), NOW)
+        rollout.put(Place(slot), SlotUpdateStatus(Phase.OUTDATED, f"t{slot}"), NOW)
     rollout.put(Place(4), STEADY, NOW)
     assert (rollout.total, rollout.slots(Phase.OUTDATED)) == (3, {Place(1), Place(2), Place(3)})
-    rollout.put(Place(2), Standing(Phase.FAILED, "t5", NOW, "exit code 1"), NOW)
+    rollout.put(Place(2), SlotUpdateStatus(Phase.FAILED, "t5", NOW, "exit code 1"), NOW)
     rollout.put(Place(3), None, NOW)
     assert (rollout.total, rollout.slots(Phase.OUTDATED), rollout.slots(Phase.FAILED)) == (2, {Place(1)}, {Place(2)})
     assert rollout.of(Place(2)).task_id == "t5"

@@ -7,7 +7,7 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.core import CoreConfig
 from swarmpy.manager.raft.quorum import Joint, Majority
-from swarmpy.manager.raft.read_rounds import Question, ReadRounds
+from swarmpy.manager.raft.read_rounds import ReadIndexRequest, ReadRounds
 from swarmpy.manager.raft.types import ConfChange, ConfChangeKind, MemberChange, Message, MessageKind, Role
 from tests.support.raft_cores import CoreNet
 
@@ -155,9 +155,9 @@ def test_a_later_round_proves_the_earlier_ones_in_both_halves() -> None:
     rounds.answer(5, b"?")
     assert list(rounds.proven(voters)) == [], "a majority of one half only"
     rounds.answer(4, (1).to_bytes(8, "big"))
-    assert list(rounds.proven(voters)) == [(5, Question(1, b"a"))]
+    assert list(rounds.proven(voters)) == [(5, ReadIndexRequest(1, b"a"))]
     rounds.answer(5, rounds.context)
-    assert list(rounds.proven(voters)) == [(6, Question(2, b"b"))]
+    assert list(rounds.proven(voters)) == [(6, ReadIndexRequest(2, b"b"))]
     assert rounds.context == b""
 
 

@@ -12,7 +12,15 @@ import pytest
 from swarmpy.manager.raft.engine import Engine
 from swarmpy.manager.raft.node import RaftNode
 from swarmpy.manager.raft.outlet import Delivery
-from swarmpy.manager.raft.thread_messages import Ask, Ended, Handed, Item, Outbound, Proposal, Stop
+from swarmpy.manager.raft.thread_messages import (
+    Item,
+    NodeAction,
+    Outbound,
+    Proposal,
+    RaftThreadExit,
+    StateMachineDelivery,
+    Stop,
+)
 from swarmpy.manager.raft.thread_queue import ThreadQueue
 from swarmpy.manager.raft.transport.switchboard import Answer
 from swarmpy.manager.raft.types import Leadership
@@ -30,7 +38,7 @@ class Run:
         self.node = RaftNode.open(disk, HERE, ME, SMALL, rng=random.Random(1))
         self.said: list[Outbound] = []
         self.handed_index = 0
-        self._ended: asyncio.Future[Ended] = asyncio.get_running_loop().create_future()
+        self._ended: asyncio.Future[RaftThreadExit] = asyncio.get_running_loop().create_future()
         self._to_main: ThreadQueue[Outbound] = ThreadQueue(asyncio.get_running_loop(), self._take)
         answers: ThreadQueue[Answer] = ThreadQueue(asyncio.get_running_loop(), lambda: None)
         self._files = ThreadPoolExecutor(1)
@@ -42,7 +50,7 @@ class Run:
     def _take(self) -> None:
         while (item := self._to_main.pop()) is not None:
             self.said.append(item)
-            if isinstance(item, Ended):
+            if isinstance(item, RaftThreadExit):
                 self._ended.set_result(item)
 
     async def with_items(self, *items: Item) -> Exception | None:
@@ -59,10 +67,10 @@ class Run:
 async def test_what_comes_before_the_thread_runs_waits_for_the_node_to_start() -> None:
     run = Run()
     led: list[bool] = []
-    error = await run.with_items(Ask(lambda node: led.append(node.leads)), Stop())
+    error = await run.with_items(NodeAction(lambda node: led.append(node.leads)), Stop())
     assert error is None
     assert led == [True]
-    told = [item.delivery.leadership for item in run.said if isinstance(item, Handed)]
+    told = [item.delivery.leadership for item in run.said if isinstance(item, StateMachineDelivery)]
     assert Leadership(is_leader=True, term=1, leader_id=7) in told
 
 
@@ -70,7 +78,7 @@ def explode(_node: RaftNode) -> None:
     raise ValueError("boom")
 
 
-@pytest.mark.parametrize("item", [Ask(explode)])
+@pytest.mark.parametrize("item", [NodeAction(explode)])
 async def test_what_fails_on_the_thread_is_told(item: Item) -> None:
     error = await Run().with_items(item, Stop())
     assert isinstance(error, ValueError)
@@ -84,10 +92,10 @@ async def test_what_comes_from_the_streams_while_a_frame_is_made_waits() -> None
         return lambda _node: order.append(name)
 
     def outer(_node: RaftNode) -> None:
-        run.engine.inbox.put(Ask(nested("inner")))
+        run.engine.inbox.put(NodeAction(nested("inner")))
         order.append("outer")
 
-    assert await run.with_items(Ask(outer), Ask(nested("next")), Stop()) is None
+    assert await run.with_items(NodeAction(outer), NodeAction(nested("next")), Stop()) is None
     assert order[:2] == ["outer", "next"], "nothing happens within something else"
 
 
@@ -101,7 +109,7 @@ async def test_what_came_is_taken_before_a_long_log_is_handed_out() -> None:
         status = run.node.status()
         if len(delivery.entries) > 1 and not left:
             left.append(0)
-            run.engine.inbox.put(Ask(lambda node: left.append(status.commit_index - run.handed_index)))
+            run.engine.inbox.put(NodeAction(lambda node: left.append(status.commit_index - run.handed_index)))
         if delivery.last_index == status.last_index > 1000:
             run.engine.inbox.put(Stop())
         run.handed_index = max(run.handed_index, delivery.last_index)

@@ -8,7 +8,7 @@ import errno
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.raft.gate import Gate
+from swarmpy.manager.raft.gate import InboundPeerHandler
 from swarmpy.manager.raft.transport.hello import make_hello
 from swarmpy.manager.raft.types import ConfState, Message, MessageKind, Metadata, SnapshotMark
 from swarmpy.model.states import NodeRole
@@ -21,7 +21,7 @@ MESSAGE = Message(MessageKind.SNAPSHOT, 2, 1, 5, snapshot=MARK)
 FILES = HERE / "snap"
 
 
-async def receive(gate: Gate, begun: asyncio.Event) -> None:
+async def receive(gate: InboundPeerHandler, begun: asyncio.Event) -> None:
     """Receive a chunk, and wait for a next one that does not come."""
     async with gate.receiving(MESSAGE) as sink:
         assert sink is not None

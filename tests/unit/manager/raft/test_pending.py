@@ -7,13 +7,13 @@ import asyncio
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.raft.pending import Barriers, Future, Pending
+from swarmpy.manager.raft.pending import Barriers, Future, InflightRaftRequests
 
 ERROR = SwarmError(Code.UNAVAILABLE, "stopping")
 
 
 async def test_too_much_at_once_is_refused() -> None:
-    pending = Pending(most=2, most_bytes=100)
+    pending = InflightRaftRequests(most=2, most_bytes=100)
     pending.check(500)
     first = pending.new(500)
     with pytest.raises(SwarmError) as caught:
@@ -25,7 +25,7 @@ async def test_too_much_at_once_is_refused() -> None:
 
 
 async def test_all_are_told_of_the_end() -> None:
-    pending = Pending(most=5, most_bytes=100)
+    pending = InflightRaftRequests(most=5, most_bytes=100)
     waiters = [pending.new() for _ in range(3)]
     waiters[0].cancel()
     pending.fail_all(ERROR)

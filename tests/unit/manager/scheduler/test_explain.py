@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.manager.scheduler.explain import verdicts
-from swarmpy.manager.scheduler.filters import Demand
+from swarmpy.manager.scheduler.filters import NodeRequirements
 from swarmpy.manager.scheduler.nodes import Fleet, need_of
 from swarmpy.model.states import Availability, NodeState
 from tests.unit.manager.scheduler.test_place import make_node, make_version
@@ -18,7 +18,7 @@ def test_each_filter_says_what_is_in_the_way_on_each_node() -> None:
     fleet.set_node(make_node("e", availability=Availability.PAUSE, labels={"zone": "x"}))
     version = make_version(cpus=1, constraints=("node.labels.zone==x", "node.role==worker"))
     fleet.place("web.1", "a", need_of(version))
-    found = {one.node_name: one for one in verdicts(Demand.of(version), fleet.nodes, 0.0, on_each_node=False)}
+    found = {one.node_name: one for one in verdicts(NodeRequirements.of(version), fleet.nodes, 0.0, on_each_node=False)}
     assert {name: one.obstacles for name, one in found.items()} == {
         "a": (),
         "b": (),
@@ -36,5 +36,5 @@ def test_each_filter_says_what_is_in_the_way_on_each_node() -> None:
 def test_no_node_is_next_for_a_service_that_has_a_task_on_each() -> None:
     fleet = Fleet()
     fleet.set_node(make_node("a"))
-    (one,) = verdicts(Demand.of(make_version()), fleet.nodes, 0.0, on_each_node=True)
+    (one,) = verdicts(NodeRequirements.of(make_version()), fleet.nodes, 0.0, on_each_node=True)
     assert not one.is_next and not one.obstacles

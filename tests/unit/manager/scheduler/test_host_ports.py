@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from swarmpy.manager.scheduler.filters import Demand, host_port
+from swarmpy.manager.scheduler.filters import NodeRequirements, host_port
 from swarmpy.manager.scheduler.nodes import Fleet, need_of
 from swarmpy.manager.scheduler.place import place
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
@@ -21,7 +21,7 @@ def test_tasks_with_one_port_go_to_different_nodes_and_the_rest_waits() -> None:
     fleet = Fleet()
     for name in ("a", "b"):
         fleet.set_node(make_node(name))
-    placement = place(Demand.of(on_host(8080)), ["1", "2", "3"], fleet.nodes, 0.0)
+    placement = place(NodeRequirements.of(on_host(8080)), ["1", "2", "3"], fleet.nodes, 0.0)
     assert placement.nodes == {"1": "a", "2": "b"}
     assert list(placement.waiting) == ["no suitable node (host-mode port already in use on 2 nodes)"]
 
@@ -33,7 +33,7 @@ def test_a_port_is_taken_on_its_address_and_transport_only() -> None:
     info = fleet.nodes["a"]
 
     def taken(version: ServiceVersion) -> bool:
-        return host_port(Demand.of(version), info) is not None
+        return host_port(NodeRequirements.of(version), info) is not None
 
     assert taken(on_host(8080, address="10.0.0.5"))
     assert taken(on_host(8080)), "the data address may be that one"

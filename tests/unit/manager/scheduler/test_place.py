@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from swarmpy.manager.scheduler.filters import Demand
+from swarmpy.manager.scheduler.filters import NodeRequirements
 from swarmpy.manager.scheduler.nodes import FAILURES_TO_AVOID, Fleet, NodeInfo, need_of
 from swarmpy.manager.scheduler.place import Placement as Placed
 from swarmpy.manager.scheduler.place import place, place_pinned
@@ -129,7 +129,7 @@ class Story:
             spread=tuple(given["spread"].split(",")) if "spread" in given else (),
             number=int(given.get("version", "1")),
         )
-        demand = Demand.of(version, is_start_first=given.get("order") == "start-first")
+        demand = NodeRequirements.of(version, is_start_first=given.get("order") == "start-first")
         if "nodes" in given:
             pinned = {f"{service}.{node_id}": node_id for node_id in given["nodes"].split(",")}
             return self.told(demand, place_pinned(demand, pinned, self.fleet.nodes))
@@ -138,7 +138,7 @@ class Story:
         self.placed += count
         return self.told(demand, place(demand, tasks, self.fleet.nodes, 0.0))
 
-    def told(self, demand: Demand, placement: Placed) -> str:
+    def told(self, demand: NodeRequirements, placement: Placed) -> str:
         for task_id, node_id in placement.nodes.items():
             self.fleet.place(task_id, node_id, demand.need)
         lines = [f"{task_id} -> {node_id}" for task_id, node_id in placement.nodes.items()]
@@ -154,7 +154,7 @@ def test_stories() -> None:
 @given(st.lists(st.integers(0, 5), min_size=1, max_size=6), st.integers(0, 30))
 def test_tasks_are_spread_as_evenly_as_they_can_be(present: list[int], count: int) -> None:
     """Where nodes already hold some tasks, no move of a new task would make the spread more even."""
-    fleet, demand = Fleet(), Demand.of(make_version())
+    fleet, demand = Fleet(), NodeRequirements.of(make_version())
     for index, held in enumerate(present):
         fleet.set_node(make_node(f"n{index}"))
         for number in range(held):
@@ -169,7 +169,7 @@ def test_tasks_are_spread_as_evenly_as_they_can_be(present: list[int], count: in
 
 @given(st.lists(st.floats(0, 4), min_size=1, max_size=5), st.floats(0.1, 2), st.integers(1, 20))
 def test_no_node_is_given_more_than_it_has(cpus: list[float], each: float, count: int) -> None:
-    fleet, demand = Fleet(), Demand.of(make_version(cpus=each))
+    fleet, demand = Fleet(), NodeRequirements.of(make_version(cpus=each))
     for index, have in enumerate(cpus):
         fleet.set_node(make_node(f"n{index}", cpus=have))
     placement = place(demand, [f"t{i}" for i in range(count)], fleet.nodes, 0.0)
@@ -201,7 +201,7 @@ def test_what_is_released_is_free_again(steps: list[tuple[str, str, bool]]) -> N
 def test_who_reserves_none_of_a_resource_goes_where_some_is_and_leaves_it_to_others() -> None:
     version = make_version(gpus=1)
     shared = replace(version.task, reservations=Resources(generic={"gpu": 0}))
-    demand = Demand.of(replace(version, task=shared))
+    demand = NodeRequirements.of(replace(version, task=shared))
     nodes = {
         name: NodeInfo(node, 10**9, 2**30, generic=Counter(gpu=0))
         for name, node in (("a", make_node("a")), ("b", make_node("b", gpus=1)))

@@ -6,7 +6,7 @@ from base64 import b64encode
 from typing import Any
 
 from swarmpy.adoption.docker_engine import DockerSwarm
-from swarmpy.adoption.plan import Present, plan
+from swarmpy.adoption.plan import ExistingObjects, plan
 
 
 def service(name: str, **container: Any) -> dict[str, Any]:
@@ -44,7 +44,7 @@ SWARM = DockerSwarm(
 
 
 def test_what_can_be_made_is_made_and_the_rest_is_told() -> None:
-    found = plan(SWARM, Present(nodes={"here": {"disk": "ssd"}}), with_volumes=False)
+    found = plan(SWARM, ExistingObjects(nodes={"here": {"disk": "ssd"}}), with_volumes=False)
     assert [spec.name for spec in found.networks] == ["front"]
     assert [(spec.name, spec.data, spec.template_driver) for spec in found.configs] == [("page", b"text", "golang")]
     assert [spec.name for spec in found.services] == ["web"]
@@ -58,7 +58,7 @@ def test_what_can_be_made_is_made_and_the_rest_is_told() -> None:
 
 
 def test_what_is_here_stays_as_it_is() -> None:
-    present = Present(
+    present = ExistingObjects(
         networks={"front"}, configs={"page"}, secrets={"key"}, services={"web"}, nodes={"here": {"zone": "east"}}
     )
     found = plan(SWARM, present, with_volumes=True)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.cli.resolve.account import Answer, Swarm, account
-from swarmpy.cli.resolve.meaning import Asker, agrees, expected, meaning
-from swarmpy.cli.resolve.subjects import Member, Subject, of_container, of_service
+from swarmpy.cli.resolve.account import DnsClusterView, DnsLookupResponse, account
+from swarmpy.cli.resolve.meaning import DnsQueryOrigin, agrees, expected, meaning
+from swarmpy.cli.resolve.subjects import DnsTarget, DnsTargetMember, of_container, of_service
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.node import Node, NodeSpec
@@ -22,11 +22,11 @@ NODES = {
 NETWORKS = {"f": "front", "b": "back"}
 
 
-def member(name: str, network: str, address: str, node: str = "a", flaw: str = "") -> Member:
-    return Member(name, frozenset({name.partition(".")[2]}), NODES[node], {network: address}, flaw)
+def member(name: str, network: str, address: str, node: str = "a", flaw: str = "") -> DnsTargetMember:
+    return DnsTargetMember(name, frozenset({name.partition(".")[2]}), NODES[node], {network: address}, flaw)
 
 
-WEB = Subject(
+WEB = DnsTarget(
     "service",
     "web",
     {"f": frozenset({"web", "shop"})},
@@ -38,7 +38,7 @@ WEB = Subject(
         member("web.3", "f", "10.0.1.7", "b", flaw="it is stopping"),
     ),
 )
-DB = Subject(
+DB = DnsTarget(
     "service",
     "st_db",
     {"b": frozenset({"st_db"})},
@@ -77,14 +77,14 @@ def test_what_a_name_should_be_answered_with(name: str, networks: str, addresses
     found = meaning(name, SUBJECTS, frozenset(networks), NETWORKS)
     assert (found is None) == (addresses is None)
     if found is not None:
-        asker = Asker("api.1", "a", frozenset(networks))
+        asker = DnsQueryOrigin("api.1", "a", frozenset(networks))
         assert set(expected(found, asker, ())[0].addresses) == addresses
 
 
 def test_a_virtual_address_of_nodes_is_known_by_its_end() -> None:
     found = meaning("web", SUBJECTS, (), NETWORKS)
     assert found is not None
-    vip, nodes = expected(found, Asker("this node", "a"), ())
+    vip, nodes = expected(found, DnsQueryOrigin("this node", "a"), ())
     assert agrees(["127.93.1.44"], vip)
     assert not agrees(["127.93.1.45"], vip)
     assert not agrees([], vip)
@@ -94,15 +94,18 @@ def test_a_virtual_address_of_nodes_is_known_by_its_end() -> None:
 def test_tasks_of_other_nodes_are_not_reached_on_a_network_that_each_node_has_for_itself() -> None:
     found = meaning("tasks.web", SUBJECTS, "f", NETWORKS)
     assert found is not None
-    assert expected(found, Asker("api.1", "a", frozenset("f")), "f")[0].addresses == {"10.0.1.5"}
+    assert expected(found, DnsQueryOrigin("api.1", "a", frozenset("f")), "f")[0].addresses == {"10.0.1.5"}
 
 
 def test_an_answer_that_is_behind_is_told() -> None:
-    asker = Asker("api.1", "a", frozenset("f"))
-    swarm = Swarm(SUBJECTS, NETWORKS)
-    assert account("tasks.web", Answer("NOERROR", ("10.0.1.5", "10.0.1.6")), asker, swarm).difference == ""
-    assert "10.0.1.5, 10.0.1.6" in account("tasks.web", Answer("NOERROR", ("10.0.1.7",)), asker, swarm).difference
-    assert account("3.web", Answer("NXDOMAIN"), asker, swarm).difference == "", "nobody ready has it"
+    asker = DnsQueryOrigin("api.1", "a", frozenset("f"))
+    swarm = DnsClusterView(SUBJECTS, NETWORKS)
+    assert account("tasks.web", DnsLookupResponse("NOERROR", ("10.0.1.5", "10.0.1.6")), asker, swarm).difference == ""
+    assert (
+        "10.0.1.5, 10.0.1.6"
+        in account("tasks.web", DnsLookupResponse("NOERROR", ("10.0.1.7",)), asker, swarm).difference
+    )
+    assert account("3.web", DnsLookupResponse("NXDOMAIN"), asker, swarm).difference == "", "nobody ready has it"
 
 
 def test_services_and_containers_are_read_from_their_rows() -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.daemon.loop import Loop
-from swarmpy.daemon.output import Output
+from swarmpy.daemon.output import StderrForwarder
 
 SHIM = b'time="2026-12-20T12:00:00Z" level=info msg="starting signal loop" namespace=swarmpy pid=9\n'
 END = b'time="2026-12-20T12:00:00Z" level=warning msg="cleaning up after shim disconnected" id=web namespace=swarmpy\n'
@@ -17,7 +17,7 @@ ERROR = b'time="2026-12-20T12:00:00Z" level=error msg="no space left on device"\
 
 def test_starts_and_ends_of_containers_are_left_out(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     loop = Loop()
-    output = Output(loop, str(tmp_path / "containerd.output"))
+    output = StderrForwarder(loop, str(tmp_path / "containerd.output"))
     child = os.open(output.path, os.O_RDWR)
     os.write(child, SHIM + END + ERROR[:20])
     loop.turn()
@@ -25,7 +25,7 @@ def test_starts_and_ends_of_containers_are_left_out(tmp_path: Path, capfd: pytes
     loop.turn()
     output.close()
     os.write(child, ERROR)  # while no supervisor runs
-    Output(loop, output.path).close()
+    StderrForwarder(loop, output.path).close()
     os.close(child)
     loop.close()
     assert capfd.readouterr().err == 2 * ERROR.decode()

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from swarmpy.docker.figures import Look, figures_document
+from swarmpy.docker.figures import StatsSample, figures_document
 from swarmpy.model.usage import ContainerFigures
 
 
 def test_files_in_memory_are_told_for_clients_to_take_them_off() -> None:
     figures = ContainerFigures(running=True, memory_bytes=60, memory_cache_bytes=40, memory_limit_bytes=500)
-    told = figures_document("web", Look(figures, 1.0, 0), None, 2)["memory_stats"]
+    told = figures_document("web", StatsSample(figures, 1.0, 0), None, 2)["memory_stats"]
     assert (told["usage"], told["limit"]) == (100, 500)
     assert told["usage"] - told["stats"]["inactive_file"] == told["usage"] - told["stats"]["cache"] == 60
 
@@ -17,7 +17,7 @@ def test_a_look_has_the_same_names_as_none() -> None:
     figures = ContainerFigures(
         cpu_ns=7, cpu_kernel_ns=2, cpu_user_ns=5, cpu_periods=9, throttled_periods=8, throttled_ns=6, sent_packets=3
     )
-    told = figures_document("web", Look(figures, 1.0, 0), None, 2)
+    told = figures_document("web", StatsSample(figures, 1.0, 0), None, 2)
     now, before = told["cpu_stats"], told["precpu_stats"]
     assert now["cpu_usage"] == {"total_usage": 7, "usage_in_kernelmode": 2, "usage_in_usermode": 5}
     assert now["throttling_data"] == {"periods": 9, "throttled_periods": 8, "throttled_time": 6}

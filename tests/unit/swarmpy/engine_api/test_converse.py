@@ -9,7 +9,7 @@ from typing import cast
 from swarmpy.client.sessions import ContainerSession, Ended, Output, SessionEvent
 from swarmpy.engine_api.frames import STDOUT, SYSTEM_ERROR, frame
 from swarmpy.engine_api.handlers.container_streams import converse
-from swarmpy.engine_api.hijack import Hijacked
+from swarmpy.engine_api.hijack import HijackedConnection
 from swarmpy.errors import Code, SwarmError
 
 
@@ -38,6 +38,6 @@ async def parted() -> AsyncIterator[SessionEvent]:
 async def test_an_error_comes_in_the_stream() -> None:
     client = Connection()
     nobody = cast(ContainerSession, None)
-    ended = await converse(cast(Hijacked, client), nobody, parted(), raw=False, keys=b"")
+    ended = await converse(cast(HijackedConnection, client), nobody, parted(), raw=False, keys=b"")
     assert ended == Ended(error="the worker has gone")
     assert client.heard == [frame(STDOUT, b"begun"), frame(SYSTEM_ERROR, b"the worker has gone")]

@@ -16,7 +16,7 @@ from swarmpy.docker.events import FILTERS, node_event, passes
 from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.errors import ApiError, translated
 from swarmpy.engine_api.frames import STDERR, frame
-from swarmpy.engine_api.log_request import AskedLogs
+from swarmpy.engine_api.log_request import LogQuery
 from swarmpy.engine_api.profiles import (
     UPDATE_SERVICE,
     Access,
@@ -173,9 +173,7 @@ def test_what_each_profile_allows() -> None:
 
 
 def test_lines_of_a_service_end_and_say_whose_they_are() -> None:
-    asked = AskedLogs(
-        stdout=True, stderr=True, follow=False, timestamps=True, details=True, tail=None, since=0, until=0
-    )
+    asked = LogQuery(stdout=True, stderr=True, follow=False, timestamps=True, details=True, tail=None, since=0, until=0)
     line = LogLine("t1", "n1", NOW, b"ready", stderr=True)
     text = (
         b"2027-01-15T08:00:00.000000000Z "

@@ -5,13 +5,13 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.docker.container_summary import container_summary
-from swarmpy.engine_api.summaries import Summaries, shown
+from swarmpy.engine_api.summaries import ContainerSummaryCache, shown
 from swarmpy.model.container import Container, ContainerConfig, ContainerState, ContainerStatus
 from swarmpy.model.spec import TaskSpec
 
 
 def test_a_kept_row_is_as_one_made_anew() -> None:
-    summaries = Summaries()
+    summaries = ContainerSummaryCache()
     state = ContainerState(status=ContainerStatus.RUNNING, started_at=1000.0, pid=7)
     one = Container(id="c1", name="web", config=ContainerConfig(task=TaskSpec()), state=state)
     changed = msgspec.structs.replace(one, name="other")

@@ -15,7 +15,7 @@ from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.manifests import Descriptor, Manifest, decode
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from tests.support.images import Built, Entry, ImageBuilder, digest_of, index
 from tests.support.registries import (
     Fault,
@@ -47,14 +47,14 @@ async def client(
     *,
     settings: RegistrySettings | None = None,
     clock: InstantClock | None = None,
-    patience: Patience | None = None,
+    patience: RegistryRetryPolicy | None = None,
 ) -> AsyncIterator[Registry]:
     registry = Registry(
         settings or RegistrySettings(),
         FixedKeychain(known),
         clock=clock or InstantClock(),
         rng=random.Random(7),
-        patience=patience or Patience(attempts=3),
+        patience=patience or RegistryRetryPolicy(attempts=3),
     )
     async with registry:
         yield registry
@@ -278,7 +278,7 @@ async def test_the_rest_of_a_blob() -> None:
 
 @pytest.mark.parametrize("kind", ["manifest", "blob"])
 async def test_a_registry_that_stalls_is_not_waited_for(kind: str) -> None:
-    patience = Patience(idle_s=0.05, attempts=2)
+    patience = RegistryRetryPolicy(idle_s=0.05, attempts=2)
     async with ScriptedRegistry() as registry, client(patience=patience) as asker:
         registry.add("library/web", "1", image())
         registry.blobs[LAYER.digest] = DATA
@@ -341,7 +341,7 @@ async def test_tags() -> None:
 
 
 async def test_what_cannot_be_reached_says_so() -> None:
-    patience = Patience(attempts=1, connect_s=2.0)
+    patience = RegistryRetryPolicy(attempts=1, connect_s=2.0)
     async with client(patience=patience) as asker:
         with pytest.raises(SwarmError, match=r"cannot reach the registry 127\.0\.0\.1:1: "):
             await asker.manifest(parse_reference("127.0.0.1:1/web"))
@@ -350,7 +350,7 @@ async def test_what_cannot_be_reached_says_so() -> None:
 async def test_a_registry_that_speaks_no_tls_must_be_listed() -> None:
     async with ScriptedRegistry() as registry:
         settings = RegistrySettings(mirrors={"registry.example": (registry.url.replace("http:", "https:"),)})
-        async with client(settings=settings, patience=Patience(attempts=1)) as asker:
+        async with client(settings=settings, patience=RegistryRetryPolicy(attempts=1)) as asker:
             mirror = asker.endpoints.mirrors("registry.example")[0]
             with pytest.raises(SwarmError, match="does not speak TLS"):
                 await asker.ask(mirror, "GET", "/v2/", "an answer", "x")

@@ -8,7 +8,7 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.registry.reference import parse_reference
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from tests.unit.swarmpy.registry.test_client import client
 
 
@@ -31,7 +31,7 @@ async def test_a_registry_is_looked_up_again_only_where_that_may_help(
         raise socket.gaierror(fault, "try later")
 
     monkeypatch.setattr(socket, "getaddrinfo", look)
-    async with client(patience=Patience(trying_s=most_s)) as asker:
+    async with client(patience=RegistryRetryPolicy(trying_s=most_s)) as asker:
         with pytest.raises(SwarmError, match=f"^{said}") as caught:
             await asker.manifest(parse_reference("registry.invalid/web"))
     assert caught.value.retryable is (fault == socket.EAI_AGAIN)

@@ -12,7 +12,7 @@ from swarmpy.registry.client import Registry
 from swarmpy.registry.proxies import Proxies, read_proxies
 from swarmpy.registry.reference import parse_reference
 from swarmpy.registry.settings import RegistrySettings, read_settings
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from tests.support.http_proxy import HttpProxy
 from tests.support.registries import InstantClock
 from tests.unit.swarmpy.registry.test_trust import served
@@ -61,7 +61,7 @@ def test_the_nodes_file_comes_before_the_environment() -> None:
 async def tags(proxy: str, certificates: str = "", insecure: tuple[str, ...] = ()) -> tuple[str, ...]:
     proxies = Proxies(http_proxy=proxy, https_proxy=proxy)
     settings = RegistrySettings(certificates=certificates, insecure=insecure, proxies=proxies)
-    registry = Registry(settings, clock=InstantClock(), rng=random.Random(1), patience=Patience(attempts=1))
+    registry = Registry(settings, clock=InstantClock(), rng=random.Random(1), patience=RegistryRetryPolicy(attempts=1))
     async with registry:
         return await registry.tags(parse_reference(f"{NAME}/web"))
 

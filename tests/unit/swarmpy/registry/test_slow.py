@@ -11,7 +11,7 @@ import pytest
 from swarmpy.errors import SwarmError
 from swarmpy.registry.client import Registry
 from swarmpy.registry.manifests import Descriptor
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.registry.upload import Upload
 from tests.support.images import digest_of
 from tests.support.registries import Late, ScriptedRegistry, Stall, Status
@@ -20,7 +20,7 @@ from tests.unit.swarmpy.registry.test_client import DATA, LAYER, client, name_of
 OTHER = random.Random(3).randbytes(1000)
 STALLED = Descriptor(LAYER.media_type, digest_of(OTHER), len(OTHER))
 
-PATIENCE = Patience(idle_s=0.05, attempts=1)
+PATIENCE = RegistryRetryPolicy(idle_s=0.05, attempts=1)
 
 
 class SlowRegistry(ScriptedRegistry):

@@ -22,7 +22,7 @@ from swarmpy.registry.client import Registry
 from swarmpy.registry.failures import RegistryError
 from swarmpy.registry.reference import parse_reference
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from tests.support.registries import InstantClock
 
 
@@ -83,7 +83,7 @@ def believed(folder: Path, host: str, authority: Path) -> Iterator[RegistrySetti
 
 
 async def tags(settings: RegistrySettings, host: str) -> tuple[str, ...]:
-    registry = Registry(settings, clock=InstantClock(), rng=random.Random(1), patience=Patience(attempts=1))
+    registry = Registry(settings, clock=InstantClock(), rng=random.Random(1), patience=RegistryRetryPolicy(attempts=1))
     async with registry:
         return await registry.tags(parse_reference(f"{host}/web"))
 

@@ -14,7 +14,7 @@ from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.manifests import OCI_LAYER, OCI_MANIFEST, Descriptor
 from swarmpy.registry.reference import parse_reference
 from swarmpy.registry.settings import RegistrySettings
-from swarmpy.registry.transport import Patience
+from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.registry.upload import Source, Upload
 from tests.support.images import ImageBuilder, digest_of
 from tests.support.registries import InstantClock, ScriptedRegistry, Status, Truncate
@@ -30,7 +30,7 @@ async def upload(registry: ScriptedRegistry, *, piece_bytes: int = 1 << 30) -> A
         FixedKeychain({registry.host: Credentials("anna", "secret")}),
         clock=InstantClock(),
         rng=random.Random(1),
-        patience=Patience(attempts=3),
+        patience=RegistryRetryPolicy(attempts=3),
     )
     async with asker:
         yield Upload(asker, parse_reference(f"{registry.host}/team/web:1"), piece_bytes=piece_bytes)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.snapshot.draft import Draft
+from swarmpy.snapshot.draft import SnapshotFileWriter
 from tests.support.snapshots import encode
 
 
@@ -18,7 +18,7 @@ def names(directory: Path) -> list[str]:
 def test_it_is_there_once_it_is_whole_and_for_its_owner_only(tmp_path: Path) -> None:
     path, data = tmp_path / "a.snap", encode()
     path.write_text("the one before")
-    with Draft(path) as draft:
+    with SnapshotFileWriter(path) as draft:
         for start in range(0, len(data), 7):
             draft.write(data[start : start + 7])
         assert path.read_text() == "the one before"
@@ -31,7 +31,7 @@ def test_it_is_there_once_it_is_whole_and_for_its_owner_only(tmp_path: Path) -> 
 def test_what_is_not_sound_is_not_kept(tmp_path: Path) -> None:
     path = tmp_path / "a.snap"
     path.write_text("the one before")
-    with pytest.raises(SwarmError) as caught, Draft(path) as draft:
+    with pytest.raises(SwarmError) as caught, SnapshotFileWriter(path) as draft:
         draft.write(encode()[:-1])
         draft.finish()
     assert caught.value.code is Code.CORRUPT
@@ -39,7 +39,7 @@ def test_what_is_not_sound_is_not_kept(tmp_path: Path) -> None:
 
 
 def test_an_interruption_leaves_nothing(tmp_path: Path) -> None:
-    with pytest.raises(KeyboardInterrupt), Draft(tmp_path / "a.snap") as draft:
+    with pytest.raises(KeyboardInterrupt), SnapshotFileWriter(tmp_path / "a.snap") as draft:
         draft.write(b"half")
         raise KeyboardInterrupt
     assert names(tmp_path) == []
@@ -47,7 +47,7 @@ def test_an_interruption_leaves_nothing(tmp_path: Path) -> None:
 
 def test_a_place_that_is_no_place_for_it(tmp_path: Path) -> None:
     def refusal(path: Path) -> str:
-        with pytest.raises(SwarmError) as caught, Draft(path):
+        with pytest.raises(SwarmError) as caught, SnapshotFileWriter(path):
             pass
         return caught.value.message
 
@@ -62,7 +62,7 @@ def test_nobody_else_chooses_where_the_keys_go(tmp_path: Path) -> None:
     bait = tmp_path / "bait"
     bait.write_text("")
     (tmp_path / "a.snap.tmp").symlink_to(bait)
-    with Draft(tmp_path / "a.snap") as draft:
+    with SnapshotFileWriter(tmp_path / "a.snap") as draft:
         draft.write(encode())
         draft.finish()
     assert bait.read_text() == ""

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.stack.convert import Converted, convert
+from swarmpy.stack.convert import ConvertedStack, convert
 from swarmpy.stack.files.load import load
 
 WEB = "services:\n  web:\n    image: nginx\n    "
 
 
-def read(text: str, **environ: str) -> Converted:
+def read(text: str, **environ: str) -> ConvertedStack:
     loaded = load(["-"], environ, stdin=lambda: io.StringIO(text))
     return convert(loaded.document, "s", directory=Path(), environ=loaded.variables, found=loaded.found)
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.spec import STACK_LABEL, NetworkAttachment
 from swarmpy.model.states import NetworkDriver, Runtime
-from swarmpy.stack.faults import Faults
+from swarmpy.stack.faults import StackDiagnostics
 from swarmpy.stack.files.tree import parse
 from swarmpy.stack.networks import StackNetwork, declared, joined, used
 
 
 def networks_of(text: str) -> dict[str, StackNetwork]:
-    faults = Faults()
+    faults = StackDiagnostics()
     found = declared(parse(text, "c.yaml"), "shop", faults)
     faults.raise_if_any()
     return found
@@ -19,7 +19,7 @@ def networks_of(text: str) -> dict[str, StackNetwork]:
 
 def joins(service: str, runtime: Runtime = Runtime.CONTAINER, networks: str = "{}") -> tuple[NetworkAttachment, ...]:
     """Return what a service named `web` joins."""
-    faults = Faults()
+    faults = StackDiagnostics()
     found = joined(parse(service, "c.yaml"), "services.web", runtime, networks_of(networks), faults)
     faults.raise_if_any()
     return found
@@ -83,7 +83,7 @@ def test_a_service_is_known_by_its_short_name_and_its_aliases() -> None:
     service = "{image: nginx, networks: {front: {aliases: [www, web, www]}, back: }}"
     assert joins(service, networks=networks) == (on("shop_front", "web", "www"), on("company", "web"))
     assert joins("{image: nginx, networks: [bare]}", networks=networks) == (on("host"),)
-    faults = Faults()
+    faults = StackDiagnostics()
     numbered = joined(
         parse("{networks: [front]}", "c.yaml"), "services.7", Runtime.CONTAINER, networks_of(networks), faults
     )

@@ -11,13 +11,13 @@ import pytest
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec import LogDriver, Mount
 from swarmpy.model.states import MountType, NetworkDriver, UpdateOrder
-from swarmpy.stack.convert import Converted, convert
+from swarmpy.stack.convert import ConvertedStack, convert
 from swarmpy.stack.files.load import load
 from swarmpy.stack.files.tree import parse
 from swarmpy.stack.numbers import as_docker_has_it
 
 
-def read(service: str, rest: str = "", *, strict: bool = False) -> Converted:
+def read(service: str, rest: str = "", *, strict: bool = False) -> ConvertedStack:
     """Return a stack of a service `a` with an image and `service`."""
     document = parse(f"services:\n  a:\n    image: x\n    {service}\n{rest}", "c.yaml")
     return convert(document, "s", directory=Path("/here"), environ={}, strict=strict)

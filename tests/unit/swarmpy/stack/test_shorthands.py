@@ -9,11 +9,11 @@ import pytest
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec import Resources, RestartPolicy
 from swarmpy.model.states import RestartCondition
-from swarmpy.stack.convert import Converted, convert
+from swarmpy.stack.convert import ConvertedStack, convert
 from swarmpy.stack.files.tree import parse
 
 
-def read(body: str) -> Converted:
+def read(body: str) -> ConvertedStack:
     """Return a stack `s` of one service `a` with an image and `body`, and of a service `b`."""
     text = f"services: {{a: {{image: x, {body}}}, b: {{image: y}}}}"
     return convert(parse(text, "c.yaml"), "s", directory=Path(), environ={})

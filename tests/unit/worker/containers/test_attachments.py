@@ -16,8 +16,8 @@ from swarmpy.api.v1 import attachments_pb2 as pb
 from swarmpy.api.v1 import attachments_pb2_grpc
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.rpc.server import Boundary
-from swarmpy.worker.containers.attachments import ManagerCalls
+from swarmpy.rpc.server import BoundaryInterceptor
+from swarmpy.worker.containers.attachments import GrpcAttachmentClient
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 from tests.support.api import refused
 from tests.support.clock import FakeClock
@@ -56,7 +56,9 @@ class Node:
     channel: grpc.aio.Channel | None = None
 
     def __post_init__(self) -> None:
-        self.calls = ManagerCalls(ManagerConnection(lambda: self.channel, self.clock), random.Random(1).randbytes)
+        self.calls = GrpcAttachmentClient(
+            ManagerConnection(lambda: self.channel, self.clock), random.Random(1).randbytes
+        )
 
     def open(self) -> grpc.aio.Channel:
         """Begin a session."""
@@ -67,7 +69,7 @@ class Node:
 @asynccontextmanager
 async def node(directory: Path) -> AsyncIterator[Node]:
     made = Node(FakeClock(), directory / "socket", Manager())
-    server = grpc.aio.server(interceptors=(Boundary(),))
+    server = grpc.aio.server(interceptors=(BoundaryInterceptor(),))
     attachments_pb2_grpc.add_AttachmentsServicer_to_server(made.manager, server)
     server.add_insecure_port(f"unix:{made.path}")
     await server.start()

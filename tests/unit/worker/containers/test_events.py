@@ -13,17 +13,17 @@ from swarmpy.model.network import NetworkRow
 from swarmpy.model.spec import ContainerSpec, Mount, NetworkAttachment, TaskSpec
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.task import TaskStatus
-from swarmpy.worker.assignments import OnNetwork
+from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.containers.event_feed import EventFeed
 from swarmpy.worker.containers.events import happenings, task_happenings
 from swarmpy.worker.containers.life import begun
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.events import Events
 from tests.support.clock import FakeClock
 from tests.support.container_tasks import task
 
 CONFIG = ContainerConfig(TaskSpec(container=ContainerSpec(image="web:1@sha256:0", labels={"a": "b"})))
-CREATED = Record("one", "web", CONFIG)
+CREATED = ContainerRecord("one", "web", CONFIG)
 
 
 class Told(Events):
@@ -126,7 +126,9 @@ def test_networks_and_volumes_come_and_go_with_a_run() -> None:
     lan = NetworkRow(id="n1", name="lan", subnet="10.0.0.0/24")
     spec = ContainerSpec(image="web:1", mounts=(Mount(type=MountType.VOLUME, source="data", target="/data"),))
     task = TaskSpec(container=spec, networks=(NetworkAttachment(target="n1"),))
-    record = Record("one", "web", ContainerConfig(task), networks=(OnNetwork(lan, "10.0.0.2", own=True),))
+    record = ContainerRecord(
+        "one", "web", ContainerConfig(task), networks=(TaskNetworkAttachment(lan, "10.0.0.2", own=True),)
+    )
     running = msgspec.structs.replace(record, run=1, started_run=1, wanted=True)
     moved = msgspec.structs.replace(running, config=ContainerConfig(TaskSpec(container=spec)), networks=())
     ended = msgspec.structs.replace(moved, ended_run=1, wanted=False)

@@ -10,7 +10,7 @@ import pytest
 
 from swarmpy.errors import Code
 from swarmpy.model.spec import NetworkAttachment
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from tests.support.api import refused
 from tests.support.clock import settle
 from tests.support.joining import node, on
@@ -260,4 +260,4 @@ async def test_some_networks_exclude_others(tmp_path: Path, only: str) -> None:
 
 def test_a_record_of_an_older_release_is_on_no_network() -> None:
     old = msgspec.msgpack.encode({"id": "a", "name": "a", "config": {"task": {}}})
-    assert msgspec.msgpack.decode(old, type=Record).networks == ()
+    assert msgspec.msgpack.decode(old, type=ContainerRecord).networks == ()

@@ -13,7 +13,7 @@ from swarmpy.model.container import RestartKind, RestartRule
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.containers import life
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.task.journal import MemoryJournal, TaskRecord
 from tests.support.clock import settle
 from tests.support.task_executor import ScriptedExecutor
@@ -21,7 +21,7 @@ from tests.support.user_api import user_api
 from tests.unit.worker.containers.test_life import ended, record, running
 
 
-def begun_again() -> tuple[Record, MemoryJournal]:
+def begun_again() -> tuple[ContainerRecord, MemoryJournal]:
     """A container whose second run was written down, and not yet given to the runner, when the worker was killed."""
     before = ended(running(), 0, 105.0)
     journal = MemoryJournal()

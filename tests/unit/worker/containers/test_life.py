@@ -22,26 +22,26 @@ from swarmpy.model.spec import ContainerSpec, TaskSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.containers import life, names
-from swarmpy.worker.containers.record import Record, Records
+from swarmpy.worker.containers.record import ContainerRecord, ContainerRecordStore
 from swarmpy.worker.containers.restart import comes_back, delay_s, runs_again
 from swarmpy.worker.containers.view import resolve, status_of
 
 NO, FAILURE, ALWAYS, UNLESS = RestartKind.NO, RestartKind.ON_FAILURE, RestartKind.ALWAYS, RestartKind.UNLESS_STOPPED
 
 
-def record(rule: RestartRule | None = None, **fields: object) -> Record:
+def record(rule: RestartRule | None = None, **fields: object) -> ContainerRecord:
     task = TaskSpec(container=ContainerSpec(image="x"))
     config = ContainerConfig(task=task, restart=rule or RestartRule())
-    made = Record(id="c1", name="one", config=config, image_id="sha256:1")
+    made = ContainerRecord(id="c1", name="one", config=config, image_id="sha256:1")
     return msgspec.structs.replace(made, **fields)
 
 
-def running(rule: RestartRule | None = None, at: float = 100.0, **fields: object) -> Record:
+def running(rule: RestartRule | None = None, at: float = 100.0, **fields: object) -> ContainerRecord:
     begun = life.begun(record(rule, **fields), by_user=True)
     return life.told(begun, TaskStatus(state=TaskState.RUNNING, pid=7, at=at), now=at)
 
 
-def ended(before: Record, code: int, at: float) -> Record:
+def ended(before: ContainerRecord, code: int, at: float) -> ContainerRecord:
     return life.told(before, TaskStatus(state=TaskState.FAILED, exit_code=code, at=at), now=at)
 
 
@@ -177,13 +177,13 @@ def test_references() -> None:
 
 
 def test_records_outlive_the_worker_and_a_damaged_one_stays(tmp_path: Path) -> None:
-    records = Records(tmp_path / "containers")
+    records = ContainerRecordStore(tmp_path / "containers")
     kept = running(RestartRule(FAILURE, most=3), bindings=(PortBinding(target=80),))
     records.save(kept)
     records.save(msgspec.structs.replace(kept, id="c2", name="two"))
     (tmp_path / "containers" / "c3.msgpack").write_bytes(b"\xff\x00")
     for _ in range(2):
-        again = Records(tmp_path / "containers")
+        again = ContainerRecordStore(tmp_path / "containers")
         assert again.load() == [kept, msgspec.structs.replace(kept, id="c2", name="two")]
         assert [again.holds(one) for one in ("c1", "c3", "c4")] == [True, True, False]
     records.remove("c2")

@@ -14,7 +14,15 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.containers.sessions import Attaching, Detached, End, Event, Signalled, Typed, attach
+from swarmpy.worker.containers.sessions import (
+    AttachParams,
+    Detached,
+    Event,
+    SessionResult,
+    Signalled,
+    StdinChunk,
+    attach,
+)
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.store import LogStore
 from tests.support.clock import settle
@@ -53,8 +61,8 @@ async def test_input_ends_with_its_first_user_only_where_it_is_his(
         await node.api.start("one")
         (tmp_path / "tasks" / "c1").mkdir(parents=True)
         program = os.open(node.api.files("c1").stdin(), os.O_RDONLY | os.O_NONBLOCK)
-        events = typed(Typed(b"save\n"), Typed(b""), Detached())
-        assert await attach(node.api, Attaching("one", stdin=True), events, ready, drop) == End()
+        events = typed(StdinChunk(b"save\n"), StdinChunk(b""), Detached())
+        assert await attach(node.api, AttachParams("one", stdin=True), events, ready, drop) == SessionResult()
         assert os.read(program, 100) == b"save\n"
         os.close(program)
         assert ("close-stdin c1" in node.tasks.calls) is closed
@@ -66,8 +74,8 @@ async def test_a_signal_does_not_wait_for_input_that_is_not_read(tmp_path: Path)
         await node.api.start("one")
         (tmp_path / "tasks" / "c1").mkdir(parents=True)
         program = os.open(node.api.files("c1").stdin(), os.O_RDONLY | os.O_NONBLOCK)
-        events = typed(Typed(bytes(1 << 20)), Signalled("INT"))
-        attached = asyncio.ensure_future(attach(node.api, Attaching("one", stdin=True), events, ready, drop))
+        events = typed(StdinChunk(bytes(1 << 20)), Signalled("INT"))
+        attached = asyncio.ensure_future(attach(node.api, AttachParams("one", stdin=True), events, ready, drop))
         await settle()
         assert "signal-2 c1" in node.executor.calls
         attached.cancel()
@@ -109,14 +117,14 @@ async def test_the_session_at_a_container_that_goes_at_its_end_lasts_until_it_ha
         executor.logs = node.api.logs
         executor.errors["remove"] = [AWAY]
         attached = asyncio.ensure_future(
-            attach(node.api, Attaching("one", start=True, stdout=True), nothing(), ready, drop)
+            attach(node.api, AttachParams("one", start=True, stdout=True), nothing(), ready, drop)
         )
         await settle()
         executor.exit("c1", 3)
         await settle()
         assert not attached.done()
         await node.clock.advance(10.0)
-        assert await attached == End(3)
+        assert await attached == SessionResult(3)
         assert not node.keeper.records
 
 
@@ -133,11 +141,11 @@ async def test_who_starts_a_container_that_is_still_ending_hears_its_next_run(tm
         executor.exit("c1", 0)
         await settle()
         attached = asyncio.ensure_future(
-            attach(node.api, Attaching("one", start=True, stdout=True), nothing(), ready, hear)
+            attach(node.api, AttachParams("one", start=True, stdout=True), nothing(), ready, hear)
         )
         await node.clock.advance(10.0)
         say(node, b"again")
         await settle()
         assert heard == [b"again"]
         executor.exit("c1", 3)
-        assert await attached == End(3)
+        assert await attached == SessionResult(3)

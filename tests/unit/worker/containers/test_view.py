@@ -14,9 +14,9 @@ from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Healthcheck, Mount, NetworkAttachment, TaskSpec
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.task import TaskStatus
-from swarmpy.worker.assignments import Assignment, OnNetwork
-from swarmpy.worker.containers.record import Record
-from swarmpy.worker.containers.view import Seen, health_of, of_service, of_user
+from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
+from swarmpy.worker.containers.record import ContainerRecord
+from swarmpy.worker.containers.view import RuntimeDetails, health_of, of_service, of_user
 from swarmpy.worker.image.config import ImageConfig
 from swarmpy.worker.volume.store import anonymous_name
 
@@ -34,9 +34,9 @@ def test_health() -> None:
 def test_a_service_s_container_is_shown_with_its_networks() -> None:
     joined = (NetworkAttachment(target="id1", aliases=("db",)),)
     version = ServiceVersion(id="s1.1", service_id="s1", number=1, name="web", task=TaskSpec(networks=joined))
-    given = (OnNetwork(row=NetworkRow(id="id1", name="front"), address="10.0.0.2"),)
+    given = (TaskNetworkAttachment(row=NetworkRow(id="id1", name="front"), address="10.0.0.2"),)
     task = Assignment(id="t1", service_id="s1", slot=1, version=version, networks=given)
-    shown = of_service(task, TaskStatus(state=TaskState.RUNNING, pid=7), Seen())
+    shown = of_service(task, TaskStatus(state=TaskState.RUNNING, pid=7), RuntimeDetails())
     assert shown.networks == (ContainerNetwork(id="id1", name="front", address="10.0.0.2", aliases=("db",)),)
 
 
@@ -44,8 +44,8 @@ def test_a_services_container_is_as_old_as_itself_not_as_the_services_version() 
     version = ServiceVersion(id="v", service_id="s1", number=1, name="web", task=TaskSpec(), created_at=10.0)
     task = Assignment(id="t1", service_id="s1", slot=1, version=version)
     status = TaskStatus(state=TaskState.RUNNING, pid=7, at=500.0)
-    assert of_service(task, status, Seen(created_at=490.0)).created_at == 490.0
-    assert of_service(task, status, Seen()).created_at == 500.0  # not prepared yet
+    assert of_service(task, status, RuntimeDetails(created_at=490.0)).created_at == 490.0
+    assert of_service(task, status, RuntimeDetails()).created_at == 500.0  # not prepared yet
 
 
 def test_a_services_container_can_be_found_by_the_labels_that_docker_gives_it() -> None:
@@ -55,7 +55,7 @@ def test_a_services_container_can_be_found_by_the_labels_that_docker_gives_it() 
     )
     assignment = Assignment(id="t1", service_id="s1", slot=2, version=version, node_id="n1")
     shown = of_service(
-        assignment, TaskStatus(state=TaskState.RUNNING, pid=7), Seen(command=("serve",), image_id="sha256:1")
+        assignment, TaskStatus(state=TaskState.RUNNING, pid=7), RuntimeDetails(command=("serve",), image_id="sha256:1")
     )
     labels = shown.config.task.container.labels
     assert (labels["mine"], labels[STACK_LABEL]) == ("1", "shop")
@@ -71,7 +71,7 @@ def test_how_a_services_container_is_and_how_it_ended() -> None:
     task = Assignment(id="t1", service_id="s1", slot=2, version=version)
 
     def shown(state: TaskState, pid: int = 7, reason: str = "") -> ContainerState:
-        return of_service(task, TaskStatus(state=state, pid=pid, not_ready_reason=reason), Seen()).state
+        return of_service(task, TaskStatus(state=state, pid=pid, not_ready_reason=reason), RuntimeDetails()).state
 
     assert shown(TaskState.STARTING).health is HealthState.STARTING
     assert shown(TaskState.RUNNING, reason="the readiness check fails").health is HealthState.HEALTHY
@@ -88,8 +88,8 @@ def test_a_container_has_what_its_image_says_and_the_images_volumes() -> None:
         "x",
     )
     asked = (Mount(type=MountType.VOLUME, target="/w/"), Mount(type=MountType.VOLUME, source="data", target="/d"))
-    one = Record(id="c1", name="one", config=ContainerConfig(TaskSpec(container=ContainerSpec(mounts=asked))))
-    shown = of_user(one, None, Seen(image=config))
+    one = ContainerRecord(id="c1", name="one", config=ContainerConfig(TaskSpec(container=ContainerSpec(mounts=asked))))
+    shown = of_user(one, None, RuntimeDetails(image=config))
     assert shown.inherited.healthcheck == Healthcheck(test=("CMD", "true"), interval_s=1.0)
     assert (shown.inherited.env, shown.inherited.labels, shown.inherited.ports) == (("A=b",), {"l": "1"}, ("80/tcp",))
     named = {mount.target: mount.source for mount in shown.mounts}

@@ -9,7 +9,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.model.container import Container, ContainerConfig, Fitting, Inherited
 from swarmpy.model.spec import ContainerSpec, Mount, TaskSpec
 from swarmpy.model.states import MountType
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.containers.volumes import VolumeSource, parse_volumes_from, removed_with, with_volumes
 from swarmpy.worker.executor.container.mounts import named_mounts
 from swarmpy.worker.volume.store import anonymous_name
@@ -59,7 +59,7 @@ def test_the_images_volumes_get_the_driver_and_anonymous_ones_the_labels() -> No
 )
 def test_only_rm_v_and_auto_remove_delete_anonymous_volumes(auto_remove: bool, asked, removes: bool) -> None:
     mounts = volume("/a"), volume("/named", "n"), volume("/far", "z-1")
-    record = Record(id="c", name="c", config=config(*mounts, auto_remove=auto_remove), image_id="i")
+    record = ContainerRecord(id="c", name="c", config=config(*mounts, auto_remove=auto_remove), image_id="i")
     record = replace(record, inherited_volumes=("z-1",), remove_volumes=asked)
     anonymous = ["z-1", anonymous_name("c", "/a"), anonymous_name("c", "/data")]
     assert removed_with(record, ("/data",)) == (anonymous if removes else [])
@@ -67,7 +67,7 @@ def test_only_rm_v_and_auto_remove_delete_anonymous_volumes(auto_remove: bool, a
 
 def test_shared_memory_always_goes() -> None:
     shm = volume("/dev/shm", driver_options={"type": "tmpfs", "device": "tmpfs"})
-    owner = Record(id="c", name="c", config=config(shm), image_id="i")
+    owner = ContainerRecord(id="c", name="c", config=config(shm), image_id="i")
     guest = replace(owner, id="d", config=config(replace(shm, source="c-1"), fitting=Fitting(ipc_of="c")))
     assert (removed_with(owner, ()), removed_with(guest, ())) == ([anonymous_name("c", "/dev/shm")], ["c-1"])
 

@@ -9,7 +9,7 @@ import pytest
 
 from swarmpy.model.endpoints import AppProtocol, ServiceEndpoint
 from swarmpy.worker.dataplane.endpoints import EndpointTable
-from swarmpy.worker.dataplane.listeners import Listeners, Want, plan, wanted_listeners
+from swarmpy.worker.dataplane.listeners import Listeners, ListenerSpec, plan, wanted_listeners
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.sockets import Port
 from swarmpy.worker.dataplane.vip_ports import VipPorts
@@ -24,7 +24,7 @@ EVERYWHERE = ("0.0.0.0", "::")
 
 def wanted(
     *services: ServiceEndpoint, prefix: str = "127.93", published_on: tuple[str, ...] = (ADDRESS,)
-) -> dict[ListenKey, Want]:
+) -> dict[ListenKey, ListenerSpec]:
     return wanted_listeners(
         services, published_on=published_on, vip_prefix=prefix, has_vip=lambda name: name != "unasked"
     )
@@ -33,9 +33,9 @@ def wanted(
 def test_published_ports_are_on_the_node_and_target_ports_on_the_vip() -> None:
     web = service("web", port("8080:80"), port("443"), vip=258)
     assert wanted(web) == {
-        ListenKey(ADDRESS, 8080): Want("web", web.ports[0]),
-        ListenKey("127.93.1.2", 80): Want("web", web.ports[0], vip=True),
-        ListenKey("127.93.1.2", 443): Want("web", web.ports[1], vip=True),
+        ListenKey(ADDRESS, 8080): ListenerSpec("web", web.ports[0]),
+        ListenKey("127.93.1.2", 80): ListenerSpec("web", web.ports[0], vip=True),
+        ListenKey("127.93.1.2", 443): ListenerSpec("web", web.ports[1], vip=True),
     }
 
 
@@ -62,13 +62,13 @@ def test_a_port_without_an_address_is_on_all_that_the_node_publishes_on() -> Non
 
 def test_a_port_wanted_twice_goes_to_one_always_the_same() -> None:
     one, two = (service(name, port("8080:80")) for name in ("a", "b"))
-    assert wanted(one, two) == wanted(two, one) == {ListenKey(ADDRESS, 8080): Want("a", one.ports[0])}
+    assert wanted(one, two) == wanted(two, one) == {ListenKey(ADDRESS, 8080): ListenerSpec("a", one.ports[0])}
 
 
 def test_a_plan_stops_what_changed_before_it_starts_it_anew() -> None:
     keys = kept, moved, gone, new = [ListenKey(ADDRESS, number) for number in range(1, 5)]
-    want = Want("a", port("80"))
-    steps = plan({kept: want, moved: want, gone: want}, {kept: want, moved: Want("b", port("80")), new: want})
+    want = ListenerSpec("a", port("80"))
+    steps = plan({kept: want, moved: want, gone: want}, {kept: want, moved: ListenerSpec("b", port("80")), new: want})
     assert steps.stop == (moved, gone)
     assert steps.free == (gone,)
     assert steps.start == (moved, new)

@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.worker.dataplane.store import EMPTY, EndpointStore, Saved, load
+from swarmpy.worker.dataplane.store import EMPTY, EndpointStore, SavedDataPlaneState, load
 from tests.support.clock import FakeClock
 from tests.support.dataplane import service, task
 
 DEADLINE_S = 60.0
 
 
-def saved(revision: int) -> Saved:
-    return Saved(
+def saved(revision: int) -> SavedDataPlaneState:
+    return SavedDataPlaneState(
         endpoints=EndpointsUpdate(
             revision=revision, complete=True, services=(service("web", vip=1),), backends=(task("t", "web"),)
         ),
@@ -32,7 +32,7 @@ class Taking:
         self.current = saved(1)
         self.taken = asyncio.Queue[int]()
 
-    def __call__(self) -> Saved:
+    def __call__(self) -> SavedDataPlaneState:
         self.taken.put_nowait(self.current.endpoints.revision)
         return self.current
 

@@ -9,7 +9,7 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.worker.dataplane.dns.zone import Front
+from swarmpy.worker.dataplane.dns.zone import ServiceNameTarget
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.sockets import Port
@@ -70,7 +70,7 @@ async def bind(world: World, key: ListenKey) -> Port:
 
 async def test_the_kernel_leads_a_services_ports_to_others(world: Callable[..., World]) -> None:
     it = world(may_lead=True)
-    assert it.vips.front("web") is Front.UNOPENED
+    assert it.vips.front("web") is ServiceNameTarget.UNOPENED
     assert not it.vips.wants("web")
     it.vips.ask("web")
     await it.vips.prepare()
@@ -93,7 +93,7 @@ async def test_a_kernel_that_refuses_is_told_everything_again(world: Callable[..
     await bind(it, HTTP)
     it.kernel.refuse = errno.ENOMEM
     assert not it.vips.settle()
-    assert it.vips.front("web") is Front.UNOPENED, "nobody is to connect yet"
+    assert it.vips.front("web") is ServiceNameTarget.UNOPENED, "nobody is to connect yet"
     assert it.vips.settle()
     assert it.led == 1
 
@@ -112,7 +112,7 @@ async def test_without_the_kernel_a_port_is_taken_while_a_task_is_ready_that_doe
     assert not it.vips.wants("web"), "a task that is about to start may want it"
     it.ready(task("t2", "web", (80, 80)))
     assert not it.vips.wants("web")
-    assert it.vips.front("web") is Front.NODES
+    assert it.vips.front("web") is ServiceNameTarget.NODES
 
 
 async def test_services_that_are_gone_are_forgotten(world: Callable[..., World]) -> None:
@@ -121,7 +121,7 @@ async def test_services_that_are_gone_are_forgotten(world: Callable[..., World])
     it.vips.settle()
     it.vips.forget(["web"])
     assert not it.vips.asked
-    assert it.vips.front("web") is Front.UNOPENED
+    assert it.vips.front("web") is ServiceNameTarget.UNOPENED
 
 
 def test_a_table_is_changed_in_single_steps() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec import ContainerSpec, Healthcheck
-from swarmpy.worker.image.amending import Amendment, amended
+from swarmpy.worker.image.amending import CommitSettings, amended
 
 BASE = {
     "architecture": "amd64",
@@ -25,7 +25,7 @@ PLAIN = ContainerSpec()
 
 
 def made(container: ContainerSpec = PLAIN, *changes: str, **fields: Any) -> Any:
-    amendment = Amendment(container, ("sh", "-c", "a b"), changes, **fields)
+    amendment = CommitSettings(container, ("sh", "-c", "a b"), changes, **fields)
     return json.loads(amended(json.dumps(BASE).encode(), "sha256:2", amendment))
 
 

@@ -15,10 +15,10 @@ from swarmpy.registry.platforms import Platform
 from swarmpy.worker.containerd.client import Containerd
 from swarmpy.worker.containerd.types import Descriptor as Blob
 from swarmpy.worker.containerd.types import Mount
-from swarmpy.worker.image.amending import Amendment
+from swarmpy.worker.image.amending import CommitSettings
 from swarmpy.worker.image.committing import UNCOMPRESSED_LABEL, Committer
 from swarmpy.worker.image.importing import Importer
-from swarmpy.worker.image.local import Parts
+from swarmpy.worker.image.local import ImageDocuments
 from swarmpy.worker.image.types import Image
 from tests.support.clock import FakeClock
 from tests.support.containers import image
@@ -71,7 +71,7 @@ class Steps:
     async def info(self, _digest: str) -> SimpleNamespace:
         return SimpleNamespace(labels={UNCOMPRESSED_LABEL: LAYER})
 
-    async def adopt(self, _client: object, _parts: Parts, _names: object, _what: str) -> Image:
+    async def adopt(self, _client: object, _parts: ImageDocuments, _names: object, _what: str) -> Image:
         self.done.append("unpack")
         return image()
 
@@ -86,5 +86,5 @@ async def test_programs_stand_still_only_while_their_files_are_compared() -> Non
     steps = Steps()
     client, importer = cast(Containerd, steps), cast(Importer, steps)
     committer = Committer(client, "overlayfs", importer, FakeClock(), Platform("linux", "amd64"))
-    await committer.commit("one", image(), "made:1", Amendment(ContainerSpec()), steps.still)
+    await committer.commit("one", image(), "made:1", CommitSettings(ContainerSpec()), steps.still)
     assert steps.done == ["view", "freeze", "compare", "thaw", "remove view", "unpack"]

@@ -15,7 +15,7 @@ from swarmpy.registry.manifests import Descriptor, Manifest
 from swarmpy.registry.platforms import host_platform
 from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import Containerd
-from swarmpy.worker.image.catalog import Catalog, Listed
+from swarmpy.worker.image.catalog import Catalog, ImageEntry
 from swarmpy.worker.image.exporting import Exporter
 from swarmpy.worker.image.holds import ImageHolds
 from swarmpy.worker.image.local import LocalImages
@@ -31,12 +31,12 @@ class Content:
         yield b"{}"
 
 
-async def _found(_: str) -> Listed:
-    return Listed(DIGEST, ("web:1", "web:2", f"web@{DIGEST}"), 0.0, None)
+async def _found(_: str) -> ImageEntry:
+    return ImageEntry(DIGEST, ("web:1", "web:2", f"web@{DIGEST}"), 0.0, None)
 
 
-async def _list() -> tuple[Listed, ...]:
-    return (await _found(""), Listed(DIGEST, ("other:1",), 0.0, None))
+async def _list() -> tuple[ImageEntry, ...]:
+    return (await _found(""), ImageEntry(DIGEST, ("other:1",), 0.0, None))
 
 
 async def _record(_: str) -> Any:

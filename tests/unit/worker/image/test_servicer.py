@@ -10,7 +10,7 @@ from typing import cast
 from swarmpy.api.v1 import images_pb2 as pb
 from swarmpy.worker.events import Events
 from swarmpy.worker.image.api import ImageApi
-from swarmpy.worker.image.catalog import Removed
+from swarmpy.worker.image.catalog import ImageRemovalResult
 from swarmpy.worker.image.servicer import ImagesServicer
 from tests.support.clock import FakeClock
 from tests.support.images import ImageBuilder
@@ -23,8 +23,8 @@ async def test_events_have_the_id_of_their_image(tmp_path: Path) -> None:
     async def tag(_source: str, target: str) -> tuple[str, str]:
         return f"docker.io/library/{target}", ID
 
-    async def remove(_name: str, *, force: bool) -> Removed:
-        return Removed(("web:1",), (ID,), ids=(ID,))
+    async def remove(_name: str, *, force: bool) -> ImageRemovalResult:
+        return ImageRemovalResult(("web:1",), (ID,), ids=(ID,))
 
     async def room() -> SimpleNamespace:
         return SimpleNamespace(catalog=SimpleNamespace(tag=tag, remove=remove))

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import aclosing
 from pathlib import Path
 
-from swarmpy.worker.logs.following import Extent, read_log
+from swarmpy.worker.logs.following import LogRange, read_log
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.layouts import encode_json
 from swarmpy.worker.logs.store import LogStore
@@ -26,7 +26,7 @@ async def test_a_long_log_is_read_and_followed(tmp_path: Path) -> None:
     (directory / "json.log").write_bytes(rows(LINES - 10, 10))
     store = LogStore(tmp_path, FakeClock())
     live, changed, seen = {"one"}, asyncio.Event(), 0
-    async with aclosing(read_log(store, "one", Extent(follow=True), live.__contains__, changed)) as parts:
+    async with aclosing(read_log(store, "one", LogRange(follow=True), live.__contains__, changed)) as parts:
         async for part in parts:
             for line in part:
                 assert (line.stream, int(line.data)) == (Stream.STDERR, seen)

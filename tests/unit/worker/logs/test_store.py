@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.model.spec import LogDriver
-from swarmpy.worker.logs.following import Extent, read_log
+from swarmpy.worker.logs.following import LogRange, read_log
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.sending.source import LogSource
@@ -127,7 +127,7 @@ async def test_lines_go_to_the_receiver_of_the_log_driver_and_stay_here(tmp_path
 @pytest.mark.parametrize("follow", [False, True])
 async def test_reading_an_exited_task_waits_for_its_last_line(store: LogStore, writer: int, follow: bool) -> None:
     async def read() -> list[bytes]:
-        parts = read_log(store, "task", Extent(follow), lambda _: False, asyncio.Event())
+        parts = read_log(store, "task", LogRange(follow), lambda _: False, asyncio.Event())
         return [line.data async for part in parts for line in part]
 
     os.write(writer, b"no newline")

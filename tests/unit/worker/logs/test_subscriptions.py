@@ -10,7 +10,7 @@ import pytest
 
 from swarmpy.model.spec import LogDriver
 from swarmpy.worker.logs import subscriptions as module
-from swarmpy.worker.logs.following import MOST_BYTES, Extent, parts
+from swarmpy.worker.logs.following import MOST_BYTES, LogRange, parts
 from swarmpy.worker.logs.format import LogLine, Stream
 from swarmpy.worker.logs.reader import MOST_LINES
 from swarmpy.worker.logs.store import LogStore
@@ -74,14 +74,14 @@ async def test_what_there_is_is_sent_and_then_done(desk: Desk) -> None:
     desk.subscriptions.start(Subscription("s", ("a",)))
     await settle()
     assert (desk.text(), desk.done()) == ("one\ntwo\n", True)
-    desk.subscriptions.start(Subscription("t", ("a",), Extent(tail=1)))
+    desk.subscriptions.start(Subscription("t", ("a",), LogRange(tail=1)))
     await settle()
     assert desk.text("t") == "two\n"
 
 
 async def test_following_ends_with_the_task(desk: Desk) -> None:
     await desk.prints("a", "one\n")
-    desk.subscriptions.start(Subscription("s", ("a",), Extent(follow=True, tail=0)))
+    desk.subscriptions.start(Subscription("s", ("a",), LogRange(follow=True, tail=0)))
     await settle()
     await desk.prints("a", "two\n")
     assert (desk.text(), desk.done()) == ("two\n", False)
@@ -92,7 +92,7 @@ async def test_following_ends_with_the_task(desk: Desk) -> None:
 
 async def test_a_task_that_is_not_prepared_yet_is_waited_for(desk: Desk) -> None:
     desk.live.add("a")
-    desk.subscriptions.start(Subscription("s", ("a",), Extent(follow=True)))
+    desk.subscriptions.start(Subscription("s", ("a",), LogRange(follow=True)))
     await settle()
     assert not desk.done()
     await desk.prints("a", "one\n")
@@ -102,7 +102,7 @@ async def test_a_task_that_is_not_prepared_yet_is_waited_for(desk: Desk) -> None
 
 
 async def test_a_task_that_is_not_here_is_said(desk: Desk) -> None:
-    desk.subscriptions.start(Subscription("s", ("x",), Extent(follow=True)))
+    desk.subscriptions.start(Subscription("s", ("x",), LogRange(follow=True)))
     await settle()
     assert desk.sent == [
         Chunk("s", "x", problem="task x has no log on this node"),
@@ -112,10 +112,10 @@ async def test_a_task_that_is_not_here_is_said(desk: Desk) -> None:
 
 async def test_tasks_may_join_a_subscription(desk: Desk) -> None:
     await desk.prints("a", "from a\n")
-    desk.subscriptions.start(Subscription("s", ("a",), Extent(follow=True)))
+    desk.subscriptions.start(Subscription("s", ("a",), LogRange(follow=True)))
     await settle()
     await desk.prints("b", "from b\n")
-    desk.subscriptions.start(Subscription("s", ("a", "b"), Extent(follow=True)))
+    desk.subscriptions.start(Subscription("s", ("a", "b"), LogRange(follow=True)))
     await settle()
     assert desk.text() == "from a\nfrom b\n"
     await desk.ends("a")
@@ -126,12 +126,12 @@ async def test_tasks_may_join_a_subscription(desk: Desk) -> None:
 
 async def test_a_task_may_join_one_that_is_just_over(desk: Desk) -> None:
     await desk.prints("a", "from a\n")
-    desk.subscriptions.start(Subscription("s", ("a",), Extent(follow=True)))
+    desk.subscriptions.start(Subscription("s", ("a",), LogRange(follow=True)))
     await settle()
     desk.room.clear()
     await desk.ends("a")
     await desk.prints("b", "from b\n")
-    desk.subscriptions.start(Subscription("s", ("b",), Extent(follow=True, tail=0), {"b": 1.0}))
+    desk.subscriptions.start(Subscription("s", ("b",), LogRange(follow=True, tail=0), {"b": 1.0}))
     await settle()
     desk.room.set()
     await settle()
@@ -140,7 +140,7 @@ async def test_a_task_may_join_one_that_is_just_over(desk: Desk) -> None:
 
 async def test_a_cancelled_subscription_is_silent(desk: Desk) -> None:
     await desk.prints("a", "one\n")
-    desk.subscriptions.start(Subscription("s", ("a",), Extent(follow=True)))
+    desk.subscriptions.start(Subscription("s", ("a",), LogRange(follow=True)))
     await settle()
     desk.subscriptions.cancel("s")
     desk.subscriptions.cancel("unknown")
@@ -176,8 +176,8 @@ async def test_a_session_that_is_over_waits_for_nobody(tmp_path: Path, monkeypat
 async def test_too_many_subscriptions_are_refused(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MOST_SUBSCRIPTIONS", 1)
     desk.live.add("a")
-    desk.subscriptions.start(Subscription("first", ("a",), Extent(follow=True)))
-    desk.subscriptions.start(Subscription("second", ("a",), Extent(follow=True)))
+    desk.subscriptions.start(Subscription("first", ("a",), LogRange(follow=True)))
+    desk.subscriptions.start(Subscription("second", ("a",), LogRange(follow=True)))
     await settle()
     assert desk.done("second")
     assert not desk.done("first")

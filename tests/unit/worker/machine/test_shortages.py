@@ -11,7 +11,7 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.worker.containers.local.networks import LocalNetworks
-from swarmpy.worker.containers.record import Records
+from swarmpy.worker.containers.record import ContainerRecordStore
 from swarmpy.worker.task.journal import FileJournal
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.mounts import PluginMounts
@@ -66,7 +66,7 @@ def test_no_record_is_set_aside(tmp_path: Path, short: Callable[[], None]) -> No
     for load in (
         FileJournal(tmp_path / "tasks").load,
         lambda: LocalNetworks(tmp_path / "networks"),
-        Records(tmp_path / "containers").load,
+        ContainerRecordStore(tmp_path / "containers").load,
     ):
         with pytest.raises(SwarmError, match="Too many open files"):
             load()

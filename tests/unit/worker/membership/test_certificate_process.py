@@ -9,7 +9,7 @@ import sys
 
 import msgspec
 
-from swarmpy.worker.membership.certificate_process import VARIABLE, CertificateRequest, Outcome
+from swarmpy.worker.membership.certificate_process import VARIABLE, CertificateRequest, CertificateResult
 from tests.support.founding import found
 
 NOBODY = "127.0.0.1:1"
@@ -23,6 +23,6 @@ def test_the_outcome_is_the_last_line_of_all_that_is_said() -> None:
     environ = {**os.environ, **talkative, VARIABLE: packed}
     ended = subprocess.run(command, env=environ, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=True)
     lines = ended.stdout.splitlines()
-    outcome = msgspec.msgpack.decode(base64.b64decode(lines[-1]), type=Outcome)
+    outcome = msgspec.msgpack.decode(base64.b64decode(lines[-1]), type=CertificateResult)
     assert (outcome.identity, outcome.code, outcome.retryable) == (None, "unavailable", True)
     assert len(lines) > 2, "gRPC was to say something, too"

@@ -6,7 +6,7 @@ import asyncio
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import NodeRole
-from swarmpy.worker.membership.manager_duty import RETRY_S, ManagerDuty
+from swarmpy.worker.membership.manager_duty import RETRY_S, ManagerRoleReconciler
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import leading
 
@@ -34,8 +34,8 @@ class FakeManager:
             raise SwarmError(Code.UNAVAILABLE, "the supervisor is away")
 
 
-def duty_of(manager: FakeManager, clock: FakeClock) -> ManagerDuty:
-    return ManagerDuty(manager, lambda: manager.role, clock, manager.lock)
+def duty_of(manager: FakeManager, clock: FakeClock) -> ManagerRoleReconciler:
+    return ManagerRoleReconciler(manager, lambda: manager.role, clock, manager.lock)
 
 
 async def test_what_a_worker_that_died_had_not_said_is_said_at_its_next_start() -> None:

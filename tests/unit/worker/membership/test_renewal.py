@@ -13,7 +13,7 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.security.identity import Identity
 from swarmpy.worker.membership.founding import found_cluster
-from swarmpy.worker.membership.renewal import RETRY_OVERDUE_S, Renewal, in_turn, renewal_at
+from swarmpy.worker.membership.renewal import RETRY_OVERDUE_S, NodeCertificateRenewer, in_turn, renewal_at
 from tests.support.clock import FakeClock
 from tests.support.cluster import leading
 
@@ -43,7 +43,9 @@ class Scripted:
         self._held = held
         self._answers = answers
         self.asked_at: list[float] = []
-        self.renewal = Renewal(clock, random.Random(1), lambda: held[-1], self._renew, self._keep, lambda: self.overdue)
+        self.renewal = NodeCertificateRenewer(
+            clock, random.Random(1), lambda: held[-1], self._renew, self._keep, lambda: self.overdue
+        )
 
     async def _renew(self, identity: Identity) -> Identity:
         self.asked_at.append(self._clock.now())

@@ -23,11 +23,11 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.node import NodeSecurity
 from swarmpy.rpc.dial import SERVER
-from swarmpy.rpc.server import Boundary
+from swarmpy.rpc.server import BoundaryInterceptor
 from swarmpy.rpc.tls import server_credentials
 from swarmpy.security.identity import Identity
 from swarmpy.security.x509 import validity
-from swarmpy.worker.membership.founding import Founding
+from swarmpy.worker.membership.founding import NewClusterState
 from swarmpy.worker.membership.renewal import request_renewal
 from tests.support.clock import FakeClock
 from tests.support.cluster import leading
@@ -39,7 +39,7 @@ DAY_S = 86400.0
 
 
 @asynccontextmanager
-async def cluster(founding: Founding) -> AsyncIterator[Store]:
+async def cluster(founding: NewClusterState) -> AsyncIterator[Store]:
     def sow(tx: Transaction) -> None:
         tx.create(CLUSTERS, founding.seed.cluster)
         tx.create(NODES, founding.seed.node)
@@ -58,7 +58,7 @@ async def manager(
     async def current() -> None: ...
 
     authority = Authority(store, FakeClock(time.time() + ahead_s), os.urandom)
-    server = grpc.aio.server(interceptors=(Boundary(),), options=SERVER)
+    server = grpc.aio.server(interceptors=(BoundaryInterceptor(),), options=SERVER)
     servicer = CAServicer(authority, lambda _: identity.name, current)
     node_pb2_grpc.add_CAServicer_to_server(servicer, server)
     if socket is None:

@@ -16,7 +16,7 @@ from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.worker.network.kernel_sync import AGAIN_S, REST, KernelSync
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.nft.vip import Vip
-from swarmpy.worker.network.reach import Balance, Reach
+from swarmpy.worker.network.reach import NetworkSnapshot, VipUpdate
 from swarmpy.worker.network.records import WiringRecords
 from swarmpy.worker.network.wiring import Link, Wiring
 from tests.support.clock import FakeClock, settle
@@ -45,7 +45,7 @@ class Kernel:
     def __init__(self, clock: FakeClock) -> None:
         self.neighbours: dict[str, tuple[Neighbour, ...]] = {}
         self.nodes: frozenset[IPv4Address] | None = None
-        self.balances: list[Balance] = []
+        self.balances: list[VipUpdate] = []
         self.calls = 0
         self.untidy = 0
         self.tidied = 0
@@ -58,7 +58,7 @@ class Kernel:
     async def follow(
         self,
         neighbours: Mapping[str, tuple[Neighbour, ...]],
-        balances: Iterable[Balance],
+        balances: Iterable[VipUpdate],
         nodes: frozenset[IPv4Address] | None,
     ) -> frozenset[str]:
         await self.may_go_on.wait()
@@ -79,7 +79,7 @@ class Kernel:
         self.untidy = max(0, self.untidy - 1)
         return self.untidy > 0
 
-    def taken(self) -> list[Balance]:
+    def taken(self) -> list[VipUpdate]:
         taken, self.balances = self.balances, []
         return taken
 
@@ -99,7 +99,7 @@ class Desk:
         self.records.keep(wiring)
         return wiring
 
-    async def take(self, *updates: EndpointsUpdate) -> list[Balance]:
+    async def take(self, *updates: EndpointsUpdate) -> list[VipUpdate]:
         for one in updates:
             self.following.take(one)
         await settle()
@@ -124,15 +124,15 @@ async def test_a_task_that_joins_is_told_what_is_known(desk: Desk) -> None:
     await desk.take(update(5, 1, complete=True))
     reach = desk.following.reach(desk.join())
     neighbour = Neighbour(FIRST, IPv4Address(HERE))
-    assert reach == Reach({"front": (neighbour,)}, (Vip(VIP, (FIRST,)),))
+    assert reach == NetworkSnapshot({"front": (neighbour,)}, (Vip(VIP, (FIRST,)),))
 
 
 async def test_changes_go_to_the_tasks_on_the_network_and_then_count(desk: Desk) -> None:
     await desk.take(update(5, 1, complete=True))
     desk.following.reach(desk.join())
-    assert await desk.take(update(6, 2)) == [Balance("mine", (Vip(VIP, (FIRST, SECOND)),))]
+    assert await desk.take(update(6, 2)) == [VipUpdate("mine", (Vip(VIP, (FIRST, SECOND)),))]
     assert desk.applied == [6]
-    assert await desk.take(EndpointsUpdate(revision=7, removed_services=("web",))) == [Balance("mine", (), (VIP,))]
+    assert await desk.take(EndpointsUpdate(revision=7, removed_services=("web",))) == [VipUpdate("mine", (), (VIP,))]
     assert await desk.take(EndpointsUpdate(revision=8)) == []
     assert desk.applied == [6, 7, 8]
 
@@ -168,7 +168,7 @@ async def test_what_comes_meanwhile_is_done_together(desk: Desk) -> None:
     desk.kernel.may_go_on.set()
     await settle()
     assert desk.kernel.calls == 2
-    assert desk.kernel.taken()[-1] == Balance("mine", (Vip(VIP, (SECOND,)),))
+    assert desk.kernel.taken()[-1] == VipUpdate("mine", (Vip(VIP, (SECOND,)),))
     assert desk.applied == [6, 8]
 
 
@@ -176,7 +176,7 @@ async def test_more_backends_wait_after_a_change_that_took_long_and_fewer_do_not
     await desk.take(update(5, 1, complete=True))
     desk.join()
     desk.kernel.takes_s = 0.05
-    assert await desk.take(update(6, 2)) == [Balance("mine", (Vip(VIP, (FIRST, SECOND)),))]
+    assert await desk.take(update(6, 2)) == [VipUpdate("mine", (Vip(VIP, (FIRST, SECOND)),))]
     await desk.clock.advance(0.05)
     assert await desk.take(update(7, 3)) == []
     assert desk.applied == [6, 7], "nothing that was withdrawn is in force"
@@ -202,7 +202,7 @@ async def test_a_worker_that_begins_keeps_what_is_there_until_it_knows_everythin
     assert desk.following.reach(wiring) is None
     assert await desk.take(EndpointsUpdate(revision=4)) == []
     assert desk.applied == []
-    assert await desk.take(update(5, 1, complete=True)) == [Balance("mine", (Vip(VIP, (FIRST,)),), whole=True)]
+    assert await desk.take(update(5, 1, complete=True)) == [VipUpdate("mine", (Vip(VIP, (FIRST,)),), whole=True)]
     assert desk.applied == [5]
 
 
@@ -213,7 +213,7 @@ async def test_a_task_whose_table_could_not_be_changed_is_told_everything_again(
     await desk.take(update(6, 2))
     assert desk.applied == []
     await desk.clock.advance(AGAIN_S)
-    assert desk.kernel.taken() == [Balance("mine", (Vip(VIP, (FIRST, SECOND)),), whole=True)]
+    assert desk.kernel.taken() == [VipUpdate("mine", (Vip(VIP, (FIRST, SECOND)),), whole=True)]
     assert desk.applied == [6]
 
 
@@ -225,7 +225,7 @@ async def test_a_kernel_that_refuses_is_asked_again_for_everything(desk: Desk) -
     desk.kernel.taken()
     desk.kernel.neighbours.clear()
     await desk.clock.advance(AGAIN_S)
-    assert desk.kernel.taken() == [Balance("mine", (Vip(VIP, (FIRST, SECOND)),), whole=True)]
+    assert desk.kernel.taken() == [VipUpdate("mine", (Vip(VIP, (FIRST, SECOND)),), whole=True)]
     assert set(desk.kernel.neighbours) == {"front"}
     assert desk.applied == [6]
 
@@ -235,7 +235,7 @@ async def test_tables_that_were_opened_again_are_set_anew(desk: Desk) -> None:
     desk.join()
     desk.following.repeat()
     await settle()
-    assert desk.kernel.taken() == [Balance("mine", (Vip(VIP, (FIRST,)),), whole=True)]
+    assert desk.kernel.taken() == [VipUpdate("mine", (Vip(VIP, (FIRST,)),), whole=True)]
 
 
 async def test_another_cluster_begins_at_nothing(desk: Desk) -> None:
@@ -243,5 +243,5 @@ async def test_another_cluster_begins_at_nothing(desk: Desk) -> None:
     desk.join()
     desk.following.reset(lambda: desk.applied.append(desk.following.applied))
     assert desk.following.applied == 0
-    assert await desk.take(EndpointsUpdate(revision=2, complete=True)) == [Balance("mine", (), whole=True)]
+    assert await desk.take(EndpointsUpdate(revision=2, complete=True)) == [VipUpdate("mine", (), whole=True)]
     assert desk.applied == [2]

@@ -22,8 +22,8 @@ from swarmpy.worker.network.link.paths import VXLAN_PORT, Place, told_port
 from swarmpy.worker.network.link.pool import pick_subnet
 from swarmpy.worker.network.link.veth import VethPair
 from swarmpy.worker.network.networks import MEND_AFTER_S, NodeNetworks
-from swarmpy.worker.network.publishing import Way
-from swarmpy.worker.network.records import WayRecord, WiringRecords
+from swarmpy.worker.network.publishing import DnatRoute
+from swarmpy.worker.network.records import DnatRouteRecord, WiringRecords
 from swarmpy.worker.network.task_liveness import Place as Port
 from swarmpy.worker.network.wiring import Link, Wiring
 from tests.support.clock import FakeClock, settle
@@ -100,7 +100,7 @@ class Machine:
     def lead(self, _ways: object) -> None:
         self.done.append("published ports")
 
-    def connected(self, _ways: object) -> frozenset[Way]:
+    def connected(self, _ways: object) -> frozenset[DnatRoute]:
         return frozenset()
 
     def end(self) -> None:
@@ -200,7 +200,9 @@ async def test_published_ports_count_as_applied_only_once_they_are(tmp_path: Pat
     """What a killed worker had the kernel lead, it leads until the next one has changed it."""
     place = Place(tmp_path, "key", IPv4Address("127.0.0.1"))
     (tmp_path / "run").mkdir()
-    WayRecord(tmp_path / "run" / LED).write(frozenset({Way(Port("127.0.0.1", 80), Port("127.0.0.1", 20000), "t1")}))
+    DnatRouteRecord(tmp_path / "run" / LED).write(
+        frozenset({DnatRoute(Port("127.0.0.1", 80), Port("127.0.0.1", 20000), "t1")})
+    )
     clock = FakeClock()
     networks = NodeNetworks(place, names=NoNames(), clock=clock, rng=random.Random(1), leads_ports_on=("127.0.0.1",))
     assert networks.publishing is not None

@@ -21,9 +21,9 @@ from swarmpy.model.endpoints import (
     Transport,
 )
 from swarmpy.worker.dataplane.endpoints import EndpointTable
-from swarmpy.worker.network.publishing import AGAIN_S, LOOK_S, WATCHED_S, Publishing, Way, grouped, ways
+from swarmpy.worker.network.publishing import AGAIN_S, LOOK_S, WATCHED_S, DnatRoute, Publishing, grouped, ways
 from swarmpy.worker.network.task_liveness import LOOK_S as ASK_S
-from swarmpy.worker.network.task_liveness import Answer, Place
+from swarmpy.worker.network.task_liveness import Place, TcpProbeResult
 from tests.support.clock import FakeClock, settle
 
 HERE, THERE = "10.83.0.1", "10.83.0.2"
@@ -44,8 +44,8 @@ def without(revision: int, *gone: int) -> EndpointsUpdate:
     return EndpointsUpdate(revision=revision, removed_backends=tuple(f"t{n}" for n in gone))
 
 
-def way(number: int) -> Way:
-    return Way(ENTRY, Place(THERE, 20000 + number), f"t{number}")
+def way(number: int) -> DnatRoute:
+    return DnatRoute(ENTRY, Place(THERE, 20000 + number), f"t{number}")
 
 
 def table(*updates: EndpointsUpdate) -> EndpointTable:
@@ -98,7 +98,7 @@ class Kernel:
     def __init__(self) -> None:
         self.ports: Mapping[Place, tuple[Place, ...]] | None = None
         self.calls = 0
-        self.open: set[Way] = set()
+        self.open: set[DnatRoute] = set()
         self.refuses = False
 
     async def lead(self, ports: Mapping[Place, tuple[Place, ...]]) -> None:
@@ -107,7 +107,7 @@ class Kernel:
             raise SwarmError(Code.INTERNAL, "a test says so")
         self.ports = ports
 
-    async def connected(self, asked: Iterable[Way]) -> frozenset[Way]:
+    async def connected(self, asked: Iterable[DnatRoute]) -> frozenset[DnatRoute]:
         return frozenset(self.open.intersection(asked))
 
 
@@ -115,12 +115,12 @@ class Notes:
     """What a worker leaves to the next one."""
 
     def __init__(self) -> None:
-        self.ways: frozenset[Way] = frozenset()
+        self.ways: frozenset[DnatRoute] = frozenset()
 
-    def read(self) -> frozenset[Way]:
+    def read(self) -> frozenset[DnatRoute]:
         return self.ways
 
-    def write(self, ways: frozenset[Way]) -> None:
+    def write(self, ways: frozenset[DnatRoute]) -> None:
         self.ways = ways
 
 
@@ -130,14 +130,14 @@ class Rig:
     def __init__(self, notes: Notes | None = None) -> None:
         self.clock = FakeClock()
         self.kernel = Kernel()
-        self.answers: dict[int, Answer] = {}
+        self.answers: dict[int, TcpProbeResult] = {}
         self.notes = notes or Notes()
         self.publishing = Publishing((HERE,), self.clock, self.ask, self.notes)
         self.told: list[tuple[int, frozenset[str]]] = []
         self.publishing.reset(lambda: self.told.append((self.publishing.applied, self.publishing.busy)))
 
-    async def ask(self, places: Sequence[Place]) -> dict[Place, Answer]:
-        return {place: self.answers.get(place[1], Answer.ACCEPTED) for place in places}
+    async def ask(self, places: Sequence[Place]) -> dict[Place, TcpProbeResult]:
+        return {place: self.answers.get(place[1], TcpProbeResult.ACCEPTED) for place in places}
 
     async def take(self, change: EndpointsUpdate) -> None:
         self.publishing.take(change)
@@ -256,7 +256,7 @@ async def test_a_port_is_led_once_the_balancer_has_tried_to_have_it() -> None:
 
 async def test_a_task_that_does_not_listen_yet_is_not_led_to() -> None:
     async with running() as rig:
-        rig.answers = {20001: Answer.REFUSED}
+        rig.answers = {20001: TcpProbeResult.REFUSED}
         await rig.take(update(1, 1, 2, complete=True))
         assert rig.kernel.ports == grouped({way(2)})
         rig.answers = {}
@@ -268,7 +268,7 @@ async def test_a_task_that_answers_no_more_is_left_out_and_not_taken_for_a_withd
     async with running() as rig:
         await rig.take(update(1, 1, 2, complete=True))
         rig.kernel.open = {way(1)}
-        rig.answers = {20001: Answer.REFUSED}
+        rig.answers = {20001: TcpProbeResult.REFUSED}
         await rig.clock.advance(3 * ASK_S)
         assert rig.kernel.ports == grouped({way(2)})
         assert rig.told[-1] == (1, frozenset())
@@ -288,7 +288,7 @@ async def test_a_restarted_worker_looks_after_the_connections_of_the_one_before(
 
 
 def test_a_port_is_forwarded_only_to_tasks_that_listen_on_it() -> None:
-    def forwarded_to(*, closed: int, starting: bool, others: tuple[int, ...]) -> frozenset[Way]:
+    def forwarded_to(*, closed: int, starting: bool, others: tuple[int, ...]) -> frozenset[DnatRoute]:
         (row,) = update(2, 1).backends
         row = msgspec.structs.replace(row, closed_ports=(TargetPort(closed),), starting=starting)
         later = EndpointsUpdate(revision=2, starting_backends=(row,))

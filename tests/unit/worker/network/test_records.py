@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 
 from swarmpy.model.network import NetworkRow
-from swarmpy.worker.network.publishing import Way
-from swarmpy.worker.network.records import WayRecord, WiringRecords
+from swarmpy.worker.network.publishing import DnatRoute
+from swarmpy.worker.network.records import DnatRouteRecord, WiringRecords
 from swarmpy.worker.network.task_liveness import Place
 from swarmpy.worker.network.wiring import Link, Wiring
 
@@ -41,4 +41,4 @@ def test_a_damaged_record_is_left_out_and_removed(tmp_path: Path) -> None:
 def test_ways_of_an_earlier_release_are_by_tcp(tmp_path: Path) -> None:
     row = {"entry": ("10.0.0.1", 80), "target": ("10.0.0.2", 20000), "task_id": "t"}
     (tmp_path / "led").write_bytes(msgspec.msgpack.encode([row]))
-    assert WayRecord(tmp_path / "led").read() == {Way(Place("10.0.0.1", 80), Place("10.0.0.2", 20000), "t")}
+    assert DnatRouteRecord(tmp_path / "led").read() == {DnatRoute(Place("10.0.0.1", 80), Place("10.0.0.2", 20000), "t")}

@@ -16,9 +16,9 @@ from swarmpy.worker.network.task_liveness import (
     FIRST_RETRY_S,
     LOOK_S,
     MACHINES_A_SECOND,
-    Answer,
     Place,
     TaskLiveness,
+    TcpProbeResult,
     ask,
     one_of_each,
 )
@@ -32,15 +32,15 @@ class Tasks:
     """Answers for all tasks: ACCEPTED but for those in `others`; counts who was asked."""
 
     def __init__(self) -> None:
-        self.others: dict[Place, Answer] = {}
+        self.others: dict[Place, TcpProbeResult] = {}
         self.asked: list[Place] = []
         self.changes = 0
         self.clock = FakeClock()
         self.answering = TaskLiveness(self.answer, self.clock, self.changed)
 
-    async def answer(self, places: Sequence[Place]) -> dict[Place, Answer]:
+    async def answer(self, places: Sequence[Place]) -> dict[Place, TcpProbeResult]:
         self.asked += places
-        return {place: self.others.get(place, Answer.ACCEPTED) for place in places}
+        return {place: self.others.get(place, TcpProbeResult.ACCEPTED) for place in places}
 
     def changed(self) -> None:
         self.changes += 1
@@ -57,7 +57,7 @@ async def asked() -> AsyncIterator[Tasks]:
 
 async def test_who_is_wanted_is_asked_at_once_and_again_until_he_answers() -> None:
     async with asked() as tasks:
-        tasks.others = {TWO: Answer.REFUSED}
+        tasks.others = {TWO: TcpProbeResult.REFUSED}
         tasks.answering.want(frozenset({ONE, TWO}))
         await settle()
         assert (tasks.answering.ready, tasks.changes) == (frozenset({ONE}), 1)
@@ -72,7 +72,7 @@ async def test_by_udp_it_is_enough_that_the_machine_is_there() -> None:
     """Who would be asked by UDP could not tell that from a client."""
     near, far = (Place(address, 1, Transport.UDP) for address in (HERE, THERE))
     async with asked() as tasks:
-        tasks.others = {near: Answer.REFUSED, far: Answer.NONE}
+        tasks.others = {near: TcpProbeResult.REFUSED, far: TcpProbeResult.NONE}
         tasks.answering.want(frozenset({near, far}))
         await settle()
         assert tasks.answering.ready == {near}
@@ -101,7 +101,7 @@ async def test_the_tasks_of_a_silent_machine_are_left_out_together_until_they_an
     async with asked() as tasks:
         tasks.answering.want(frozenset({ONE, FAR, FARTHER}))
         await settle()
-        tasks.others = dict.fromkeys((FAR, FARTHER), Answer.NONE)
+        tasks.others = dict.fromkeys((FAR, FARTHER), TcpProbeResult.NONE)
         await tasks.clock.advance(LOOK_S)
         assert tasks.answering.ready == {ONE}
         tasks.asked.clear()
@@ -122,7 +122,7 @@ async def test_a_task_does_not_notice_that_it_was_asked() -> None:
         there, gone = Place(*task.getsockname()), Place(*other.getsockname())
         other.close()
         answers = await ask([there, gone], source="127.0.0.1", clock=SystemClock())
-        assert answers == {there: Answer.ACCEPTED, gone: Answer.REFUSED}
+        assert answers == {there: TcpProbeResult.ACCEPTED, gone: TcpProbeResult.REFUSED}
         task.setblocking(False)
         with pytest.raises(BlockingIOError):
             task.accept()
@@ -134,4 +134,4 @@ async def test_a_task_that_no_way_leads_to_does_not_answer() -> None:
     with socket.create_server(("127.0.0.1", 0)) as task:
         there = Place(*task.getsockname())
         answers = await ask([nowhere, there], source="127.0.0.1", clock=SystemClock())
-    assert answers == {nowhere: Answer.NONE, there: Answer.ACCEPTED}
+    assert answers == {nowhere: TcpProbeResult.NONE, there: TcpProbeResult.ACCEPTED}

@@ -10,7 +10,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.network import NetworkRow
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import NetworkAttachment, PortSpec
-from swarmpy.worker.assignments import Assignment, OnNetwork
+from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.network.wiring import DNS_PORT, ELSEWHERE, rewired, wire
 from tests.support.dispatcher import service_version
 
@@ -26,7 +26,7 @@ def version(*targets: str, ports: tuple[int, ...] = (), dns: tuple[str, ...] = (
 
 
 def assigned(made: ServiceVersion, *rows: NetworkRow) -> Assignment:
-    given = tuple(OnNetwork(row=row, address=row.subnet.replace("0/24", "5")) for row in rows)
+    given = tuple(TaskNetworkAttachment(row=row, address=row.subnet.replace("0/24", "5")) for row in rows)
     return Assignment(id="t1", service_id="s1", slot=1, version=made, networks=given)
 
 
@@ -96,7 +96,10 @@ def test_on_networks_of_its_node_a_container_has_names() -> None:
     )
     made = version("front", "back")
     made = msgspec.structs.replace(made, task=msgspec.structs.replace(made.task, networks=joined))
-    given = (OnNetwork(row=FRONT, address="10.0.1.5", own=True), OnNetwork(row=BACK, address="10.0.2.5"))
+    given = (
+        TaskNetworkAttachment(row=FRONT, address="10.0.1.5", own=True),
+        TaskNetworkAttachment(row=BACK, address="10.0.2.5"),
+    )
     task = Assignment(id="t1", service_id="", slot=0, version=made, networks=given, local=True)
     found = wire(task)
     assert [(place.network_id, place.names) for place in found.places] == [

@@ -11,11 +11,11 @@ from typing import Any, Final
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.oci.facts import Abilities
+from swarmpy.worker.oci.facts import NodeContainerFeatures
 from swarmpy.worker.oci.seccomp import given_profile, profile
 
 ALLOW, ERRNO = "SCMP_ACT_ALLOW", "SCMP_ACT_ERRNO"
-NODE = Abilities(arch="x86_64", kernel="6.1.0-18-amd64")
+NODE = NodeContainerFeatures(arch="x86_64", kernel="6.1.0-18-amd64")
 COMPARE: Final = {"SCMP_CMP_LT": operator.lt, "SCMP_CMP_EQ": operator.eq, "SCMP_CMP_NE": operator.ne}
 
 
@@ -55,11 +55,11 @@ def test_the_default_profile_allows_the_address_families_that_dockers_does() -> 
     assert allowed ^ dockers()["socket"] == set()
 
 
-def made(abilities: Abilities = NODE, held: frozenset[str] = frozenset(), **profile: Any) -> dict[str, Any]:
+def made(abilities: NodeContainerFeatures = NODE, held: frozenset[str] = frozenset(), **profile: Any) -> dict[str, Any]:
     return given_profile(json.dumps({"defaultAction": ERRNO, **profile}), abilities, held)
 
 
-def allowed(rule: dict[str, Any], abilities: Abilities = NODE, held: frozenset[str] = frozenset()) -> bool:
+def allowed(rule: dict[str, Any], abilities: NodeContainerFeatures = NODE, held: frozenset[str] = frozenset()) -> bool:
     return bool(made(abilities, held, syscalls=[{"names": ["mount"], "action": ALLOW, **rule}])["syscalls"])
 
 
@@ -94,7 +94,10 @@ def test_architectures_are_those_of_the_node() -> None:
         {"architecture": "SCMP_ARCH_X86_64", "subArchitectures": ["SCMP_ARCH_X86"]},
     ]
     assert made(archMap=entries)["architectures"] == ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86"]
-    assert made(Abilities(arch="arm64"), archMap=entries)["architectures"] == ["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"]
+    assert made(NodeContainerFeatures(arch="arm64"), archMap=entries)["architectures"] == [
+        "SCMP_ARCH_AARCH64",
+        "SCMP_ARCH_ARM",
+    ]
     assert made(architectures=["SCMP_ARCH_X86"])["architectures"] == ["SCMP_ARCH_X86"]
 
 
@@ -106,7 +109,7 @@ def test_conditions() -> None:
     assert allowed({"includes": {"arches": ["amd64"], "minKernel": "4.8"}})
     assert not allowed({"includes": {"minKernel": "6.10"}})
     assert not allowed({"excludes": {"caps": ["CAP_SYS_ADMIN"], "arches": ["arm64"]}}, held=admin)
-    assert not allowed({"excludes": {"arches": ["arm64"]}}, Abilities(arch="arm64"))
+    assert not allowed({"excludes": {"arches": ["arm64"]}}, NodeContainerFeatures(arch="arm64"))
     assert allowed({"excludes": {"caps": ["CAP_SYS_ADMIN"], "minKernel": "7.0"}})
 
 
@@ -131,4 +134,4 @@ def test_what_is_no_profile(profile: dict[str, Any], words: str) -> None:
 
 def test_a_node_without_seccomp_confines_nothing_by_it() -> None:
     with pytest.raises(SwarmError, match="this node's kernel has no seccomp"):
-        made(Abilities(arch="x86_64", seccomp=False))
+        made(NodeContainerFeatures(arch="x86_64", seccomp=False))

@@ -12,7 +12,7 @@ import msgspec
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec import ContainerSpec, Resources, TaskSpec
 from swarmpy.worker.oci.command import environment
-from swarmpy.worker.oci.facts import Abilities, Bind, Bundle, Device, Memory
+from swarmpy.worker.oci.facts import Bind, Bundle, Device, NodeContainerFeatures, TmpfsMountSpec
 from swarmpy.worker.oci.spec import build_spec, exec_process
 from swarmpy.worker.oci.users import Accounts, resolve
 from tests.support.oci import ImageValues
@@ -29,8 +29,8 @@ class Scenario:
         self.image = ImageValues()
         self.limits = Resources()
         self.reservations = Resources()
-        self.abilities = Abilities(arch="x86_64")
-        self.mounts: list[Bind | Memory] = []
+        self.abilities = NodeContainerFeatures(arch="x86_64")
+        self.mounts: list[Bind | TmpfsMountSpec] = []
         self.devices: list[Device] = []
         self.netns = "/run/netns/t1"
         self.shown: str | None = None
@@ -49,7 +49,7 @@ class Scenario:
             case "reservations":
                 self.reservations = msgspec.json.decode(rest, type=Resources)
             case "abilities":
-                self.abilities = Abilities(**{"arch": "x86_64", **_frozen(json.loads(rest))})
+                self.abilities = NodeContainerFeatures(**{"arch": "x86_64", **_frozen(json.loads(rest))})
             case "bind":
                 source, target, *more = rest.split()
                 options = dict(word.partition("=")[::2] for word in more)
@@ -58,7 +58,7 @@ class Scenario:
                 )
             case "tmpfs":
                 target, size = rest.split()
-                self.mounts.append(Memory(target, () if size == "0" else (f"size={size}",)))
+                self.mounts.append(TmpfsMountSpec(target, () if size == "0" else (f"size={size}",)))
             case "device":
                 path, kind, major, minor = rest.split()
                 self.devices.append(Device(path, kind, int(major), int(minor)))

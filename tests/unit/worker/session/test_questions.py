@@ -10,7 +10,7 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.dataplane.asking import NameServer
 from swarmpy.worker.session import questions
-from swarmpy.worker.session.questions import MOST, Questions
+from swarmpy.worker.session.questions import MOST, SessionDnsQueries
 
 OWN = NameServer("127.0.0.11", 53)
 
@@ -29,7 +29,7 @@ async def test_each_question_has_its_answer_and_no_more_than_a_few_are_asked_at_
     monkeypatch.setattr(questions, "ask", ask)
     sent: list[pb.NameAnswer] = []
     async with asyncio.TaskGroup() as group:
-        asked = Questions({"t1": OWN}.get, lambda message: sent.append(message.name_answer), group)
+        asked = SessionDnsQueries({"t1": OWN}.get, lambda message: sent.append(message.name_answer), group)
         asked.put(pb.NameQuestion(id="nobody", task_id="t2", query=b"x"))
         for number in range(MOST + 1):
             asked.put(pb.NameQuestion(id=str(number), task_id="t1", query=b"bad" if number == 0 else b"web"))

@@ -10,24 +10,24 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.model.states import NodeRole
-from swarmpy.worker.session.role import RETRY_S, Removal, RoleWatch, ToldRole, is_let_go
+from swarmpy.worker.session.role import RETRY_S, AssignedRole, NodeRemovalDetector, RoleWatch, is_let_go
 from tests.support.clock import FakeClock
 
-AGAIN = ToldRole(NodeRole.MANAGER, member_id=0, next_member_id=4)
+AGAIN = AssignedRole(NodeRole.MANAGER, member_id=0, next_member_id=4)
 
 
 @pytest.mark.parametrize(
     ("own_id", "told", "expected"),
     [
-        pytest.param(3, ToldRole(NodeRole.MANAGER, 3, 4), False, id="it is who it should be"),
+        pytest.param(3, AssignedRole(NodeRole.MANAGER, 3, 4), False, id="it is who it should be"),
         pytest.param(3, AGAIN, True, id="it was let go"),
-        pytest.param(3, ToldRole(NodeRole.MANAGER, 5, 6), True, id="it was let go, and has come back as another"),
+        pytest.param(3, AssignedRole(NodeRole.MANAGER, 5, 6), True, id="it was let go, and has come back as another"),
         pytest.param(4, AGAIN, False, id="it has come since"),
         pytest.param(0, AGAIN, False, id="it is about to join"),
-        pytest.param(3, ToldRole(NodeRole.MANAGER), False, id="an older manager says nothing of members"),
+        pytest.param(3, AssignedRole(NodeRole.MANAGER), False, id="an older manager says nothing of members"),
     ],
 )
-def test_who_was_let_go(own_id: int, told: ToldRole, expected: bool) -> None:
+def test_who_was_let_go(own_id: int, told: AssignedRole, expected: bool) -> None:
     assert is_let_go(own_id, told) is expected
 
 
@@ -77,7 +77,7 @@ async def test_one_that_does_not_answer_is_asked_again() -> None:
 async def test_a_worker_has_no_manager_to_ask() -> None:
     manager = Scripted(3)
     async with manager.running():
-        manager.watch.tell(ToldRole(NodeRole.WORKER, 0, 4))
+        manager.watch.tell(AssignedRole(NodeRole.WORKER, 0, 4))
         await manager.clock.advance(RETRY_S)
     assert (manager.asked, manager.begun_anew) == (0, 0)
 
@@ -87,13 +87,13 @@ async def test_the_newest_word_counts() -> None:
     async with manager.running():
         manager.watch.tell(AGAIN)
         await manager.clock.advance(0.0)
-        manager.watch.tell(ToldRole(NodeRole.MANAGER, 3, 4))
+        manager.watch.tell(AssignedRole(NodeRole.MANAGER, 3, 4))
         await manager.clock.advance(RETRY_S)
     assert manager.begun_anew == 0
 
 
 def test_a_node_is_removed_once_nobody_has_known_it_for_a_while() -> None:
-    removal, away = Removal(), SwarmError(Code.UNAVAILABLE, "no manager answers")
+    removal, away = NodeRemovalDetector(), SwarmError(Code.UNAVAILABLE, "no manager answers")
     assert not removal.ended(node_removed(), 0.0, was_open=True)
     assert not removal.ended(away, 5.0, was_open=False)
     assert not removal.ended(node_removed(), 9.0, was_open=False)

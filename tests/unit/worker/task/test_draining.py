@@ -10,9 +10,9 @@ import pytest
 from swarmpy.model.network import NetworkRow
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
-from swarmpy.worker.assignments import Assignment, OnNetwork
-from swarmpy.worker.task.draining import LOOK_S, QUIET_LOOKS, Draining
-from swarmpy.worker.task.held import Held
+from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
+from swarmpy.worker.task.draining import LOOK_S, QUIET_LOOKS, DrainTracker
+from swarmpy.worker.task.held import TrackedTask
 from tests.support.clock import FakeClock, settle
 from tests.support.dispatcher import service_version
 
@@ -20,9 +20,9 @@ WITHDRAWN_AT = 7
 ENOUGH_S = LOOK_S * (QUIET_LOOKS + 1)
 
 
-def held(task_id: str = "t1", *, networks: bool = True) -> Held:
+def held(task_id: str = "t1", *, networks: bool = True) -> TrackedTask:
     version = service_version(name="web")
-    one = (OnNetwork(row=NetworkRow(id="front"), address="10.0.1.5"),) if networks else ()
+    one = (TaskNetworkAttachment(row=NetworkRow(id="front"), address="10.0.1.5"),) if networks else ()
     assignment = Assignment(
         id=task_id,
         service_id=version.service_id,
@@ -32,7 +32,7 @@ def held(task_id: str = "t1", *, networks: bool = True) -> Held:
         withdrawn_at=WITHDRAWN_AT,
         networks=one,
     )
-    return Held(assignment, TaskStatus(state=TaskState.RUNNING), "boot", was_discoverable=True)
+    return TrackedTask(assignment, TaskStatus(state=TaskState.RUNNING), "boot", was_discoverable=True)
 
 
 class Desk:
@@ -42,13 +42,13 @@ class Desk:
         self.asked = 0
         self.fails = False
         self.poked: list[str] = []
-        self.draining = Draining(self.connections, self.clock, lambda one: self.poked.append(one.id))
+        self.draining = DrainTracker(self.connections, self.clock, lambda one: self.poked.append(one.id))
 
     async def connections(self, task_ids: Sequence[str]) -> Mapping[str, int]:
         self.asked += len(task_ids)
         return {} if self.fails else dict.fromkeys(task_ids, self.count)
 
-    def is_drained(self, one: Held) -> bool:
+    def is_drained(self, one: TrackedTask) -> bool:
         return one.facts(settled=self.draining.settled, busy=self.draining.busy).drained
 
 

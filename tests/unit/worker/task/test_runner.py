@@ -19,7 +19,7 @@ from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, Changes
 from swarmpy.worker.executor.exit import Exit
-from swarmpy.worker.executor.protocol import Found, Started
+from swarmpy.worker.executor.protocol import InventoryEntry, Started
 from swarmpy.worker.health.checks import Check, CheckKind, HealthPlan
 from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.task.journal import MemoryJournal, TaskRecord
@@ -65,7 +65,9 @@ def assignment(task_id: str = "a", *, row_state: TaskState = TaskState.ASSIGNED,
 
 
 @asynccontextmanager
-async def open_desk(*records: TaskRecord, journal: MemoryJournal | None = None, **found: Found) -> AsyncIterator[Desk]:
+async def open_desk(
+    *records: TaskRecord, journal: MemoryJournal | None = None, **found: InventoryEntry
+) -> AsyncIterator[Desk]:
     clock, executor = FakeClock(), ScriptedExecutor()
     journal = MemoryJournal() if journal is None else journal
     for record in records:
@@ -100,7 +102,7 @@ def record(state: TaskState, **more: Any) -> TaskRecord:
     return TaskRecord(**{"assignment": assignment(), "status": status, "boot_id": "boot", **more})
 
 
-FOUND = Found(Started(9, 1))
+FOUND = InventoryEntry(Started(9, 1))
 
 
 async def test_a_task_goes_its_way_one_operation_at_a_time(desk: Desk) -> None:
@@ -259,7 +261,7 @@ async def test_a_task_that_was_never_started_is_started_now() -> None:
 
 
 async def test_an_exit_during_the_workers_absence_is_known() -> None:
-    async with open_desk(record(TaskState.RUNNING), a=Found(Started(9, 1), Exit(4, 1.0))) as desk:
+    async with open_desk(record(TaskState.RUNNING), a=InventoryEntry(Started(9, 1), Exit(4, 1.0))) as desk:
         assert (desk.status().state, desk.status().exit_code) == (TaskState.FAILED, 4)
 
 
@@ -321,7 +323,7 @@ async def test_where_a_task_listens_is_remembered(desk: Desk) -> None:
 async def test_a_stray_process_is_stopped_killed_and_removed() -> None:
     async with open_desk(stray=FOUND) as desk:
         assert desk.executor.calls == ["signal-15 stray", "remove stray"]
-    async with open_desk(gone=Found(Started(9, 1), Exit(0, 1.0))) as desk:
+    async with open_desk(gone=InventoryEntry(Started(9, 1), Exit(0, 1.0))) as desk:
         assert desk.executor.calls == ["remove gone"]
 
 

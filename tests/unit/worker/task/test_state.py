@@ -5,15 +5,15 @@ from typing import Any
 import pytest
 
 from swarmpy.model.states import TaskState
-from swarmpy.worker.task.state import KILL_AGAIN_AFTER_S, NEVER, Facts, Operation, Process, Step, step
+from swarmpy.worker.task.state import KILL_AGAIN_AFTER_S, NEVER, Operation, Process, Step, TaskStepInputs, step
 
 T = TaskState
 P = Process
 O = Operation  # noqa: E741  # a column of a table, as T and P
 
 
-def facts(state: TaskState, process: Process = P.ABSENT, desired: TaskState = T.RUNNING, **more: Any) -> Facts:
-    return Facts(state=state, process=process, desired=desired, **more)
+def facts(state: TaskState, process: Process = P.ABSENT, desired: TaskState = T.RUNNING, **more: Any) -> TaskStepInputs:
+    return TaskStepInputs(state=state, process=process, desired=desired, **more)
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def facts(state: TaskState, process: Process = P.ABSENT, desired: TaskState = T.
         (facts(T.RUNNING, P.UNKNOWN, desired=T.SHUTDOWN), O.WAIT),
     ],
 )
-def test_each_situation_has_one_operation(known: Facts, operation: Operation) -> None:
+def test_each_situation_has_one_operation(known: TaskStepInputs, operation: Operation) -> None:
     assert step(known, 0.0) == Step(operation)
 
 
@@ -50,7 +50,7 @@ def test_what_was_not_started_ends_at_once(state: TaskState, wish: dict[str, Any
     assert step(facts(state, **wish), 0.0) == Step(O.FINISH)
 
 
-def stopping(**more: Any) -> Facts:
+def stopping(**more: Any) -> TaskStepInputs:
     return facts(T.RUNNING, P.RUNNING, T.SHUTDOWN, drain_until_s=50.0, grace_s=10.0, **more)
 
 

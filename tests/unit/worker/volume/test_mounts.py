@@ -14,7 +14,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.volume import mounting
 from swarmpy.worker.volume import mounts as volume_mounts
 from swarmpy.worker.volume.mounts import VolumeMounts
-from swarmpy.worker.volume.options import Wanted
+from swarmpy.worker.volume.options import MountArguments
 from swarmpy.worker.volume.store import Volume, Volumes
 from tests.support.clock import FakeClock
 from tests.support.volume_machine import FakeMachine
@@ -100,9 +100,9 @@ def test_a_server_with_several_addresses_is_asked_by_ipv4(tmp_path: Path, monkey
     places = [(family, 1, 6, "", (address, 0)) for family, address in ((AF_INET6, "fd00::9"), (AF_INET, "10.0.0.9"))]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: places)
     monkeypatch.setattr(mounting, "mount", lambda *words: told.append(words[-1]))
-    volume_mounts.Kernel().mount(Wanted("nas:/export", "nfs", 0, ("soft",), "nas"), tmp_path)
+    volume_mounts.HostMounter().mount(MountArguments("nas:/export", "nfs", 0, ("soft",), "nas"), tmp_path)
     places.pop()
-    volume_mounts.Kernel().mount(Wanted("nas:/export", "nfs", 0, (), "nas"), tmp_path)
+    volume_mounts.HostMounter().mount(MountArguments("nas:/export", "nfs", 0, (), "nas"), tmp_path)
     assert told == ["soft,addr=10.0.0.9", "addr=fd00::9"]
 
 

@@ -7,7 +7,7 @@ import errno
 import pytest
 
 from swarmpy.worker.volume.mounting import MS_BIND, MS_RDONLY
-from swarmpy.worker.volume.options import Wanted, refusal, wanted_mount
+from swarmpy.worker.volume.options import MountArguments, refusal, wanted_mount
 
 NFS = {"type": "nfs", "device": ":/export", "o": "addr=nas,rw,nfsvers=4"}
 
@@ -15,24 +15,34 @@ NFS = {"type": "nfs", "device": ":/export", "o": "addr=nas,rw,nfsvers=4"}
 @pytest.mark.parametrize(
     ("kind", "device", "o", "wanted"),
     [
-        ("tmpfs", "tmpfs", "size=100m,uid=1000", Wanted("tmpfs", "tmpfs", 0, ("size=100m", "uid=1000"))),
-        ("none", "/srv/data", "bind,ro", Wanted("/srv/data", "none", MS_BIND | MS_RDONLY, ())),
-        ("nfs", ":/export", "addr=10.0.0.9,rw,nfsvers=4", Wanted(":/export", "nfs", 0, ("nfsvers=4",), "10.0.0.9")),
-        ("nfs", "nas:/export", "", Wanted("nas:/export", "nfs", 0, (), "nas")),
-        ("nfs4", "[fd00::9]:/export", "soft", Wanted("[fd00::9]:/export", "nfs4", 0, ("soft",), "fd00::9")),
-        ("cifs", "//nas/share", "username=me", Wanted("//nas/share", "cifs", 0, ("username=me",), "nas")),
-        ("cifs", "//nas/share", "ip=10.0.0.9", Wanted("//nas/share", "cifs", 0, (), "10.0.0.9")),
-        ("cifs", "//nas/a", "password=a,,b,,,ro", Wanted("//nas/a", "cifs", MS_RDONLY, ("password=a,,b,,",), "nas")),
+        ("tmpfs", "tmpfs", "size=100m,uid=1000", MountArguments("tmpfs", "tmpfs", 0, ("size=100m", "uid=1000"))),
+        ("none", "/srv/data", "bind,ro", MountArguments("/srv/data", "none", MS_BIND | MS_RDONLY, ())),
+        (
+            "nfs",
+            ":/export",
+            "addr=10.0.0.9,rw,nfsvers=4",
+            MountArguments(":/export", "nfs", 0, ("nfsvers=4",), "10.0.0.9"),
+        ),
+        ("nfs", "nas:/export", "", MountArguments("nas:/export", "nfs", 0, (), "nas")),
+        ("nfs4", "[fd00::9]:/export", "soft", MountArguments("[fd00::9]:/export", "nfs4", 0, ("soft",), "fd00::9")),
+        ("cifs", "//nas/share", "username=me", MountArguments("//nas/share", "cifs", 0, ("username=me",), "nas")),
+        ("cifs", "//nas/share", "ip=10.0.0.9", MountArguments("//nas/share", "cifs", 0, (), "10.0.0.9")),
+        (
+            "cifs",
+            "//nas/a",
+            "password=a,,b,,,ro",
+            MountArguments("//nas/a", "cifs", MS_RDONLY, ("password=a,,b,,",), "nas"),
+        ),
         (
             "nfs",
             "nas:/export",
             "_netdev,nofail,x-systemd.automount,soft",
-            Wanted("nas:/export", "nfs", 0, ("soft",), "nas"),
+            MountArguments("nas:/export", "nfs", 0, ("soft",), "nas"),
         ),
-        ("nfs", "nas:/export", "soft,,norelatime,", Wanted("nas:/export", "nfs", 0, ("soft",), "nas")),
+        ("nfs", "nas:/export", "soft,,norelatime,", MountArguments("nas:/export", "nfs", 0, ("soft",), "nas")),
     ],
 )
-def test_the_kernel_is_told_what_mount_would_tell_it(kind: str, device: str, o: str, wanted: Wanted) -> None:
+def test_the_kernel_is_told_what_mount_would_tell_it(kind: str, device: str, o: str, wanted: MountArguments) -> None:
     assert wanted_mount({"type": kind, "device": device, "o": o}) == wanted
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.worker.volume.options import Wanted
-from swarmpy.worker.volume.parts import VolumeParts
+from swarmpy.worker.volume.options import MountArguments
+from swarmpy.worker.volume.parts import SubpathMounts
 
 
 class FakeMachine:
@@ -17,7 +17,7 @@ class FakeMachine:
     def __init__(self) -> None:
         self.mounted: dict[Path, Path] = {}
 
-    def mount(self, wanted: Wanted, place: Path) -> None:
+    def mount(self, wanted: MountArguments, place: Path) -> None:
         self.mounted[place] = Path(wanted.device).readlink()
 
     def unmount(self, place: Path) -> str:
@@ -39,14 +39,14 @@ def volume(tmp_path: Path) -> Path:
 
 async def test_parts_are_mounted_while_their_task_uses_them(tmp_path: Path, volume: Path) -> None:
     machine = FakeMachine()
-    parts = VolumeParts(tmp_path / "parts", machine)
+    parts = SubpathMounts(tmp_path / "parts", machine)
     logs = await parts.use(volume, "logs/app", "t1", "/var/log")
     conf = await parts.use(volume, "conf", "t1", "/etc/conf")
     assert await parts.use(volume, "logs/app", "t1", "/var/log") == logs  # a preparation that is done again
     assert machine.mounted == {logs: volume / "logs" / "app", conf: volume / "conf"}
     assert (logs.is_dir(), conf.is_file()) == (True, True)
     kept = await parts.use(volume, "logs", "t2", "/logs")
-    await VolumeParts(tmp_path / "parts", machine).sweep(lambda task_id: task_id == "t2")  # of the next worker
+    await SubpathMounts(tmp_path / "parts", machine).sweep(lambda task_id: task_id == "t2")  # of the next worker
     assert list(machine.mounted) == [kept]
     await parts.leave("t2")
     assert list((tmp_path / "parts").iterdir()) == []
@@ -57,5 +57,5 @@ async def test_parts_are_mounted_while_their_task_uses_them(tmp_path: Path, volu
 async def test_what_is_not_in_the_volume_is_refused(tmp_path: Path, volume: Path, part: str) -> None:
     machine = FakeMachine()
     with pytest.raises(SwarmError, match=f"the volume at /x has no {part} that can be mounted .*: make it before"):
-        await VolumeParts(tmp_path / "parts", machine).use(volume, part, "t1", "/x")
+        await SubpathMounts(tmp_path / "parts", machine).use(volume, part, "t1", "/x")
     assert machine.mounted == {}

@@ -16,7 +16,7 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.volume.plugins.discovery import Address, find_plugins
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
-from swarmpy.worker.volume.plugins.mounts import PluginMounts, Use
+from swarmpy.worker.volume.plugins.mounts import PluginMounts, PluginVolumeUse
 from swarmpy.worker.volume.plugins.volume import PluginVolume
 from tests.support.clock import FakeClock, settle
 from tests.support.volume_plugin import VolumePluginServer
@@ -92,7 +92,7 @@ async def test_each_use_is_mounted_once_and_unmounted_once(
     tmp_path: Path, plugin: VolumePluginServer, drivers: VolumeDrivers
 ) -> None:
     first = mounts(tmp_path, drivers)
-    use = Use("nas", "gv0/x")
+    use = PluginVolumeUse("nas", "gv0/x")
     await drivers.get("nas").create("gv0/x", {})
     place = await first.use(use, "t1")
     assert place == tmp_path / "data" / "gv0-x"
@@ -128,7 +128,7 @@ async def test_what_is_being_mounted_as_its_task_is_stopped_is_unmounted(tmp_pat
     (tmp_path / "data" / "v").mkdir(parents=True)
     with SlowDriver(tmp_path / "plugins" / "nas.sock", tmp_path / "data") as driver:
         mounted = mounts(tmp_path, VolumeDrivers((tmp_path / "plugins",), FakeClock()))
-        using = asyncio.create_task(mounted.use(Use("nas", "v"), "one"))
+        using = asyncio.create_task(mounted.use(PluginVolumeUse("nas", "v"), "one"))
         await asyncio.wrap_future(driver.begun)
         using.cancel()
         await settle()
@@ -168,7 +168,7 @@ async def test_what_a_plugin_says_reaches_the_user(
 ) -> None:
     plugin.faults["VolumeDriver.Mount"] = "quota exceeded"
     with pytest.raises(SwarmError, match="the volume driver nas says: quota exceeded"):
-        await mounts(tmp_path, drivers).use(Use("nas", "a"), "t1")
+        await mounts(tmp_path, drivers).use(PluginVolumeUse("nas", "a"), "t1")
 
 
 async def test_a_plugin_that_is_away_is_tried_again_for_half_a_minute(tmp_path: Path) -> None:

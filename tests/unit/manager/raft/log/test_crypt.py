@@ -11,7 +11,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.log import storage
-from swarmpy.manager.raft.log.crypt import OVERHEAD_BYTES, AesGcm, DataKey, Plain, Sealer, SealError
+from swarmpy.manager.raft.log.crypt import OVERHEAD_BYTES, AesGcm, DataKey, PlaintextSealer, Sealer, SealError
 from swarmpy.manager.raft.log.storage import Storage
 from swarmpy.manager.raft.types import ConfState, Entry, EntryKind, HardState, SnapshotMark
 from tests.support.disk import FakeDisk
@@ -212,7 +212,7 @@ def test_pieces_of_two_encrypted_snapshots_do_not_make_a_third() -> None:
 
 
 def test_without_a_key_nothing_encrypted_opens() -> None:
-    plain = Plain(KEY_FILE)
+    plain = PlaintextSealer(KEY_FILE)
     assert plain.open(0, plain.seal(b"x", b""), b"") == b"x"
     with pytest.raises(SealError) as caught:
         plain.open(1, new_sealer().seal(b"x", b""), b"")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from swarmpy.manager.raft.transport.inbound import MOST_ANSWERS, MOST_UNREAD_BYTES, Inbound
+from swarmpy.manager.raft.transport.inbound import MOST_ANSWERS, MOST_UNREAD_BYTES, InboundPeerStream
 
 
 async def test_reading_waits_for_the_raft_thread() -> None:
-    inbound = Inbound(1)
+    inbound = InboundPeerStream(1)
     await inbound.room(MOST_UNREAD_BYTES)
     waiting = asyncio.ensure_future(inbound.room(1000))
     await asyncio.sleep(0)
@@ -24,7 +24,7 @@ async def test_reading_waits_for_the_raft_thread() -> None:
 
 
 async def test_answers_go_back_in_order() -> None:
-    inbound = Inbound(1)
+    inbound = InboundPeerStream(1)
     taking = asyncio.ensure_future(inbound.next_answer())
     await asyncio.sleep(0)
     inbound.answer(b"1")
@@ -33,14 +33,14 @@ async def test_answers_go_back_in_order() -> None:
 
 
 async def test_old_answers_are_lost_first() -> None:
-    inbound = Inbound(1)
+    inbound = InboundPeerStream(1)
     for number in range(MOST_ANSWERS + 3):
         inbound.answer(b"%d" % number)
     assert await inbound.next_answer() == b"3"
 
 
 async def test_ending_twice_is_ending() -> None:
-    inbound = Inbound(1)
+    inbound = InboundPeerStream(1)
     inbound.end()
     inbound.end()
     assert inbound.ended.done()

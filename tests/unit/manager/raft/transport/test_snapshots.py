@@ -15,10 +15,10 @@ from swarmpy.api.v1 import raft_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.transport import snapshots
 from swarmpy.manager.raft.transport.hello import make_hello
-from swarmpy.manager.raft.transport.snapshots import INSTALL, PIECE_BYTES, Progress, SnapshotSink
+from swarmpy.manager.raft.transport.snapshots import INSTALL, PIECE_BYTES, SnapshotSink, SnapshotTransferLogger
 from swarmpy.manager.raft.transport.wire import to_proto
 from swarmpy.manager.raft.types import ConfState, Message, MessageKind, Metadata, SnapshotMark
-from swarmpy.rpc.server import Boundary
+from swarmpy.rpc.server import BoundaryInterceptor
 from swarmpy.rpc.status import to_error
 from tests.support.clock import FakeClock
 
@@ -69,7 +69,7 @@ async def connected(receiver: Receiver) -> AsyncIterator[grpc.aio.Channel]:
         request_deserializer=pb.SnapshotChunk.FromString,
         response_serializer=pb.InstallSnapshotResponse.SerializeToString,
     )
-    server = grpc.aio.server(interceptors=(Boundary(),))
+    server = grpc.aio.server(interceptors=(BoundaryInterceptor(),))
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service, {method: handler}),))
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
@@ -103,7 +103,7 @@ async def chunks_of(*chunks: bytes) -> AsyncIterator[bytes]:
 
 
 async def send(channel: grpc.aio.Channel, *chunks: bytes, message: Message = MESSAGE) -> bool:
-    progress = Progress("sent", 2, MARK, FakeClock())
+    progress = SnapshotTransferLogger("sent", 2, MARK, FakeClock())
     needed = await snapshots.send(channel, HELLO, message, chunks_of(*chunks), progress)
     assert not needed or progress.size_bytes == sum(map(len, chunks))
     return needed
@@ -151,7 +151,7 @@ async def test_a_refusal_that_came_while_nothing_was_sent_is_no_fault_of_the_sen
     async with connected(receiver) as channel, asyncio.timeout(DEADLINE_S):
         calls = Calls(channel)
         with pytest.raises(grpc.aio.AioRpcError) as caught:
-            progress = Progress("sent", 2, MARK, FakeClock())
+            progress = SnapshotTransferLogger("sent", 2, MARK, FakeClock())
             await snapshots.send(cast("grpc.aio.Channel", calls), HELLO, MESSAGE, slow(calls), progress)
     assert to_error(caught.value).message == "disk full on /there"
 
@@ -165,7 +165,9 @@ async def test_a_sender_that_breaks_off_leaves_nothing() -> None:
 
     async with connected(receiver) as channel:
         with pytest.raises(SwarmError, match="damaged"):
-            await snapshots.send(channel, HELLO, MESSAGE, broken(), Progress("sent", 2, MARK, FakeClock()))
+            await snapshots.send(
+                channel, HELLO, MESSAGE, broken(), SnapshotTransferLogger("sent", 2, MARK, FakeClock())
+            )
     assert not receiver.finished and receiver.took == []
 
 

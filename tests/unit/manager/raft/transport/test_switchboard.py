@@ -15,9 +15,9 @@ from swarmpy.manager.raft.api import Peer
 from swarmpy.manager.raft.log.faults import LogFailedError
 from swarmpy.manager.raft.thread_queue import ThreadQueue
 from swarmpy.manager.raft.transport import snapshots
-from swarmpy.manager.raft.transport.inbound import Inbound
+from swarmpy.manager.raft.transport.inbound import InboundPeerStream
 from swarmpy.manager.raft.transport.links import Network
-from swarmpy.manager.raft.transport.switchboard import Answer, Switchboard
+from swarmpy.manager.raft.transport.switchboard import Answer, PeerRouter
 from swarmpy.manager.raft.transport.wire import decode_batch, encode_batch
 from swarmpy.manager.raft.types import ConfState, Message, MessageKind, Metadata, SnapshotMark
 from tests.support.clock import FakeClock
@@ -30,12 +30,12 @@ class Board:
     """A switchboard of member 1; `answered` is what goes back, and on which stream."""
 
     def __init__(self) -> None:
-        self.answered: list[tuple[Inbound, list[Message]]] = []
+        self.answered: list[tuple[InboundPeerStream, list[Message]]] = []
         self.told: list[object] = []
         self.work: list[Coroutine[Any, Any, None]] = []
         self._answers: ThreadQueue[Answer] = ThreadQueue(asyncio.get_running_loop(), lambda: None)
         self.files = ThreadPoolExecutor(1)
-        self.switchboard = Switchboard(
+        self.switchboard = PeerRouter(
             Metadata("c1", 1), Network(_nobody), self, self._answers,
             spawn=self._spawn, file_thread=self.files, clock=FakeClock(), rng=random.Random(1),
         )  # fmt: skip
@@ -44,7 +44,7 @@ class Board:
         self.work.append(work)
         return work.close
 
-    def sent_back(self, message: Message) -> Inbound | None:
+    def sent_back(self, message: Message) -> InboundPeerStream | None:
         """Send an answer; return the stream that it takes."""
         self.switchboard.send([message])
         answer = self._answers.pop()
@@ -76,7 +76,7 @@ def _nobody() -> Any:
 
 async def test_an_answer_goes_back_on_the_stream_on_which_the_request_came() -> None:
     board = Board()
-    alive, dead = Inbound(2), Inbound(2)
+    alive, dead = InboundPeerStream(2), InboundPeerStream(2)
     board.switchboard.opened(alive)
     board.switchboard.opened(dead)  # dialled earlier, and given up, but heard of later
     assert board.switchboard.take(alive, encode_batch([HEARTBEAT])) == [HEARTBEAT]
@@ -91,7 +91,7 @@ async def test_an_answer_goes_back_on_the_stream_on_which_the_request_came() -> 
 
 async def test_a_stream_that_outlives_a_later_one_is_answered_again() -> None:
     board = Board()
-    alive, dead = Inbound(2), Inbound(2)
+    alive, dead = InboundPeerStream(2), InboundPeerStream(2)
     board.switchboard.opened(alive)
     board.switchboard.opened(dead)
     board.switchboard.closed(dead)
@@ -111,7 +111,7 @@ async def test_what_another_member_says_is_tried_beside_what_the_member_said_its
     board.switchboard.set_peers({2: Peer("node2", "old:1"), 3: Peer("node3", "three:1")})
     board.switchboard.hear_of(2, "newer:1")
     assert addresses(board, 2) == ["newer:1", "old:1"]
-    stream = Inbound(2, "newest:1")
+    stream = InboundPeerStream(2, "newest:1")
     board.switchboard.opened(stream)
     assert addresses(board, 2) == ["newest:1", "old:1"]
     board.switchboard.hear_of(2, "newer:1")  # by one who has not heard of it, while it is here

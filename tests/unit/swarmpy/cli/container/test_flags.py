@@ -10,7 +10,7 @@ import pytest
 from swarmpy.cli.container.build import container_config
 from swarmpy.cli.container.flags import RUN
 from swarmpy.cli.container.run import streams_of
-from swarmpy.cli.flags.values import Given
+from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.output.filters import matches_name
 from swarmpy.docker.container import container_document
 from swarmpy.errors import SwarmError
@@ -34,7 +34,7 @@ UDP = Transport.UDP
 
 
 def config(**values: object) -> ContainerConfig:
-    return container_config(Given(values, RUN), "web:1", ("run",), environ={"FROM": "env"}, here=HERE)
+    return container_config(FlagValues(values, RUN), "web:1", ("run",), environ={"FROM": "env"}, here=HERE)
 
 
 def test_flags_reach_the_config() -> None:
@@ -102,7 +102,7 @@ def test_ports_volumes_and_the_domain_as_docker_s_flags_say_them() -> None:
     ],
 )
 def test_streams_that_run_attaches_to(attach: tuple[str, ...], interactive: bool, streams: str) -> None:
-    given = Given({"attach": attach, "interactive": interactive}, RUN)
+    given = FlagValues({"attach": attach, "interactive": interactive}, RUN)
     assert " ".join(sorted(streams_of(given))) == streams
 
 

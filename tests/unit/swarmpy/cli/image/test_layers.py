@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 
-from swarmpy.cli.image.layers import Layers, bar
+from swarmpy.cli.image.layers import LayerProgressPrinter, bar
 from swarmpy.client.containers import PullStep
 from swarmpy.docker.layer_stages import PULL, PUSH
 
@@ -13,7 +13,7 @@ A, B = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 
 def said(*steps: tuple[str, str], words: object = PULL, live: bool = False) -> str:
     out = io.StringIO()
-    layers = Layers(out, PULL if words is PULL else PUSH, live=live)
+    layers = LayerProgressPrinter(out, PULL if words is PULL else PUSH, live=live)
     for digest, stage in steps:
         layers(PullStep("x", digest, stage, 5, 10))
     return out.getvalue()

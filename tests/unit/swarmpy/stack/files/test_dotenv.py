@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.stack.convert import Converted, convert
+from swarmpy.stack.convert import ConvertedStack, convert
 from swarmpy.stack.files.dotenv import read_variables
-from swarmpy.stack.files.load import Loaded, load
+from swarmpy.stack.files.load import LoadedStack, load
 from swarmpy.stack.files.tree import parse
 
 
@@ -82,7 +82,7 @@ def test_a_file_that_cannot_be_read(tmp_path: Path) -> None:
         read_variables(tmp_path / "nope", {})
 
 
-def stack(tmp_path: Path, text: str, **environ: str) -> Converted:
+def stack(tmp_path: Path, text: str, **environ: str) -> ConvertedStack:
     file = tmp_path / "c.yaml"
     file.write_text(text)
     loaded = load([str(file)], environ, stdin=io.StringIO)
@@ -145,7 +145,7 @@ def test_dot_env_is_never_in_the_way(tmp_path: Path, line: str, value: str, said
     (tmp_path / ".env").write_text(f"set -a\nif true; then\n{line}\nfi\n")
     file = tmp_path / "c.yaml"
 
-    def loaded(text: str, **environ: str) -> Loaded:
+    def loaded(text: str, **environ: str) -> LoadedStack:
         file.write_text(text)
         return load([str(file)], environ, stdin=io.StringIO)
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.stack.files.load import Loaded, load
+from swarmpy.stack.files.load import LoadedStack, load
 
 
 @pytest.fixture(autouse=True)
@@ -21,7 +21,9 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/ann")
 
 
-def read(files: Mapping[str, str], *, environ: Mapping[str, str] | None = None, profiles: Sequence[str] = ()) -> Loaded:
+def read(
+    files: Mapping[str, str], *, environ: Mapping[str, str] | None = None, profiles: Sequence[str] = ()
+) -> LoadedStack:
     """Write the files and return what the first one stands for."""
     for name, text in files.items():
         path = Path(name)

@@ -11,21 +11,21 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import ContainerConfig
 from swarmpy.model.network import Network, NetworkRow, NetworkSpec
 from swarmpy.model.spec import NetworkAttachment, TaskSpec
-from swarmpy.worker.assignments import OnNetwork
+from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.containers.local.addresses import check_apart, next_address, places, with_subnet
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 
 FRONT = with_subnet(Network(id="n1", spec=NetworkSpec(name="front")), IPv4Network("10.5.0.0/29"))
 NETWORKS = {"n1": FRONT, "front": FRONT}
 
 
-def container(name: str, *joined: NetworkAttachment, live: bool = False) -> Record:
+def container(name: str, *joined: NetworkAttachment, live: bool = False) -> ContainerRecord:
     """Return a container that has joined the networks that it names."""
-    record = Record(id=name, name=name, config=ContainerConfig(task=TaskSpec(networks=joined)), run=int(live))
+    record = ContainerRecord(id=name, name=name, config=ContainerConfig(task=TaskSpec(networks=joined)), run=int(live))
     return record if not joined else placed(record)
 
 
-def placed(record: Record, *others: Record, last: str = "", starts: bool = False) -> Record:
+def placed(record: ContainerRecord, *others: ContainerRecord, last: str = "", starts: bool = False) -> ContainerRecord:
     """Return a container with the places that it is given."""
     found = places(record, NETWORKS.get, others, {"n1": last} if last else {}, starts=starts)
     task = record.config.task
@@ -34,11 +34,11 @@ def placed(record: Record, *others: Record, last: str = "", starts: bool = False
     return msgspec.structs.replace(record, config=config, networks=tuple(found.values()))
 
 
-def address(record: Record) -> str:
+def address(record: ContainerRecord) -> str:
     return record.networks[0].address
 
 
-def refusal(record: Record, *others: Record, starts: bool = False) -> SwarmError:
+def refusal(record: ContainerRecord, *others: ContainerRecord, starts: bool = False) -> SwarmError:
     with pytest.raises(SwarmError) as caught:
         placed(record, *others, starts=starts)
     return caught.value
@@ -89,13 +89,13 @@ def test_a_container_keeps_its_address() -> None:
 
 def test_a_chosen_address_is_one_of_the_network() -> None:
     for chosen, words in (("10.6.0.2", "no address of"), ("10.5.0.7", "no address of"), ("10.5.0.1", "the gateway")):
-        record = Record(id="a", name="a", config=ContainerConfig(task=TaskSpec(networks=(on_front(chosen),))))
+        record = ContainerRecord(id="a", name="a", config=ContainerConfig(task=TaskSpec(networks=(on_front(chosen),))))
         assert words in refusal(record).message
 
 
 def test_of_containers_with_one_chosen_address_one_runs() -> None:
     old = container("old", on_front("10.5.0.5"), live=True)
-    new = Record(id="new", name="new", config=ContainerConfig(task=TaskSpec(networks=(on_front("10.5.0.5"),))))
+    new = ContainerRecord(id="new", name="new", config=ContainerConfig(task=TaskSpec(networks=(on_front("10.5.0.5"),))))
     made = placed(new, old)
     assert address(made) == address(old), "so that one replaces the other"
     assert "Address already in use: 10.5.0.5 on front" in refusal(made, old, starts=True).message
@@ -126,6 +126,6 @@ def test_a_network_that_was_removed_is_found_by_its_name_or_missed() -> None:
 
 def test_networks_of_the_cluster_are_none_of_this() -> None:
     there = NetworkAttachment(target="overlay"), NetworkAttachment(target="bridge")
-    given = (OnNetwork(row=NetworkRow(id="overlay"), address="10.1.0.2"),)
-    record = Record(id="a", name="a", config=ContainerConfig(task=TaskSpec(networks=there)), networks=given)
+    given = (TaskNetworkAttachment(row=NetworkRow(id="overlay"), address="10.1.0.2"),)
+    record = ContainerRecord(id="a", name="a", config=ContainerConfig(task=TaskSpec(networks=there)), networks=given)
     assert places(record, NETWORKS.get, (), {}, starts=True) == {}

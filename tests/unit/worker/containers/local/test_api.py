@@ -16,11 +16,11 @@ from swarmpy.model.container import ContainerConfig
 from swarmpy.model.network import NetworkRow, NetworkSpec, network_row
 from swarmpy.model.spec import NetworkAttachment, TaskSpec
 from swarmpy.model.states import NetworkDriver
-from swarmpy.worker.assignments import Assignment, OnNetwork
+from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.containers.life import assignment
 from swarmpy.worker.containers.local.api import NetworkApi
 from swarmpy.worker.containers.local.networks import LocalNetworks
-from swarmpy.worker.containers.record import Record
+from swarmpy.worker.containers.record import ContainerRecord
 from swarmpy.worker.events import Events
 from tests.support.api import refused
 from tests.support.user_api import Node, user_api
@@ -63,12 +63,12 @@ def api(node: Node, directory: Path) -> NetworkApi:
     return NetworkApi(networks, node.keeper, Around(networks), tasks, Events(node.clock), node.clock)
 
 
-def on(network: NetworkRow, name: str = "db", *, live: bool = True) -> Record:
+def on(network: NetworkRow, name: str = "db", *, live: bool = True) -> ContainerRecord:
     """Return a container on a network."""
     joined = (NetworkAttachment(target=network.id),)
     config = ContainerConfig(task=TaskSpec(networks=joined))
-    place = OnNetwork(row=network, address="172.20.0.2", own=True)
-    return Record(id=name, name=name, config=config, networks=(place,), run=int(live), ended_run=0)
+    place = TaskNetworkAttachment(row=network, address="172.20.0.2", own=True)
+    return ContainerRecord(id=name, name=name, config=config, networks=(place,), run=int(live), ended_run=0)
 
 
 async def test_the_bridge_has_addresses_and_is_none_of_those_that_are_kept(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ async def test_the_cluster_s_are_known_as_far_as_containers_are_there(tmp_path: 
         networks = api(node, tmp_path / "kept")
         node.keeper.add(on(network_row(await networks.create(spec("front")))))
         assert networks.joined() == ()
-        overlay = OnNetwork(row=NetworkRow(id="n7", name="all", vni=7), address="10.0.1.2")
+        overlay = TaskNetworkAttachment(row=NetworkRow(id="n7", name="all", vni=7), address="10.0.1.2")
         node.keeper.change(node.keeper.get("db"), networks=(overlay,))
         assert networks.joined() == (overlay.row,)
 

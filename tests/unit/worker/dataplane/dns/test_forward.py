@@ -15,7 +15,7 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.dataplane.dns import wire
 from swarmpy.worker.dataplane.dns.forward import Forwarder, Request, Upstream
-from swarmpy.worker.dataplane.dns.upstream import TROUBLED_S, Order, Worth, judge
+from swarmpy.worker.dataplane.dns.upstream import TROUBLED_S, ResponseVerdict, UpstreamOrder, judge
 from tests.support.clock import FakeClock, settle
 from tests.support.names import FakeUpstream, Script, question, reply, serving
 from tests.support.ports import free_port
@@ -216,7 +216,7 @@ async def test_a_namespace_that_is_gone_is_no_answer() -> None:
 
 
 def test_the_order_of_servers_is_theirs_until_one_is_silent() -> None:
-    order = Order()
+    order = UpstreamOrder()
     assert order.of("abc", 0.0) == ["a", "b", "c"]
     order.silent("a", 0.0, asked_s=0.0)
     assert order.of("abc", 1.0) == ["b", "c", "a"]
@@ -227,7 +227,7 @@ def test_the_order_of_servers_is_theirs_until_one_is_silent() -> None:
 
 
 def test_a_server_that_is_slow_with_one_name_alone_is_not_silent() -> None:
-    order = Order()
+    order = UpstreamOrder()
     order.spoke("a", 1.0)
     order.silent("a", 1.5, asked_s=0.0)
     assert order.of("ab", 1.5) == ["a", "b"]
@@ -238,9 +238,9 @@ def test_a_server_that_is_slow_with_one_name_alone_is_not_silent() -> None:
 def test_a_refusal_without_its_question_is_a_failure() -> None:
     asked = request()
     bare = asked.packet[:2] + wire.head(0, wire.RCode.FORMERR, 0, 0, 0, questions=0)
-    assert judge(bare, asked.packet, asked.query) is Worth.FAILURE
+    assert judge(bare, asked.packet, asked.query) is ResponseVerdict.FAILURE
     claiming = asked.packet[:2] + wire.head(0, wire.RCode.NOERROR, 0, 0, 0, questions=0)
-    assert judge(claiming, asked.packet, asked.query) is Worth.FOREIGN
+    assert judge(claiming, asked.packet, asked.query) is ResponseVerdict.FOREIGN
     mixed_case = dnslib.DNSRecord.parse(asked.packet)
     mixed_case.questions[0].qname = "eXample.COM"
-    assert judge(reply(bytes(mixed_case.pack()), "192.0.2.1"), asked.packet, asked.query) is Worth.GOOD
+    assert judge(reply(bytes(mixed_case.pack()), "192.0.2.1"), asked.packet, asked.query) is ResponseVerdict.GOOD

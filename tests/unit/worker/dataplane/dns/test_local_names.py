@@ -10,7 +10,7 @@ from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.answers import TCP_BYTES, Responder
 from swarmpy.worker.dataplane.dns.local_names import LocalNames
 from swarmpy.worker.dataplane.dns.scope import view_of
-from swarmpy.worker.dataplane.protocol import LocalPlace, TaskNamespace
+from swarmpy.worker.dataplane.protocol import LocalNetworkEndpoint, TaskNamespace
 from tests.support.names import World, network, question, shared, told
 
 SUBNETS = {"mine": "10.9.0.0/24", "more": "10.8.0.0/24"}
@@ -19,7 +19,7 @@ SUBNETS = {"mine": "10.9.0.0/24", "more": "10.8.0.0/24"}
 def task(task_id: str, nicknames: dict[str, str] | None = None, **places: tuple[str, ...]) -> TaskNamespace:
     """Return a task that has an address and names on each of some networks, given as `network=(address, name, ...)`."""
     there = tuple(
-        LocalPlace(network_id=f"id-{name}", network=name, subnet=SUBNETS[name], address=address, names=names)
+        LocalNetworkEndpoint(network_id=f"id-{name}", network=name, subnet=SUBNETS[name], address=address, names=names)
         for name, (address, *rest) in places.items()
         for names in (tuple(rest),)
     )

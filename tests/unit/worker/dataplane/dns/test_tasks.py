@@ -14,7 +14,7 @@ import dnslib
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.worker.dataplane.dns.forward import Forwarder, Patience
+from swarmpy.worker.dataplane.dns.forward import Forwarder, ForwardTimeouts
 from swarmpy.worker.dataplane.dns.resolvers import Resolvers
 from swarmpy.worker.dataplane.dns.tasks import LOOK_S, TaskServers
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER, TaskNamespace, TaskServed
@@ -56,7 +56,7 @@ class Servers:
         self.served: list[TaskServed] = []
         self.lost = 0
         self.forwarder = Forwarder(
-            clock=self.clock, rng=random.Random(1), port=upstream_port, patience=Patience(try_s=0.1, total_s=0.3)
+            clock=self.clock, rng=random.Random(1), port=upstream_port, patience=ForwardTimeouts(try_s=0.1, total_s=0.3)
         )
         resolv_conf = folder / "resolv.conf"
         resolv_conf.write_text(f"nameserver {MACHINES}\n")

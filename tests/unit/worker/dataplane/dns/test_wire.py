@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.worker.dataplane.dns import wire
-from swarmpy.worker.dataplane.dns.wire import Edns, Query, RCode, Refusal
+from swarmpy.worker.dataplane.dns.wire import Edns, Query, RCode, RejectedQuery
 
 NAME = b"\x03Web\x05swarm\x00"
 TAIL = b"\x00\x01\x00\x01"
@@ -42,7 +42,7 @@ def test_a_query_is_read() -> None:
     ],
 )
 def test_what_is_malformed_is_a_format_error(data: bytes, why: str) -> None:
-    assert wire.parse(data) == Refusal(RCode.FORMERR), why
+    assert wire.parse(data) == RejectedQuery(RCode.FORMERR), why
 
 
 def test_what_may_be_a_response_is_never_answered() -> None:
@@ -52,7 +52,7 @@ def test_what_may_be_a_response_is_never_answered() -> None:
 
 
 def test_other_operations_are_not_implemented_even_if_malformed_as_queries() -> None:
-    assert wire.parse(packet(b"", flags=0x2800)) == Refusal(RCode.NOTIMP)
+    assert wire.parse(packet(b"", flags=0x2800)) == RejectedQuery(RCode.NOTIMP)
 
 
 def test_the_longest_name_is_taken() -> None:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarmpy.worker.dataplane.proxy.end import End
+from swarmpy.worker.dataplane.proxy.end import ProxySocket
 from swarmpy.worker.dataplane.proxy.reactor import READABLE, WRITABLE, Reactor
 
 
@@ -18,15 +18,15 @@ class Recorder:
     """An owner that notes what it is told."""
 
     def __init__(self) -> None:
-        self.told: list[tuple[str, End]] = []
+        self.told: list[tuple[str, ProxySocket]] = []
 
-    def on_end_of_stream(self, end: End) -> None:
+    def on_end_of_stream(self, end: ProxySocket) -> None:
         self.told.append(("ended", end))
 
-    def on_flushed(self, end: End) -> None:
+    def on_flushed(self, end: ProxySocket) -> None:
         self.told.append(("flushed", end))
 
-    def on_broken(self, end: End) -> None:
+    def on_broken(self, end: ProxySocket) -> None:
         self.told.append(("broken", end))
 
     def crash(self) -> None:
@@ -49,7 +49,7 @@ class Ends:
         self.owner = Recorder()
         self.far_a, near_a = tcp_pair()
         self.far_b, near_b = tcp_pair()
-        self.a, self.b = End(reactor, near_a, self.owner), End(reactor, near_b, self.owner)
+        self.a, self.b = ProxySocket(reactor, near_a, self.owner), ProxySocket(reactor, near_b, self.owner)
         self.a.peer, self.b.peer = self.b, self.a
         self.a.blocked = self.b.blocked = False
 

@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 from swarmpy.model.endpoints import AppProtocol, Backend, ServicePort
 from swarmpy.worker.dataplane.balancer_processes import channel, messages
 from swarmpy.worker.dataplane.balancer_processes.balancers import RESTART_S, Balancers
-from swarmpy.worker.dataplane.balancer_processes.child import MOST_MISSED_COUNTS, Child
+from swarmpy.worker.dataplane.balancer_processes.child import MOST_MISSED_COUNTS, BalancerChild
 from swarmpy.worker.dataplane.balancer_processes.serving import serve
 from swarmpy.worker.dataplane.balancer_processes.starting import LOOK_EVERY_S, until_busy, usual_count
 from swarmpy.worker.dataplane.protocol import encode
@@ -276,7 +276,7 @@ async def test_plain_ports_stay_open_until_the_clients_of_children_were_told() -
 async def test_a_child_that_is_ready_only_after_the_stop_has_begun_is_not_waited_for() -> None:
     ours, theirs = socket.socketpair()
     with theirs:
-        child = Child(ours, FakeClock(), lambda: None)
+        child = BalancerChild(ours, FakeClock(), lambda: None)
         watching = asyncio.create_task(child.watch())
         await child.stop(messages.Phase.FAREWELL, 1.0)
         theirs.sendall(encode(messages.Counts(rows=(CounterRow(SERVICE, TARGET),))))

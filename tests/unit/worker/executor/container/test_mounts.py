@@ -13,7 +13,7 @@ from swarmpy.model.spec import ContainerSpec, Mount
 from swarmpy.model.states import MountType
 from swarmpy.notation import engine_places
 from swarmpy.worker.executor.container.mounts import VolumeMount, node_mounts, volume_mounts
-from swarmpy.worker.oci.facts import Bind, Memory
+from swarmpy.worker.oci.facts import Bind, TmpfsMountSpec
 from swarmpy.worker.volume.store import Volume, Volumes, anonymous_name
 from tests.support.clock import FakeClock
 from tests.support.container_tasks import task
@@ -23,7 +23,7 @@ def expand(text: str) -> str:
     return text.replace("{{slot}}", "3")
 
 
-def resolved(tmp_path: Path, *mounts: Mount) -> tuple[Bind | Memory, ...]:
+def resolved(tmp_path: Path, *mounts: Mount) -> tuple[Bind | TmpfsMountSpec, ...]:
     return tuple(node_mounts(ContainerSpec(mounts=mounts), Volumes(tmp_path, FakeClock()), expand))
 
 
@@ -72,9 +72,9 @@ def test_dockers_socket_is_that_of_this_node_if_it_serves_one(tmp_path: Path, mo
 def test_tmpfs_has_its_options(tmp_path: Path) -> None:
     options = {"size": "1m", "mode": "0700", "exec": "true", "suid": "false", "uid": "5"}
     found = resolved(tmp_path, Mount(type=MountType.TMPFS, target="/t", options=options))
-    assert found == (Memory("/t", ("exec", "uid=5", "size=1048576"), 0o700),)
+    assert found == (TmpfsMountSpec("/t", ("exec", "uid=5", "size=1048576"), 0o700),)
     found = resolved(tmp_path, Mount(type=MountType.TMPFS, target="/t", options={"size": "10%"}))
-    assert found == (Memory("/t", ("size=10%",)),)
+    assert found == (TmpfsMountSpec("/t", ("size=10%",)),)
 
 
 def test_each_slot_has_a_volume_and_labels_of_its_own() -> None:

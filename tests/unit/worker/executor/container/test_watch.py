@@ -10,9 +10,9 @@ from typing import Any, cast
 
 from swarmpy.worker.containerd.types import Event, Exited, Process, ProcessStatus
 from swarmpy.worker.executor.container.parts import Client
-from swarmpy.worker.executor.container.watch import AGAIN_S, PATIENCE_S, Watch
+from swarmpy.worker.executor.container.watch import AGAIN_S, PATIENCE_S, ContainerExitWatcher
 from swarmpy.worker.executor.exit import Exit
-from swarmpy.worker.executor.protocol import Found, Started
+from swarmpy.worker.executor.protocol import InventoryEntry, Started
 from tests.support.clock import FakeClock, settle
 
 
@@ -42,9 +42,9 @@ class SlowClient:
 
 class Ear:
     def __init__(self) -> None:
-        self.heard: list[Mapping[str, Found]] = []
+        self.heard: list[Mapping[str, InventoryEntry]] = []
 
-    def inventory(self, found: Mapping[str, Found]) -> None:
+    def inventory(self, found: Mapping[str, InventoryEntry]) -> None:
         self.heard.append(found)
 
     def exited(self, task_id: str, ended: Exit) -> None:
@@ -60,7 +60,7 @@ async def describe(_task_id: str, exited: Exited) -> Exit:
 
 async def test_what_starts_while_the_inventory_is_on_its_way_is_in_it() -> None:
     client, ear = SlowClient(Process("old", "", 7, ProcessStatus.RUNNING, "", "", "", False, None)), Ear()
-    watch = Watch(cast(Client, client), FakeClock(), random.Random(1), lambda pid: pid * 10, describe)
+    watch = ContainerExitWatcher(cast(Client, client), FakeClock(), random.Random(1), lambda pid: pid * 10, describe)
     watch.note("before", 6)  # of an earlier connection: containerd has lost it
     running = asyncio.ensure_future(watch.run(cast(Any, ear)))
     await client.asked.wait()
@@ -81,7 +81,7 @@ async def test_who_is_too_busy_to_say_what_it_does_is_asked_again_and_not_taken_
     client, ear = SlowClient(Process("busy", "", 0, ProcessStatus.UNKNOWN, "", "", "", False, None)), Ear()
     client.arrives.set()
     clock = FakeClock()
-    watch = Watch(cast(Client, client), clock, random.Random(1), lambda pid: pid * 10, describe)
+    watch = ContainerExitWatcher(cast(Client, client), clock, random.Random(1), lambda pid: pid * 10, describe)
     running = asyncio.ensure_future(watch.run(cast(Any, ear)))
     await settle()
     assert ear.heard == []
@@ -95,7 +95,7 @@ async def test_one_that_stays_silent_holds_up_nobody_and_runs_as_far_as_is_known
     client, ear = SlowClient(Process("mute", "", 0, ProcessStatus.UNKNOWN, "", "", "", False, None)), Ear()
     client.arrives.set()
     clock = FakeClock()
-    watch = Watch(cast(Client, client), clock, random.Random(1), lambda pid: pid * 10, describe)
+    watch = ContainerExitWatcher(cast(Client, client), clock, random.Random(1), lambda pid: pid * 10, describe)
     running = asyncio.ensure_future(watch.run(cast(Any, ear)))
     await settle()
     for _ in range(round(PATIENCE_S / AGAIN_S) + 1):
@@ -109,7 +109,7 @@ async def test_a_run_that_began_since_is_not_taken_for_the_one_before_it() -> No
     """The list was made when the last run had just ended: the container has been started again meanwhile."""
     before = Process("again", "", 7, ProcessStatus.STOPPED, "", "", "", False, Exited(1, 2.0))
     client, ear = SlowClient(before), Ear()
-    watch = Watch(cast(Client, client), FakeClock(), random.Random(1), lambda pid: pid * 10, describe)
+    watch = ContainerExitWatcher(cast(Client, client), FakeClock(), random.Random(1), lambda pid: pid * 10, describe)
     running = asyncio.ensure_future(watch.run(cast(Any, ear)))
     await client.asked.wait()
     watch.forget("again")
@@ -117,4 +117,4 @@ async def test_a_run_that_began_since_is_not_taken_for_the_one_before_it() -> No
     client.arrives.set()
     await settle()
     running.cancel()
-    assert ear.heard == [{"again": Found(Started(8, 80))}]
+    assert ear.heard == [{"again": InventoryEntry(Started(8, 80))}]

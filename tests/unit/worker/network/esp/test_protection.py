@@ -11,7 +11,7 @@ import pytest
 
 from swarmpy.model.network_keys import STEP_S, Ring, next_ring
 from swarmpy.worker.network.esp import messages, protection
-from swarmpy.worker.network.esp.protection import Protection
+from swarmpy.worker.network.esp.protection import IpsecManager
 from swarmpy.worker.network.esp.standing import GUARDS, standing
 from swarmpy.worker.network.link.paths import Place
 from swarmpy.worker.network.link.request import Request
@@ -73,12 +73,12 @@ def rings() -> Iterator[Ring]:
 
 def there(kernel: Kernel, place: Place) -> object:
     """Return what stands, as another worker reads it."""
-    return Protection(place).read(OWN)
+    return IpsecManager(place).read(OWN)
 
 
 def test_networks_come_and_go(kernel: Kernel, place: Place) -> None:
     ring = next(rings())
-    node = Protection(place)
+    node = IpsecManager(place)
     node.guard("a")
     assert there(kernel, place) == standing(OWN, (), ())
     node.meet("a", [OWN, ONE])
@@ -102,11 +102,11 @@ def test_networks_come_and_go(kernel: Kernel, place: Place) -> None:
 def test_a_restarted_worker_cuts_nobody_off(kernel: Kernel, place: Place) -> None:
     ring = rings()
     first, second = next(ring), next(ring)
-    former = Protection(place)
+    former = IpsecManager(place)
     former.guard("a")
     former.use(first)
     former.meet("a", [ONE])
-    node = Protection(place)
+    node = IpsecManager(place)
     node.use(())
     node.guard("a")
     node.keep()
@@ -118,7 +118,7 @@ def test_a_restarted_worker_cuts_nobody_off(kernel: Kernel, place: Place) -> Non
 
 
 def test_what_others_have_flushed_is_put_back(kernel: Kernel, place: Place) -> None:
-    node = Protection(place)
+    node = IpsecManager(place)
     node.use(next(rings()))
     node.guard("a")
     node.meet("a", [ONE])
@@ -129,28 +129,28 @@ def test_what_others_have_flushed_is_put_back(kernel: Kernel, place: Place) -> N
 
 
 def test_what_a_former_worker_left_is_removed_also_by_another_address(kernel: Kernel, place: Place) -> None:
-    Protection(place).guard("a")
-    Protection(place).keep_only([])
+    IpsecManager(place).guard("a")
+    IpsecManager(place).keep_only([])
     assert kernel.rows == {}
-    Protection(place).guard("a")
+    IpsecManager(place).guard("a")
     moved = Place(place.state_dir, place.key, TWO)
-    Protection(moved).guard("a")
-    assert Protection(moved).read(OWN).policies == frozenset()
-    assert Protection(moved).read(TWO).policies == GUARDS
+    IpsecManager(moved).guard("a")
+    assert IpsecManager(moved).read(OWN).policies == frozenset()
+    assert IpsecManager(moved).read(TWO).policies == GUARDS
 
 
 def test_with_another_port_what_there_was_is_removed(kernel: Kernel, place: Place) -> None:
-    Protection(place).guard("a")
+    IpsecManager(place).guard("a")
     chosen = Place(place.state_dir, place.key, OWN, 7789)
-    Protection(chosen).guard("a")
-    assert Protection(place).read(OWN).policies == frozenset()
-    assert Protection(chosen).read(OWN).policies == GUARDS
-    Protection(place).clear()  # as the node does at its end, which knows no port
+    IpsecManager(chosen).guard("a")
+    assert IpsecManager(place).read(OWN).policies == frozenset()
+    assert IpsecManager(chosen).read(OWN).policies == GUARDS
+    IpsecManager(place).clear()  # as the node does at its end, which knows no port
     assert kernel.rows == {}
 
 
 def test_nodes_that_share_a_machine_need_nothing(kernel: Kernel, place: Place) -> None:
-    node = Protection(Place(place.state_dir, place.key, IPv4Address("127.0.0.2")))
+    node = IpsecManager(Place(place.state_dir, place.key, IPv4Address("127.0.0.2")))
     node.use(next(rings()))
     node.guard("a")
     node.meet("a", [IPv4Address("127.0.0.3")])

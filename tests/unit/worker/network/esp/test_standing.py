@@ -16,8 +16,8 @@ from swarmpy.worker.network.esp.standing import (
     NO_WAY_OUT,
     Association,
     Change,
+    IpsecState,
     Policy,
-    Standing,
     association,
     standing,
     way,
@@ -38,7 +38,7 @@ def ring_of(step: int, seed: int = 1) -> Ring:
     return ring
 
 
-def done(standing: Standing, change: Change) -> Standing:
+def done(standing: IpsecState, change: Change) -> IpsecState:
     """Return what stands after one step, as the kernel has it: one of each name."""
     if isinstance(change.what, Association):
         rest = frozenset(one for one in standing.associations if one.name != change.what.name)
@@ -48,7 +48,7 @@ def done(standing: Standing, change: Change) -> Standing:
     return replace(standing, policies=policies if change.drop else policies | {change.what})
 
 
-def reaches(sender: Standing, receiver: Standing, at: IPv4Address) -> bool:
+def reaches(sender: IpsecState, receiver: IpsecState, at: IPv4Address) -> bool:
     """Tell whether what `OWN` sends to a node is understood there."""
     by = next((one.spi for one in sender.policies if one.outbound and one.peer == at), 0)
     sent = {one for one in sender.associations if one.sender == OWN and one.name == (at, by)}
@@ -90,13 +90,13 @@ def test_a_step_of_the_keys_loses_nothing_to_nodes_that_stay(
 
 def test_the_guards_come_first_and_go_last() -> None:
     wanted = standing(OWN, NODES, ring_of(0))
-    assert [change.what for change in way(Standing(), wanted)][:2] == [NO_WAY_OUT, ENTRY]
-    assert [change.what for change in way(wanted, Standing())][-2:] == [ENTRY, NO_WAY_OUT]
-    assert all(change.drop for change in way(wanted, Standing()))
+    assert [change.what for change in way(IpsecState(), wanted)][:2] == [NO_WAY_OUT, ENTRY]
+    assert [change.what for change in way(wanted, IpsecState())][-2:] == [ENTRY, NO_WAY_OUT]
+    assert all(change.drop for change in way(wanted, IpsecState()))
 
 
 def test_without_keys_nothing_goes_out() -> None:
-    assert standing(OWN, NODES, ()) == Standing(policies=GUARDS)
+    assert standing(OWN, NODES, ()) == IpsecState(policies=GUARDS)
 
 
 def test_each_direction_of_each_pair_has_keys_of_its_own() -> None:

@@ -10,9 +10,9 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.network.link.pool import (
     POOLS,
     QUARANTINE_S,
+    HostRoutes,
     Leases,
-    Reached,
-    Surroundings,
+    SubnetConstraints,
     in_the_way,
     pick_subnet,
 )
@@ -46,21 +46,21 @@ PRIVATE = (IPv4Network("10.0.0.0/8"), IPv4Network("172.16.0.0/12"), IPv4Network(
 
 
 def test_a_way_to_everywhere_takes_no_subnet() -> None:
-    assert pick_subnet(in_the_way(Reached(far=VPN), (), POOLS)) == IPv4Network("172.17.128.0/20")
+    assert pick_subnet(in_the_way(HostRoutes(far=VPN), (), POOLS)) == IPv4Network("172.17.128.0/20")
     lan = IPv4Network("172.17.0.0/16")
-    assert pick_subnet(in_the_way(Reached((lan,), VPN), (), POOLS)) == IPv4Network("172.26.0.0/20")
+    assert pick_subnet(in_the_way(HostRoutes((lan,), VPN), (), POOLS)) == IPv4Network("172.26.0.0/20")
 
 
 def test_a_company_s_addresses_are_used_only_where_nothing_else_is_left() -> None:
-    far = Reached(far=(*VPN, PRIVATE[1]))
+    far = HostRoutes(far=(*VPN, PRIVATE[1]))
     assert pick_subnet(in_the_way(far, (), POOLS)) == IPv4Network("192.168.0.0/20")
-    assert pick_subnet(in_the_way(Reached(far=PRIVATE), (), POOLS)) == IPv4Network("172.17.128.0/20")
+    assert pick_subnet(in_the_way(HostRoutes(far=PRIVATE), (), POOLS)) == IPv4Network("172.17.128.0/20")
     named = [IPv4Network("10.9.0.0/20")]
-    assert pick_subnet(in_the_way(Reached(far=PRIVATE), (), named), named) == named[0]
+    assert pick_subnet(in_the_way(HostRoutes(far=PRIVATE), (), named), named) == named[0]
 
 
 def test_a_network_that_the_machine_is_on_is_never_given_away() -> None:
-    for taken in (in_the_way(Reached(PRIVATE), (), POOLS), in_the_way(Reached(far=PRIVATE), PRIVATE, POOLS)):
+    for taken in (in_the_way(HostRoutes(PRIVATE), (), POOLS), in_the_way(HostRoutes(far=PRIVATE), PRIVATE, POOLS)):
         with pytest.raises(SwarmError, match="no /20"):
             pick_subnet(taken)
 
@@ -74,8 +74,8 @@ def test_pools_of_the_node() -> None:
 def test_a_cluster_has_room_for_more_nodes_unless_the_administrator_knows_better() -> None:
     peers = frozenset({IPv4Address("172.30.160.7")})
     networks = frozenset({IPv4Network("172.20.1.0/24")})
-    assert Surroundings((), peers, networks).avoid == {IPv4Network("172.30.0.0/16"), *networks}
-    known = Surroundings((IPv4Network("172.30.224.0/20"),), peers, networks)
+    assert SubnetConstraints((), peers, networks).avoid == {IPv4Network("172.30.0.0/16"), *networks}
+    known = SubnetConstraints((IPv4Network("172.30.224.0/20"),), peers, networks)
     assert known.avoid == {IPv4Network("172.30.160.7/32"), *networks}
 
 

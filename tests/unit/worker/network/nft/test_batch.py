@@ -24,7 +24,7 @@ from swarmpy.worker.machine.netfilter.expressions import (
     CtKey,
     DestinationNat,
     Masquerade,
-    Outcome,
+    NftVerdictCode,
     Verdict,
 )
 from swarmpy.worker.network.nft.host_rules import Links, add_layout
@@ -134,5 +134,5 @@ def test_what_a_request_does_is_said() -> None:
 
 
 def test_verdicts_name_their_chain() -> None:
-    element = Element(bytes(4), Verdict(Outcome.GOTO, "there"))
+    element = Element(bytes(4), Verdict(NftVerdictCode.GOTO, "there"))
     assert decode_element(parse(element.encode())[1]) == element

@@ -9,7 +9,7 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.netfilter.batch import INET, Base, Batch, Hook
 from swarmpy.worker.machine.netfilter.dump import rules
-from swarmpy.worker.machine.netfilter.expressions import Outcome, Reject, Verdict
+from swarmpy.worker.machine.netfilter.expressions import NftVerdictCode, Reject, Verdict
 from swarmpy.worker.machine.netfilter.phrases import comes_from
 from swarmpy.worker.network.nft.forwarding import Forwarding
 from swarmpy.worker.network.nft.legacy_iptables import LegacyTables
@@ -55,9 +55,9 @@ def with_filter(kernel: FakeNetfilter, *, jump: bool) -> None:
     batch.add_table("filter")
     batch.add_chain("filter", "DOCKER-USER")
     batch.add_chain("filter", "FORWARD", Base("filter", Hook.FORWARD, 0))
-    batch.add_rule("filter", "FORWARD", Verdict(Outcome.RETURN))
+    batch.add_rule("filter", "FORWARD", Verdict(NftVerdictCode.RETURN))
     if jump:
-        batch.add_rule("filter", "FORWARD", Verdict(Outcome.JUMP, "DOCKER-USER"))
+        batch.add_rule("filter", "FORWARD", Verdict(NftVerdictCode.JUMP, "DOCKER-USER"))
     kernel.commit(batch)
 
 
@@ -91,7 +91,7 @@ def with_firewalld(kernel: FakeNetfilter, *zoned: str) -> None:
     batch.add_chain("firewalld", "filter_FORWARD", Base("filter", Hook.FORWARD, 10))
     batch.add_rule("firewalld", "filter_FORWARD", Reject())
     for prefix in zoned:
-        batch.add_rule("firewalld", "filter_FORWARD_ZONES", *comes_from(prefix), Verdict(Outcome.RETURN))
+        batch.add_rule("firewalld", "filter_FORWARD_ZONES", *comes_from(prefix), Verdict(NftVerdictCode.RETURN))
     kernel.commit(batch)
 
 
