@@ -10,6 +10,7 @@ from typing import Final
 from swarmpy.errors import invalid
 from swarmpy.notation.encodings import decoded, not_text
 
+MAX_ENV_FILE_BYTES: Final = 1 << 20
 _BRACKETS: Final = re.compile(r"(?<=:)\[([^\[]*)\]$")
 
 
@@ -90,10 +91,14 @@ def read_text(path: Path) -> str:
     """Read and decode an env file.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT if it cannot be read.
+        SwarmError: INVALID_ARGUMENT if it cannot be read or is too large.
     """
     try:
-        return decoded(path.read_bytes())
+        with path.open("rb") as file:  # a pipe or device has no size to check beforehand
+            data = file.read(MAX_ENV_FILE_BYTES + 1)
+        if len(data) > MAX_ENV_FILE_BYTES:
+            raise invalid(f"environment file {path} is larger than {MAX_ENV_FILE_BYTES >> 20} MiB: make it smaller")
+        return decoded(data)
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else not_text(error)
         raise invalid(f"cannot read environment file {path}: {reason}") from error

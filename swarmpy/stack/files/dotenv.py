@@ -20,9 +20,9 @@ from types import MappingProxyType
 from typing import Final, NamedTuple, cast
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.notation.pairs import read_text
+from swarmpy.notation.pairs import MAX_ENV_FILE_BYTES, read_text
 from swarmpy.stack.files.interpolate import Missing, ignore, interpolate
-from swarmpy.stack.files.limits import MAX_ENV_FILE_BYTES, ExpansionBudget, LimitError
+from swarmpy.stack.files.limits import ExpansionBudget, LimitError
 
 _LINE: Final = re.compile(
     r"""[^\S\n]*+

@@ -7,7 +7,6 @@ from typing import Final
 from swarmpy.errors import Code, SwarmError
 
 MAX_FILE_BYTES: Final = 4 << 20
-MAX_ENV_FILE_BYTES: Final = 1 << 20
 MAX_FILES: Final = 500
 MAX_DEPTH: Final = 64
 """Maximum nesting of YAML values, `${...}` expressions, and `extends` and `include` chains."""
