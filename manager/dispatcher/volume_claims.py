@@ -166,7 +166,7 @@ class ClaimRecorder:
 
 def _has_local_mounts(view: View, task: Task) -> bool:
     version = view.get(SERVICE_VERSIONS, task.service_version_id) if task.slot and task.node_id else None
-    return version is not None and bool(version.task.container.mounts) and bool(local_mounts(version.task))
+    return version is not None and bool(local_mounts(version.task))
 
 
 def _is_newer(view: View, claim: VolumeClaim) -> bool:
