@@ -1,5 +1,6 @@
 """The stored service object: its spec, allocated endpoint and update status."""
 
+from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.model.job import Run, ScheduleStatus
@@ -73,6 +74,7 @@ class Service(Model, frozen=True):
             when they are done.
         `data_left_behind` (the latest case, which becomes an event): the dispatcher.
         `retry_revision`: the API.
+        `analysis`: the leader's release analysis.
     """
 
     id: str
@@ -92,6 +94,14 @@ class Service(Model, frozen=True):
     moves: tuple[Move, ...] = ()
     data_left_behind: DataLeftBehind | None = None
     retry_revision: int = 0
+    analysis: Analysis | None = None
+
+    @property
+    def analysis_verdict(self) -> AnalysisVerdict:
+        """The verdict on the current version; PENDING if there is none, or only one on an earlier version."""
+        if self.analysis is None or self.analysis.spec_version != self.spec_version:
+            return AnalysisVerdict.PENDING
+        return self.analysis.verdict
 
     @property
     def iteration(self) -> int:

@@ -461,6 +461,25 @@ PUBLISH_MODE_INGRESS: PublishMode.ValueType  # 0
 PUBLISH_MODE_HOST: PublishMode.ValueType  # 1
 Global___PublishMode: _TypeAlias = PublishMode  # noqa: Y015
 
+class _AnalysisVerdict:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _AnalysisVerdictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AnalysisVerdict.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ANALYSIS_VERDICT_PENDING: _AnalysisVerdict.ValueType  # 0
+    ANALYSIS_VERDICT_PASSED: _AnalysisVerdict.ValueType  # 1
+    ANALYSIS_VERDICT_TOO_LITTLE_TRAFFIC: _AnalysisVerdict.ValueType  # 2
+    ANALYSIS_VERDICT_FAILED: _AnalysisVerdict.ValueType  # 3
+
+class AnalysisVerdict(_AnalysisVerdict, metaclass=_AnalysisVerdictEnumTypeWrapper): ...
+
+ANALYSIS_VERDICT_PENDING: AnalysisVerdict.ValueType  # 0
+ANALYSIS_VERDICT_PASSED: AnalysisVerdict.ValueType  # 1
+ANALYSIS_VERDICT_TOO_LITTLE_TRAFFIC: AnalysisVerdict.ValueType  # 2
+ANALYSIS_VERDICT_FAILED: AnalysisVerdict.ValueType  # 3
+Global___AnalysisVerdict: _TypeAlias = AnalysisVerdict  # noqa: Y015
+
 @_typing.final
 class ServicePort(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -1999,6 +2018,7 @@ class Service(_message.Message):
     MOVES_FIELD_NUMBER: _builtins.int
     DATA_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     RETRY_REVISION_FIELD_NUMBER: _builtins.int
+    ANALYSIS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2028,6 +2048,8 @@ class Service(_message.Message):
 
     @_builtins.property
     def data_left_behind(self) -> Global___DataLeftBehind: ...
+    @_builtins.property
+    def analysis(self) -> Global___Analysis: ...
     def __init__(
         self,
         *,
@@ -2048,16 +2070,47 @@ class Service(_message.Message):
         moves: _abc.Iterable[Global___Move] | None = ...,
         data_left_behind: Global___DataLeftBehind | None = ...,
         retry_revision: _builtins.int = ...,
+        analysis: Global___Analysis | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "previous_spec", b"previous_spec", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "previous_spec", b"previous_spec", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "id", b"id", "moves", b"moves", "previous_spec", b"previous_spec", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "id", b"id", "moves", b"moves", "previous_spec", b"previous_spec", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__spec_version) -> _WhichOneofReturnType__spec_version | None: ...
 
 Global___Service: _TypeAlias = Service  # noqa: Y015
+
+@_typing.final
+class Analysis(_message.Message):
+    """The verdict on a version's error rate and latency."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SPEC_VERSION_FIELD_NUMBER: _builtins.int
+    VERDICT_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    DECIDED_AT_FIELD_NUMBER: _builtins.int
+    spec_version: _builtins.int
+    verdict: Global___AnalysisVerdict.ValueType
+    message: _builtins.str
+    decided_at: _builtins.float
+    def __init__(
+        self,
+        *,
+        spec_version: _builtins.int = ...,
+        verdict: Global___AnalysisVerdict.ValueType = ...,
+        message: _builtins.str = ...,
+        decided_at: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["decided_at", b"decided_at", "message", b"message", "spec_version", b"spec_version", "verdict", b"verdict"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Analysis: _TypeAlias = Analysis  # noqa: Y015
 
 @_typing.final
 class DataLeftBehind(_message.Message):
