@@ -150,6 +150,11 @@ def set_fields(value, path=""):
         yield path
 
 
+NOT_SETTABLE_YET = {
+    path for path in leaf_fields(type_info(ServiceSpec)) if path.startswith(("release.", "autoscaling."))
+}
+
+
 def specs_from_flags():
     for line in COMMAND_LINES:
         values = create.make_context("create", shlex.split(line)).params
@@ -165,7 +170,7 @@ def specs_from_stack_file():
 @pytest.mark.parametrize(("make_specs", "exempt"), [(specs_from_flags, WITHOUT_FLAG), (specs_from_stack_file, {})])
 def test_every_field_can_be_set_or_is_exempt(make_specs, exempt):
     covered = {path for spec in make_specs() for path in set_fields(spec)}
-    assert set(leaf_fields(type_info(ServiceSpec))) - covered == {*SET_BY_NEITHER, *exempt}
+    assert set(leaf_fields(type_info(ServiceSpec))) - covered - NOT_SETTABLE_YET == {*SET_BY_NEITHER, *exempt}
 
 
 @pytest.mark.parametrize("make_specs", [specs_from_flags, specs_from_stack_file])

@@ -112,6 +112,12 @@ ALERTS: Final = 7
 ROUTES: Final = 7
 """Minimum feature level for routes, their settings and their certificates."""
 
+RELEASES: Final = 7
+"""Minimum feature level for release policies, the state of a release, and service history."""
+
+AUTOSCALING: Final = 7
+"""Minimum feature level for autoscaling policies and the autoscaler's decisions."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

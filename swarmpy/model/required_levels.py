@@ -19,6 +19,7 @@ from swarmpy.model.constraints import normalize_constraint, parse
 from swarmpy.model.endpoints import PublishMode, Transport
 from swarmpy.model.logs.log_options import needs_newer_release
 from swarmpy.model.network import NetworkSpec
+from swarmpy.model.release import DEFAULT_RELEASE
 from swarmpy.model.route import DEFAULT_EDGE
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import (
@@ -71,6 +72,10 @@ def _service_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
         yield f"services in {enum_name(spec.mode.kind)} mode", features.MODES
     if spec.routes:
         yield "services with routes", features.ROUTES
+    if spec.release != DEFAULT_RELEASE:
+        yield "services with a canary, error limits, an update deadline or a hook", features.RELEASES
+    if spec.autoscaling is not None:
+        yield "services with autoscaling", features.AUTOSCALING
     yield from _task_requirements(spec.task)
 
 

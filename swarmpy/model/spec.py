@@ -5,9 +5,11 @@ from typing import Final
 
 import msgspec
 
+from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import AppProtocol, ServicePort, Transport
 from swarmpy.model.network import CONTAINER, PREDEFINED
+from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.states import (
     ConcurrencyPolicy,
@@ -329,6 +331,8 @@ class ServiceSpec(Model, frozen=True):
     rollback: UpdateConfig = UpdateConfig()
     endpoint: EndpointSpec = EndpointSpec()
     routes: tuple[RouteSpec, ...] = ()
+    release: ReleasePolicy = DEFAULT_RELEASE
+    autoscaling: AutoscalingPolicy | None = None
 
     @property
     def effective_endpoint(self) -> EndpointSpec:

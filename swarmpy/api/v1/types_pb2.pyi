@@ -1584,6 +1584,111 @@ class RouteSpec(_message.Message):
 Global___RouteSpec: _TypeAlias = RouteSpec  # noqa: Y015
 
 @_typing.final
+class UpdateHook(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COMMAND_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    timeout_s: _builtins.float
+    @_builtins.property
+    def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        command: _abc.Iterable[_builtins.str] | None = ...,
+        timeout_s: _builtins.float | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_timeout_s", b"_timeout_s", "timeout_s", b"timeout_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_timeout_s", b"_timeout_s", "command", b"command", "timeout_s", b"timeout_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__timeout_s: _TypeAlias = _typing.Literal["timeout_s"]  # noqa: Y015
+    _WhichOneofArgType__timeout_s: _TypeAlias = _typing.Literal["_timeout_s", b"_timeout_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__timeout_s) -> _WhichOneofReturnType__timeout_s | None: ...
+
+Global___UpdateHook: _TypeAlias = UpdateHook  # noqa: Y015
+
+@_typing.final
+class ReleasePolicy(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DEADLINE_S_FIELD_NUMBER: _builtins.int
+    CANARY_TASKS_FIELD_NUMBER: _builtins.int
+    CANARY_RATIO_FIELD_NUMBER: _builtins.int
+    CANARY_WEIGHT_FIELD_NUMBER: _builtins.int
+    PROMOTE_AFTER_S_FIELD_NUMBER: _builtins.int
+    MAX_ERROR_RATIO_FIELD_NUMBER: _builtins.int
+    MAX_LATENCY_S_FIELD_NUMBER: _builtins.int
+    BEFORE_UPDATE_FIELD_NUMBER: _builtins.int
+    deadline_s: _builtins.float
+    canary_tasks: _builtins.int
+    canary_ratio: _builtins.float
+    canary_weight: _builtins.float
+    promote_after_s: _builtins.float
+    max_error_ratio: _builtins.float
+    max_latency_s: _builtins.float
+    @_builtins.property
+    def before_update(self) -> Global___UpdateHook: ...
+    def __init__(
+        self,
+        *,
+        deadline_s: _builtins.float = ...,
+        canary_tasks: _builtins.int = ...,
+        canary_ratio: _builtins.float = ...,
+        canary_weight: _builtins.float = ...,
+        promote_after_s: _builtins.float = ...,
+        max_error_ratio: _builtins.float = ...,
+        max_latency_s: _builtins.float = ...,
+        before_update: Global___UpdateHook | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["before_update", b"before_update"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_update", b"before_update", "canary_ratio", b"canary_ratio", "canary_tasks", b"canary_tasks", "canary_weight", b"canary_weight", "deadline_s", b"deadline_s", "max_error_ratio", b"max_error_ratio", "max_latency_s", b"max_latency_s", "promote_after_s", b"promote_after_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleasePolicy: _TypeAlias = ReleasePolicy  # noqa: Y015
+
+@_typing.final
+class AutoscalingPolicy(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MIN_REPLICAS_FIELD_NUMBER: _builtins.int
+    MAX_REPLICAS_FIELD_NUMBER: _builtins.int
+    CPU_RATIO_FIELD_NUMBER: _builtins.int
+    REQUESTS_PER_S_FIELD_NUMBER: _builtins.int
+    CONNECTIONS_FIELD_NUMBER: _builtins.int
+    IDLE_AFTER_S_FIELD_NUMBER: _builtins.int
+    SCALE_DOWN_AFTER_S_FIELD_NUMBER: _builtins.int
+    min_replicas: _builtins.int
+    max_replicas: _builtins.int
+    cpu_ratio: _builtins.float
+    requests_per_s: _builtins.float
+    connections: _builtins.int
+    idle_after_s: _builtins.float
+    scale_down_after_s: _builtins.float
+    def __init__(
+        self,
+        *,
+        min_replicas: _builtins.int = ...,
+        max_replicas: _builtins.int = ...,
+        cpu_ratio: _builtins.float = ...,
+        requests_per_s: _builtins.float = ...,
+        connections: _builtins.int = ...,
+        idle_after_s: _builtins.float = ...,
+        scale_down_after_s: _builtins.float | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_scale_down_after_s", b"_scale_down_after_s", "scale_down_after_s", b"scale_down_after_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_scale_down_after_s", b"_scale_down_after_s", "connections", b"connections", "cpu_ratio", b"cpu_ratio", "idle_after_s", b"idle_after_s", "max_replicas", b"max_replicas", "min_replicas", b"min_replicas", "requests_per_s", b"requests_per_s", "scale_down_after_s", b"scale_down_after_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__scale_down_after_s: _TypeAlias = _typing.Literal["scale_down_after_s"]  # noqa: Y015
+    _WhichOneofArgType__scale_down_after_s: _TypeAlias = _typing.Literal["_scale_down_after_s", b"_scale_down_after_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__scale_down_after_s) -> _WhichOneofReturnType__scale_down_after_s | None: ...
+
+Global___AutoscalingPolicy: _TypeAlias = AutoscalingPolicy  # noqa: Y015
+
+@_typing.final
 class ServiceSpec(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1615,6 +1720,8 @@ class ServiceSpec(_message.Message):
     ROLLBACK_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     ROUTES_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    AUTOSCALING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
@@ -1630,6 +1737,10 @@ class ServiceSpec(_message.Message):
     def endpoint(self) -> Global___EndpointSpec: ...
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RouteSpec]: ...
+    @_builtins.property
+    def release(self) -> Global___ReleasePolicy: ...
+    @_builtins.property
+    def autoscaling(self) -> Global___AutoscalingPolicy: ...
     def __init__(
         self,
         *,
@@ -1641,10 +1752,12 @@ class ServiceSpec(_message.Message):
         rollback: Global___UpdateConfig | None = ...,
         endpoint: Global___EndpointSpec | None = ...,
         routes: _abc.Iterable[Global___RouteSpec] | None = ...,
+        release: Global___ReleasePolicy | None = ...,
+        autoscaling: Global___AutoscalingPolicy | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "mode", b"mode", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "endpoint", b"endpoint", "mode", b"mode", "release", b"release", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "labels", b"labels", "mode", b"mode", "name", b"name", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "endpoint", b"endpoint", "labels", b"labels", "mode", b"mode", "name", b"name", "release", b"release", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
