@@ -57,14 +57,13 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
         kind, receiver_id = ReceiverKind(request.kind), new_id(self._random_bytes)
 
         def change(tx: Transaction) -> str:
-            cluster = get_cluster(tx)
-            require_feature_level(cluster, "alerts", features.ALERTS)
+            require_feature_level(get_cluster(tx), "alerts", features.ALERTS)
             if len(tx.all(ALERT_RECEIVERS)) >= MAX_RECEIVERS:
                 raise precondition(f"a cluster can have {MAX_RECEIVERS} alert receivers: remove one first")
             name = request.name or _unused_name(tx, kind)
             if tx.find(ALERT_RECEIVERS, "name", name):
                 raise SwarmError(Code.ALREADY_EXISTS, f"alert receiver {name} already exists: choose another name")
-            url = seal_url(tx, cluster, receiver_id, request.url, self._random_bytes)
+            url = seal_url(tx, receiver_id, request.url, self._random_bytes)
             row = AlertReceiver(id=receiver_id, name=name, kind=kind, sealed_url=url, created_at=self._clock.now())
             return tx.create(ALERT_RECEIVERS, row).name
 

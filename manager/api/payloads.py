@@ -10,9 +10,10 @@ from swarmpy.errors import not_found, precondition
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.api.cluster import get_cluster
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
-from swarmpy.manager.api.secret_encryption import KEY_BYTES, seal, unseal
+from swarmpy.manager.api.secret_encryption import seal, unseal
+from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS, Table
+from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.config import Config
@@ -60,16 +61,10 @@ def uses_object(task: TaskSpec, object_id: str) -> bool:
 
 
 def encrypt_if_secret(tx: Transaction, row: T, random_bytes: RandomBytes) -> T:
-    """Return a secret with its data encrypted, or a config unchanged.
-
-    The first secret creates the cluster's data key.
-    """
+    """Return a secret with its data encrypted, or a config unchanged."""
     if not isinstance(row, Secret):
         return row
-    cluster = get_cluster(tx)
-    if not cluster.data_key:
-        cluster = tx.update(CLUSTERS, msgspec.structs.replace(cluster, data_key=random_bytes(KEY_BYTES)))
-    data = seal(cluster.data_key, row.payload, row.spec.data, random_bytes)
+    data = seal(ensure_data_key(tx, random_bytes), row.payload, row.spec.data, random_bytes)
     return msgspec.structs.replace(row, spec=msgspec.structs.replace(row.spec, data=data))
 
 

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import RandomBytes
 from swarmpy.security import sealing
-
-KEY_BYTES: Final = sealing.KEY_BYTES
 
 
 def seal(key: bytes, payload: str, data: bytes, random_bytes: RandomBytes) -> bytes:

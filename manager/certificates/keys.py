@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.routes import find_secret
+from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -13,11 +12,8 @@ from swarmpy.security import sealing
 
 
 def seal_key(tx: Transaction, row_id: str, key_pem: bytes, random_bytes: RandomBytes) -> bytes:
-    """Encrypt a key for one row, creating the cluster's data key if it has none yet."""
-    (cluster,) = tx.all(CLUSTERS)
-    if not cluster.data_key:
-        cluster = tx.update(CLUSTERS, msgspec.structs.replace(cluster, data_key=random_bytes(sealing.KEY_BYTES)))
-    return sealing.seal(cluster.data_key, _purpose(row_id), key_pem, random_bytes)
+    """Encrypt a key for one row."""
+    return sealing.seal(ensure_data_key(tx, random_bytes), _purpose(row_id), key_pem, random_bytes)
 
 
 def unseal_key(view: StoreView, row_id: str, sealed: bytes) -> bytes:
