@@ -9,10 +9,12 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, not_found, precondition
 from swarmpy.ids import RandomBytes
+from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
 from swarmpy.model.required_levels import Spec, required_levels
 from swarmpy.model.states import NodeRole
@@ -110,8 +112,18 @@ class ClusterSettingsApi:
         await self._store.update(change, request_id=request_id)
         return self.get()
 
+    async def add_join_token(self, sha256: str, role: NodeRole, *, ttl_s: float, uses: int, request_id: str) -> None:
+        """Store the hash of a join token that expires after `ttl_s` or admits `uses` nodes; 0 is no limit."""
+
+        def change(tx: Transaction) -> None:
+            cluster = get_cluster(tx)
+            require_feature_level(cluster, "join tokens with limits", features.JOIN_TOKEN_LIMITS)
+            add_join_token(tx, cluster, sha256, role, ttl_s=ttl_s, uses=uses, now=self._clock.now())
+
+        await self._store.update(change, request_id=request_id)
+
     async def rotate_token(self, role: NodeRole, request_id: str) -> JoinTokens:
-        """Generate a new join token for a role, invalidating the old one."""
+        """Generate a new join token for a role, invalidating the old one and the role's limited tokens."""
         field = "manager" if role is NodeRole.MANAGER else "worker"
 
         def change(tx: Transaction) -> str:

@@ -122,6 +122,13 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         tokens = await self._cluster.rotate_token(NodeRole(request.role), checked_request_id(request))
         return pb.GetJoinTokensResponse(tokens=cast(types.JoinTokens, to_proto(tokens)), addr=self._join_addr)
 
+    async def AddJoinToken(self, request: pb.AddJoinTokenRequest, context: Any) -> pb.AddJoinTokenResponse:
+        role, request_id = NodeRole(request.role), checked_request_id(request)
+        await self._cluster.add_join_token(
+            request.sha256, role, ttl_s=request.ttl_s, uses=request.uses, request_id=request_id
+        )
+        return pb.AddJoinTokenResponse(addr=self._join_addr)
+
     async def RotateRoot(self, request: pb.RotateRootRequest, context: Any) -> pb.RotateRootResponse:
         digest = await self._keys.rotate_root(
             request.cert_pem,

@@ -9,16 +9,16 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.ca.join_tokens import check_join_token, count_use
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import Node, NodeDescription, NodeSecurity, NodeSpec
-from swarmpy.model.states import Availability, NodeRole, NodeState
+from swarmpy.model.states import Availability, NodeState
 from swarmpy.security.issuer import current_issuer
 from swarmpy.security.names import CertificateSubject
-from swarmpy.security.tokens import parse_token, tokens_equal
 from swarmpy.security.x509 import validity
 
 
@@ -63,16 +63,19 @@ class CertificateAuthority:
             takes_chain: see `current_issuer`.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT for a malformed token or request, PERMISSION_DENIED for a wrong token.
+            SwarmError: INVALID_ARGUMENT for a malformed token or request, PERMISSION_DENIED for a wrong,
+                expired or used-up token.
         """
         cluster = self._cluster()
-        role = self._role_for_token(cluster, token)
         now_s = self._clock.now()
+        accepted = check_join_token(self._store.view(), cluster, token, now_s)
+        role = accepted.role
         new_node_id = new_id(self._random_bytes)
         # Sign before writing the row, so that an invalid CSR leaves nothing behind.
         issued = self._issue(cluster, csr_pem, CertificateSubject(cluster.id, new_node_id, role), takes_chain)
 
         def change(tx: Transaction) -> str:
+            count_use(tx, accepted, now_s)
             node = Node(
                 id=new_node_id,
                 spec=NodeSpec(role=role, availability=availability),
@@ -87,7 +90,8 @@ class CertificateAuthority:
                 node = msgspec.structs.replace(node, security=_initial_security(cluster, issued))
             return tx.create(NODES, node).id
 
-        node_id = await self._store.update(change, request_id=request_id)
+        # A retry skips `count_use`, so it must not be able to name a request that was made with another token.
+        node_id = await self._store.update(change, request_id=request_id + accepted.row_id)
         return self._issue(cluster, csr_pem, CertificateSubject(cluster.id, node_id, role), takes_chain)
 
     def renew(self, holder: CertificateSubject, csr_pem: bytes, *, takes_chain: bool = True) -> IssuedNodeCertificate:
@@ -110,17 +114,6 @@ class CertificateAuthority:
         for cluster in self._store.view().all(CLUSTERS):
             return cluster
         raise SwarmError(Code.UNAVAILABLE, "the cluster is being created: try again in a moment")
-
-    def _role_for_token(self, cluster: Cluster, token: str) -> NodeRole:
-        given = str(parse_token(token))
-        if tokens_equal(cluster.join_tokens.worker, given):
-            return NodeRole.WORKER
-        if tokens_equal(cluster.join_tokens.manager, given):
-            return NodeRole.MANAGER
-        raise SwarmError(
-            Code.PERMISSION_DENIED,
-            "the join token is wrong or was rotated: print the current one with `swarmpy swarm join-token worker`",
-        )
 
 
 def _initial_security(cluster: Cluster, issued: IssuedNodeCertificate) -> NodeSecurity:

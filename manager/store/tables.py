@@ -15,6 +15,7 @@ from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.certificate import Certificate, IssuerKey
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
+from swarmpy.model.join_token import LimitedJoinToken
 from swarmpy.model.network import Network
 from swarmpy.model.node import Node
 from swarmpy.model.payloads import Payload
@@ -172,6 +173,7 @@ ALERTS: Final[Table[Alert]] = Table(
 )
 CERTIFICATES: Final[Table[Certificate]] = Table(14, "certificates", "certificate", Certificate)
 ISSUER_KEYS: Final[Table[IssuerKey]] = Table(15, "issuer_keys", "issuer key", IssuerKey)
+JOIN_TOKENS: Final[Table[LimitedJoinToken]] = Table(21, "join_tokens", "join token", LimitedJoinToken)
 
 TABLES: Final[tuple[Table[Any], ...]] = (
     CLUSTERS,
@@ -189,4 +191,5 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     ALERTS,
     CERTIFICATES,
     ISSUER_KEYS,
+    JOIN_TOKENS,
 )

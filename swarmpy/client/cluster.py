@@ -19,11 +19,13 @@ from swarmpy.client.results import (
     Tokens,
     UnlockKeys,
 )
+from swarmpy.digest import hex_digest
 from swarmpy.model.base import Model
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.security.tokens import new_token
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
@@ -80,9 +82,29 @@ class ClusterCalls:
         return _to_tokens(response)
 
     async def rotate_join_token(self, role: NodeRole, *, timeout_s: float | None = None) -> Tokens:
-        """Replace the join token for `role`. The old token stops working."""
+        """Replace the join token for `role`. The old token stops working, and so do the role's limited tokens."""
         request = pb.RotateJoinTokenRequest(request_id=self._call.request_id(), role=types_pb2.NodeRole.ValueType(role))
         return _to_tokens(await self._call(self._stub.RotateJoinToken, request, timeout_s))
+
+    async def create_join_token(
+        self, role: NodeRole, *, ttl_s: float = 0.0, uses: int = 0, timeout_s: float | None = None
+    ) -> tuple[str, str]:
+        """Create a limited join token, and return it with the address to join. It cannot be read again.
+
+        Args:
+            ttl_s: its lifetime; 0 is unlimited.
+            uses: how many nodes it admits; 0 is unlimited. At least one of the two limits is required.
+        """
+        cluster = (await self.get(timeout_s=timeout_s)).cluster
+        token = new_token(cluster.root_ca.digest, self._call.random_bytes)
+        request = pb.AddJoinTokenRequest(
+            request_id=self._call.request_id(),
+            role=types_pb2.NodeRole.ValueType(role),
+            sha256=hex_digest(token),
+            ttl_s=ttl_s,
+            uses=uses,
+        )
+        return token, (await self._call(self._stub.AddJoinToken, request, timeout_s)).addr
 
     async def rotate_root(
         self,

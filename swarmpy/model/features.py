@@ -118,6 +118,9 @@ RELEASES: Final = 7
 AUTOSCALING: Final = 7
 """Minimum feature level for autoscaling policies and the autoscaler's decisions."""
 
+JOIN_TOKEN_LIMITS: Final = 7
+"""Minimum feature level for join tokens with a lifetime or a number of uses."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -309,6 +309,62 @@ class RotateJoinTokenRequest(_message.Message):
 Global___RotateJoinTokenRequest: _TypeAlias = RotateJoinTokenRequest  # noqa: Y015
 
 @_typing.final
+class AddJoinTokenRequest(_message.Message):
+    """The client generates the token, so that its text is never stored and a retry needs no secret result."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ROLE_FIELD_NUMBER: _builtins.int
+    SHA256_FIELD_NUMBER: _builtins.int
+    TTL_S_FIELD_NUMBER: _builtins.int
+    USES_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    role: _types_pb2.NodeRole.ValueType
+    sha256: _builtins.str
+    """of the token's text, in hexadecimal"""
+    ttl_s: _builtins.float
+    """0: it does not expire"""
+    uses: _builtins.int
+    """0: unlimited"""
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        role: _types_pb2.NodeRole.ValueType = ...,
+        sha256: _builtins.str = ...,
+        ttl_s: _builtins.float = ...,
+        uses: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "role", b"role", "sha256", b"sha256", "ttl_s", b"ttl_s", "uses", b"uses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AddJoinTokenRequest: _TypeAlias = AddJoinTokenRequest  # noqa: Y015
+
+@_typing.final
+class AddJoinTokenResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDR_FIELD_NUMBER: _builtins.int
+    addr: _builtins.str
+    """the manager's address to join, host:port"""
+    def __init__(
+        self,
+        *,
+        addr: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AddJoinTokenResponse: _TypeAlias = AddJoinTokenResponse  # noqa: Y015
+
+@_typing.final
 class RotateRootRequest(_message.Message):
     """If no certificate is given, the cluster generates a new root CA."""
 

@@ -54,6 +54,11 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RotateJoinTokenRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetJoinTokensResponse.FromString,
                 _registered_method=True)
+        self.AddJoinToken = channel.unary_unary(
+                '/swarmpy.api.v1.Control/AddJoinToken',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AddJoinTokenRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AddJoinTokenResponse.FromString,
+                _registered_method=True)
         self.RotateRoot = channel.unary_unary(
                 '/swarmpy.api.v1.Control/RotateRoot',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RotateRootRequest.SerializeToString,
@@ -263,6 +268,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RotateJoinToken(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AddJoinToken(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -523,6 +534,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RotateJoinToken,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RotateJoinTokenRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetJoinTokensResponse.SerializeToString,
+            ),
+            'AddJoinToken': grpc.unary_unary_rpc_method_handler(
+                    servicer.AddJoinToken,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AddJoinTokenRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AddJoinTokenResponse.SerializeToString,
             ),
             'RotateRoot': grpc.unary_unary_rpc_method_handler(
                     servicer.RotateRoot,
@@ -818,6 +834,33 @@ class Control:
             '/swarmpy.api.v1.Control/RotateJoinToken',
             swarmpy_dot_api_dot_v1_dot_control__pb2.RotateJoinTokenRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.GetJoinTokensResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AddJoinToken(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/AddJoinToken',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.AddJoinTokenRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.AddJoinTokenResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -39,6 +39,7 @@ class ControlStub:
     UpdateCluster: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateClusterRequest, _control_pb2.UpdateClusterResponse]
     GetJoinTokens: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetJoinTokensRequest, _control_pb2.GetJoinTokensResponse]
     RotateJoinToken: _grpc.UnaryUnaryMultiCallable[_control_pb2.RotateJoinTokenRequest, _control_pb2.GetJoinTokensResponse]
+    AddJoinToken: _grpc.UnaryUnaryMultiCallable[_control_pb2.AddJoinTokenRequest, _control_pb2.AddJoinTokenResponse]
     RotateRoot: _grpc.UnaryUnaryMultiCallable[_control_pb2.RotateRootRequest, _control_pb2.RotateRootResponse]
     """Starts a root CA rotation. Nodes renew their certificates automatically."""
     GetUnlockKey: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetUnlockKeyRequest, _control_pb2.GetUnlockKeyResponse]
@@ -96,6 +97,7 @@ class ControlAsyncStub(ControlStub):
     UpdateCluster: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateClusterRequest, _control_pb2.UpdateClusterResponse]  # type: ignore[assignment]
     GetJoinTokens: _aio.UnaryUnaryMultiCallable[_control_pb2.GetJoinTokensRequest, _control_pb2.GetJoinTokensResponse]  # type: ignore[assignment]
     RotateJoinToken: _aio.UnaryUnaryMultiCallable[_control_pb2.RotateJoinTokenRequest, _control_pb2.GetJoinTokensResponse]  # type: ignore[assignment]
+    AddJoinToken: _aio.UnaryUnaryMultiCallable[_control_pb2.AddJoinTokenRequest, _control_pb2.AddJoinTokenResponse]  # type: ignore[assignment]
     RotateRoot: _aio.UnaryUnaryMultiCallable[_control_pb2.RotateRootRequest, _control_pb2.RotateRootResponse]  # type: ignore[assignment]
     """Starts a root CA rotation. Nodes renew their certificates automatically."""
     GetUnlockKey: _aio.UnaryUnaryMultiCallable[_control_pb2.GetUnlockKeyRequest, _control_pb2.GetUnlockKeyResponse]  # type: ignore[assignment]
@@ -174,6 +176,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.RotateJoinTokenRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.GetJoinTokensResponse, _abc.Awaitable[_control_pb2.GetJoinTokensResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def AddJoinToken(
+        self,
+        request: _control_pb2.AddJoinTokenRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.AddJoinTokenResponse, _abc.Awaitable[_control_pb2.AddJoinTokenResponse]]: ...
 
     @_abc_1.abstractmethod
     def RotateRoot(

@@ -23,7 +23,7 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability, NodeRole, enum_name
 
 if TYPE_CHECKING:
-    from swarmpy.client import Client, Initialised, Tokens
+    from swarmpy.client import Client, Initialised
 
 SETTINGS_FLAGS: Final = (
     Flag("autolock", "", "Require an unlock key when a manager restarts; disable with --autolock=false"),
@@ -73,6 +73,10 @@ JOIN_FLAGS: Final = (
 )
 
 
+JOIN_TOKEN_FLAGS: Final = (
+    Flag("ttl", "DURATION", "Create a token that expires after this long, at most 365 days"),
+    Flag("uses", "NUMBER", "Create a token that admits only this many nodes"),
+)
 EPILOG: Final = """\b
 Examples:
   swarmpy swarm init                         run on the first node to make it a manager
@@ -152,26 +156,38 @@ def join(session: Session, /, remote: str, **values: Any) -> None:
 
 @swarm.command("join-token")
 @click.option("-q", "--quiet", is_flag=True, help="Only print the token.")
-@click.option("--rotate", is_flag=True, help="Rotate the join token; the old one becomes invalid.")
+@click.option("--rotate", is_flag=True, help="Rotate the join token; the old one and all limited ones become invalid.")
+@add_flags(JOIN_TOKEN_FLAGS)
 @click.argument("role", metavar="worker|manager")
 @click.pass_obj
-def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
-    """Show the command and token for joining the swarm."""
+def join_token(session: Session, /, role: str, quiet: bool, rotate: bool, **values: Any) -> None:
+    """Show the command and token for joining the swarm.
+
+    With --ttl or --uses, create a separate, limited token, which is shown only once.
+    """
     roles = {enum_name(r): r for r in NodeRole}
     if role not in roles:
         raise usage_error(f'unknown role "{role}": use worker or manager')
+    flags = FlagValues(values, JOIN_TOKEN_FLAGS)
+    ttl_s, uses = flags.duration_s("ttl"), flags.number("uses", lowest=1)
+    if ttl_s == 0:
+        raise usage_error("--ttl must be longer than 0")
+    if rotate and flags.any_except():
+        raise usage_error("--rotate cannot be combined with --ttl or --uses: rotate first, then create the token")
 
-    async def work(client: Client) -> Tokens:
-        return await (client.cluster.rotate_join_token(roles[role]) if rotate else client.cluster.join_tokens())
+    async def work(client: Client) -> tuple[str, str]:
+        if flags.any_except():
+            return await client.cluster.create_join_token(roles[role], ttl_s=ttl_s or 0.0, uses=uses or 0)
+        found = await (client.cluster.rotate_join_token(roles[role]) if rotate else client.cluster.join_tokens())
+        return found.tokens.manager if roles[role] is NodeRole.MANAGER else found.tokens.worker, found.addr
 
-    found = session.run(work)
-    token = found.tokens.manager if roles[role] is NodeRole.MANAGER else found.tokens.worker
+    token, addr = session.run(work)
     if quiet:
         session.echo(token)
         return
     if rotate:
         session.echo(f"Successfully rotated {role} join token.\n")
-    session.echo(_join_instructions(session.program_name, roles[role], token, found.addr))
+    session.echo(_join_instructions(session.program_name, roles[role], token, addr))
 
 
 @swarm.command()
