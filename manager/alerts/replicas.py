@@ -52,12 +52,12 @@ def count_replicas(service: Service, tasks: Collection[Task], down: Container[st
     Args:
         down: the ids of the nodes that are down.
     """
-    mode, running = service.spec.mode, TaskState.RUNNING
+    mode, replicas, running = service.spec.mode, service.desired_replicas, TaskState.RUNNING
     # `Task.is_endpoint`, inlined: for a healthy cluster, this loop is most of the work.
     serving = [t for t in tasks if t.ready and t.state is running is t.desired_state and t.node_id not in down]
     stable = {t.slot or t.pinned_to for t in serving if not (t.restarts and _is_in_crash_loop(t, now))}
-    if not mode.kind.is_global and len(stable) >= mode.replicas:
-        return ReplicaCount(mode.replicas, mode.replicas)
+    if not mode.kind.is_global and len(stable) >= replicas:
+        return ReplicaCount(replicas, replicas)
     others = [t for t in tasks if (t.slot or t.pinned_to) not in stable and t.pinned_to not in down]
     others.sort(key=_SLOT_THEN_AGE)
     newest = {t.slot or t.pinned_to: t for t in others if t.desired_state is not TaskState.REMOVE}.values()
@@ -66,7 +66,7 @@ def count_replicas(service: Service, tasks: Collection[Task], down: Container[st
     ]
     completed = sum(task.state is TaskState.COMPLETE and task.is_settled for task in newest)
     return ReplicaCount(
-        desired=len(stable) + len(needed) if mode.kind.is_global else max(0, mode.replicas - completed),
+        desired=len(stable) + len(needed) if mode.kind.is_global else max(0, replicas - completed),
         ready=len({task.slot or task.pinned_to for task in serving}),
         stuck=next(filter(None, (_check_slot(task, others, now) for task in needed)), None),
     )

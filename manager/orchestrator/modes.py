@@ -38,7 +38,7 @@ def desired_state(context: ServiceContext, slot: SlotId, tasks: Sequence[Task]) 
 
 
 def _replicated_states(context: ServiceContext, slots: Slots) -> dict[SlotId, DesiredSlot]:
-    replicas = context.service.spec.mode.replicas
+    replicas = context.service.desired_replicas
     used = sorted(slot for slot, tasks in slots.items() if not is_free(tasks))
     excess = set(_slots_to_remove(context, slots, used))
     surplus = DesiredSlot(DesiredSlotState.GONE, f"scaled down to {replicas}")
@@ -54,7 +54,7 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     volumes the lowest slots are kept, because a redeployed service finds its data by slot number.
     """
     spec = context.service.spec
-    excess = len(used) - spec.mode.replicas
+    excess = len(used) - context.service.desired_replicas
     if excess <= 0:
         return []
     volumes = [mount for mount in local_mounts(spec.task) if mount.type is MountType.VOLUME]

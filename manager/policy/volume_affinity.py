@@ -132,7 +132,7 @@ def is_orphaned(view: StoreView, claim: VolumeClaim) -> bool:
 
 def _is_single_replica(view: StoreView, task: Task) -> bool:
     service = view.get(SERVICES, task.service_id)
-    return service is not None and max(service.spec.mode.replicas, service.spec.mode.total_completions) <= 1
+    return service is not None and max(service.desired_replicas, service.spec.mode.total_completions) <= 1
 
 
 def _relevant_claims(view: StoreView, task: Task, version: ServiceVersion, as_of: float) -> dict[VolumeClaim, Mount]:

@@ -124,7 +124,7 @@ class Convergence:
             # Tasks on other nodes are either being stopped or left alone.
             wanted = desired_node_ids(self._service.spec.task.placement, self._nodes.values())
             return {place: tasks for place, tasks in tasks_by_slot.items() if place.node_id in wanted}, len(wanted)
-        return dict(tasks_by_slot), self._service.spec.mode.replicas
+        return dict(tasks_by_slot), self._service.desired_replicas
 
     @property
     def _status(self) -> UpdateStatus:

@@ -1,4 +1,4 @@
-"""A service's autoscaling policy."""
+"""A service's autoscaling policy, and the autoscaler's latest decision."""
 
 from swarmpy.model.base import Model
 
@@ -21,3 +21,25 @@ class AutoscalingPolicy(Model, frozen=True):
     connections: int = 0
     idle_after_s: float = 0.0
     scale_down_after_s: float = 300.0
+
+    @property
+    def has_targets(self) -> bool:
+        """Whether the load sets the replica count. If not, the service only scales between zero and its `replicas`."""
+        return bool(self.cpu_ratio or self.requests_per_s or self.connections)
+
+    def clamp(self, replicas: int) -> int:
+        """Return the nearest count within the bounds. Only idleness takes a service below one replica."""
+        return max(1, self.min_replicas, min(replicas, self.max_replicas))
+
+
+class ScalingDecision(Model, frozen=True):
+    """The replica count that the autoscaler chose at Unix time `at`, and its `reason` with the arithmetic.
+
+    A count of 0 means that the service is idle. That holds only for the spec at `spec_revision`, so that a change to
+    an idle service starts a task and is verified.
+    """
+
+    replicas: int
+    at: float = 0.0
+    reason: str = ""
+    spec_revision: int = 0

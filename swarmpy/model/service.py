@@ -1,6 +1,7 @@
 """The stored service object: its spec, allocated endpoint and update status."""
 
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
+from swarmpy.model.autoscaling import ScalingDecision
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.model.job import Run, ScheduleStatus
@@ -74,6 +75,7 @@ class Service(Model, frozen=True):
             when they are done.
         `data_left_behind` (the latest case, which becomes an event): the dispatcher.
         `retry_revision`: the API.
+        `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
         `analysis`: the leader's release analysis.
     """
 
@@ -95,6 +97,7 @@ class Service(Model, frozen=True):
     data_left_behind: DataLeftBehind | None = None
     retry_revision: int = 0
     analysis: Analysis | None = None
+    autoscaled: ScalingDecision | None = None
 
     @property
     def analysis_verdict(self) -> AnalysisVerdict:
@@ -102,6 +105,24 @@ class Service(Model, frozen=True):
         if self.analysis is None or self.analysis.spec_version != self.spec_version:
             return AnalysisVerdict.PENDING
         return self.analysis.verdict
+
+    @property
+    def desired_replicas(self) -> int:
+        """The number of tasks that a replicated service should have now. Zero in the spec suspends autoscaling."""
+        configured, policy = self.spec.mode.replicas, self.spec.autoscaling
+        if policy is None or not configured:
+            return configured
+        if self.is_idle:
+            return 0
+        if not policy.has_targets:
+            return configured
+        return policy.clamp(configured if self.autoscaled is None else self.autoscaled.replicas)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the service was scaled to zero for lack of traffic, so that its next client wakes it."""
+        decision = self.autoscaled
+        return decision is not None and not decision.replicas and decision.spec_revision == self.spec_revision
 
     @property
     def iteration(self) -> int:

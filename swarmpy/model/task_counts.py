@@ -44,7 +44,7 @@ def count_tasks(
         if task.iteration and task.state is TaskState.COMPLETE:
             completed.add(task.place)
     mode = service.spec.mode
-    desired = mode.replicas
+    desired = service.desired_replicas
     if mode.kind.is_global:
         # A paused node counts only if it already has a task.
         nodes = pinned | desired_node_ids(service.spec.task.placement, all_nodes())
