@@ -36,6 +36,7 @@ from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import RandomBytes
 from swarmpy.manager import gc_tuning
+from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.allocator.allocator import Allocator
@@ -184,6 +185,7 @@ class Manager:
         self._stall_detector = RaftStallDetector(self._set_leadership, clock, config.slowdown)
         self._raft: RaftThread = self._create_raft(config, sealer)
         self._store = Store(self._raft)
+        self._api_store = GuardedStore(self._store, checks=(), recorders=())
         log_key = key_file_path(settings.directory / LOG_DIRECTORY)
         self._lock = AutolockKeyEncryptor(
             self._store, settings.state_dir, identity.node_id, log_key, settings.node_key, clock, random_bytes
@@ -431,7 +433,7 @@ class Manager:
 
     def _add_control(self, server: grpc.aio.Server) -> None:
         control = ControlServicer(
-            self._store,
+            self._api_store,
             self._clock,
             self._random_bytes,
             lambda: self._broker,
@@ -444,11 +446,12 @@ class Manager:
             self._dispatcher.route_problems,
         )
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
-        stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self._stats, self._store), server)
+        stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self._stats, self._api_store), server)
         sender, last_outcome = HttpWebhookSender(os.environ), self._alerts.last_outcome
-        alerts = AlertsServicer(self._store, self._clock, self._random_bytes, sender, last_outcome)
+        alerts = AlertsServicer(self._api_store, self._clock, self._random_bytes, sender, last_outcome)
         alerts_pb2_grpc.add_AlertsServicer_to_server(alerts, server)
-        edge_pb2_grpc.add_RoutesServicer_to_server(RoutesServicer(self._store, self._clock, self._dispatcher), server)
+        routes = RoutesServicer(self._api_store, self._clock, self._dispatcher)
+        edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self._health), server)
 
     def _create_tunnel_broker(self) -> TunnelBroker:

@@ -39,6 +39,7 @@ LAYERS: Final = {
     "manager": (
         ("stats",),
         (*CONTROL_PLANE, "leadership", "recovery"),
+        ("access",),
         ("alerts", "ca", "membership", "policy"),
         ("certificates",),
         ("raft", "store"),

@@ -19,7 +19,7 @@ from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookSender
 from swarmpy.manager.api.cluster import get_cluster, require_feature_level
 from swarmpy.manager.api.request_ids import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -39,7 +39,7 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
 
     def __init__(
         self,
-        store: Store,
+        store: ApiStore,
         clock: Clock,
         random_bytes: RandomBytes,
         sender: WebhookSender,

@@ -10,7 +10,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, not_found, precondition
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.ca.join_tokens import add_join_token
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -56,7 +56,7 @@ def replace_unlock_key(cluster: Cluster, unlock_key: str) -> Cluster:
 class ClusterSettingsApi:
     """Reads and updates the cluster's settings and join tokens."""
 
-    def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
+    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
         self._clock = clock
         self._random_bytes = random_bytes

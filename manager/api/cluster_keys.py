@@ -11,7 +11,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.cluster import get_cluster, replace_unlock_key, require_feature_level
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -30,7 +30,7 @@ MAX_NAMES_SHOWN = 5
 class ClusterKeysApi:
     """Reads and rotates the root CA certificate and the unlock key."""
 
-    def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
+    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
 
     def roots(self) -> list[pb.RootCertificate]:

@@ -17,7 +17,7 @@ from swarmpy.manager.api.paging import NamesFilter, ResultPage, name_filter, rea
 from swarmpy.manager.api.payloads import encrypt_if_secret, uses_object
 from swarmpy.manager.api.resolve import find_named
 from swarmpy.manager.api.routes import check_secret_is_unused
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.config import Config, ConfigSpec
@@ -43,7 +43,7 @@ SECRET: Final = ConfigOrSecretKind(SECRETS, Secret, validate_secret_spec)
 class ConfigOrSecretApi(Generic[T]):
     """Creates, reads and removes either configs or secrets, depending on `kind`."""
 
-    def __init__(self, kind: ConfigOrSecretKind[T], store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
+    def __init__(self, kind: ConfigOrSecretKind[T], store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
         self._kind, self._table = kind, kind.table
         self._store = store
         self._clock = clock

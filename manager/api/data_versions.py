@@ -23,7 +23,7 @@ from swarmpy.manager.api.resolve import find_named
 from swarmpy.manager.api.routes import check_new_secret_data
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.api.version_check import check_version
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import PAYLOADS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -49,7 +49,12 @@ class ConfigOrSecretUpdater(Generic[T]):
     """Updates either configs or secrets, depending on `kind`."""
 
     def __init__(
-        self, kind: ConfigOrSecretKind[T], services: ServicesApi, store: Store, clock: Clock, random_bytes: RandomBytes
+        self,
+        kind: ConfigOrSecretKind[T],
+        services: ServicesApi,
+        store: ApiStore,
+        clock: Clock,
+        random_bytes: RandomBytes,
     ) -> None:
         self._kind, self._table = kind, kind.table
         self._services = services

@@ -13,7 +13,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.resolve import find_service, find_task
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import CompactedError, Watch
@@ -41,7 +41,7 @@ class LogSubscriptionBroker(Protocol):
 
 
 async def read_logs(
-    store: Store, broker: LogSubscriptionBroker, request: pb.LogsRequest
+    store: ApiStore, broker: LogSubscriptionBroker, request: pb.LogsRequest
 ) -> AsyncIterator[pb.LogsResponse]:
     """Yield the log lines of a service or task. With `follow`, include the service's new tasks."""
     service_id, tasks = _resolve_tasks(store, request.ref)
@@ -64,7 +64,7 @@ async def read_logs(
 class _NewTaskWatcher:
     """Finds a service's newly assigned tasks, whose logs have not been requested yet."""
 
-    def __init__(self, store: Store, service_id: str) -> None:
+    def __init__(self, store: ApiStore, service_id: str) -> None:
         self._store = store
         self._service_id = service_id
         self._seen: set[str] = set()
@@ -101,7 +101,7 @@ class _NewTaskWatcher:
         )
 
 
-async def _next_response(store: Store, reader: LogReader, *, follow: bool) -> pb.LogsResponse | None:
+async def _next_response(store: ApiStore, reader: LogReader, *, follow: bool) -> pb.LogsResponse | None:
     """Return the next lines; None at the end; an empty response now and then while following."""
     if not follow:
         found = await reader.next()
@@ -117,7 +117,7 @@ async def _next_response(store: Store, reader: LogReader, *, follow: bool) -> pb
     return _build_response(store, *found)
 
 
-def _resolve_tasks(store: Store, ref: str) -> tuple[str, list[Task]]:
+def _resolve_tasks(store: ApiStore, ref: str) -> tuple[str, list[Task]]:
     view = store.view()
     try:
         service = find_service(view, ref)
@@ -131,7 +131,7 @@ def _resolve_tasks(store: Store, ref: str) -> tuple[str, list[Task]]:
     return service.id, _service_tasks(view, service.id)
 
 
-def _has_log(store: Store, task_id: str) -> bool:
+def _has_log(store: ApiStore, task_id: str) -> bool:
     task = store.view().get(TASKS, task_id)
     return task is not None and task.state is not TaskState.REJECTED
 
@@ -149,7 +149,7 @@ def _group_by_node(tasks: Iterable[Task]) -> dict[str, list[str]]:
     return nodes
 
 
-def _build_response(store: Store, node_id: str, chunk: dispatcher_pb2.LogChunk) -> pb.LogsResponse:
+def _build_response(store: ApiStore, node_id: str, chunk: dispatcher_pb2.LogChunk) -> pb.LogsResponse:
     response = pb.LogsResponse()
     if chunk.problem:
         response.warnings.extend(_replace_node_ids(store, [chunk.problem]))
@@ -161,7 +161,7 @@ def _build_response(store: Store, node_id: str, chunk: dispatcher_pb2.LogChunk) 
     return response
 
 
-def _replace_node_ids(store: Store, messages: Iterable[str]) -> list[str]:
+def _replace_node_ids(store: ApiStore, messages: Iterable[str]) -> list[str]:
     """Replace node ids in messages with node names."""
     names = {node.id: node.name for node in store.view().all(NODES)}
     return [" ".join(names.get(word, word) for word in message.split(" ")) for message in messages]

@@ -16,7 +16,7 @@ from swarmpy.manager.api.containers import containers_on_network
 from swarmpy.manager.api.dependents import dependent_services, format_names
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.resolve import find_network
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NETWORKS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -30,7 +30,7 @@ from swarmpy.reasons import Reason
 class NetworksApi:
     """Creates, reads and removes networks."""
 
-    def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
+    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
         self._clock = clock
         self._random_bytes = random_bytes

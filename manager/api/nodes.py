@@ -11,8 +11,8 @@ from swarmpy.manager.api.containers import delete_node_attachments
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.version_check import check_version
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -27,7 +27,7 @@ DemotionCheck = Callable[[Node, StoreView], SwarmError | None]
 class NodesApi:
     """Reads, updates and removes nodes."""
 
-    def __init__(self, store: Store, clock: Clock, demotion_blocker: DemotionCheck) -> None:
+    def __init__(self, store: ApiStore, clock: Clock, demotion_blocker: DemotionCheck) -> None:
         self._store = store
         self._clock = clock
         self._demotion_blocker = demotion_blocker

@@ -11,7 +11,7 @@ from swarmpy.errors import not_found
 from swarmpy.manager.certificates.orders import EdgeNodes
 from swarmpy.manager.certificates.routes import edge_settings
 from swarmpy.manager.certificates.status import route_statuses
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ISSUER_KEYS
 from swarmpy.model.certificate import INTERNAL_ROOT
 from swarmpy.model.route_status import RouteListing
@@ -21,7 +21,7 @@ from swarmpy.rpc.convert import pack
 
 
 class RoutesServicer(edge_pb2_grpc.RoutesServicer):
-    def __init__(self, store: Store, clock: Clock, edge: EdgeNodes) -> None:
+    def __init__(self, store: ApiStore, clock: Clock, edge: EdgeNodes) -> None:
         self._store, self._clock, self._edge = store, clock, edge
 
     async def ListRoutes(self, request: pb.ListRoutesRequest, context: Any) -> pb.ListRoutesResponse:

@@ -30,7 +30,7 @@ from swarmpy.manager.api.tasks import TasksApi
 from swarmpy.manager.api.volume_claims import release_claims
 from swarmpy.manager.api.watch import watch
 from swarmpy.manager.policy.rebalance import RebalancePlan
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.model.base import Model
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.config import Config, ConfigSpec
@@ -75,7 +75,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
 
     def __init__(
         self,
-        store: Store,
+        store: ApiStore,
         clock: Clock,
         random_bytes: RandomBytes,
         broker: Callable[[], LogSubscriptionBroker],

@@ -25,7 +25,7 @@ from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.api.warnings import service_warnings
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
 from swarmpy.manager.policy.update_policy import is_rollback_target
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
@@ -39,7 +39,7 @@ from swarmpy.model.validate import validate_service
 class ServicesApi:
     """Creates, reads, updates and removes services."""
 
-    def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes) -> None:
+    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
         self._clock = clock
         self._random_bytes = random_bytes

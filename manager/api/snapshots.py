@@ -8,14 +8,14 @@ from typing import Final
 
 from swarmpy import __version__
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.snapshot.format import SnapshotEncoder, SnapshotHeader
 
 CHUNK_BYTES: Final = 1024 * 1024
 
 
-async def save_snapshot(store: Store, term: int, now_s: float) -> AsyncGenerator[bytes, None]:
+async def save_snapshot(store: ApiStore, term: int, now_s: float) -> AsyncGenerator[bytes, None]:
     """Yield a snapshot file of the current state, in chunks of at most `CHUNK_BYTES`.
 
     Yields to the event loop after about every millisecond of encoding.

@@ -9,7 +9,7 @@ import msgspec
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, ResultPage, has_prefix, page_limit, read_page
 from swarmpy.manager.api.resolve import find_task
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.task import Task
@@ -18,7 +18,7 @@ from swarmpy.model.task import Task
 class TasksApi:
     """Gets and lists tasks."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: ApiStore) -> None:
         self._store = store
 
     def get(self, ref: str) -> tuple[Task, ServiceVersion | None]:

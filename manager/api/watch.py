@@ -8,7 +8,7 @@ from typing import Any, Final
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.api.configs_secrets import without_data
 from swarmpy.manager.store.commit import Commit, RowChange
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, TASKS, Table
 from swarmpy.model.cluster import Cluster, JoinTokens, RootCA
 from swarmpy.model.config import Config
@@ -28,7 +28,7 @@ KINDS: Final[Mapping[int, Table[Any]]] = {
 DEFAULT_TABLES: Final = tuple(table for table in KINDS.values() if table is not SECRETS)
 
 
-async def watch(store: Store, request: pb.WatchRequest) -> AsyncIterator[pb.WatchResponse]:
+async def watch(store: ApiStore, request: pb.WatchRequest) -> AsyncIterator[pb.WatchResponse]:
     """Yield the changes that `request` selects, for as long as the caller reads.
 
     Raises:

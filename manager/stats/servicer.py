@@ -12,14 +12,14 @@ from swarmpy.api.v1 import stats_pb2_grpc
 from swarmpy.errors import invalid
 from swarmpy.manager.api.resolve import find_node, find_service
 from swarmpy.manager.stats.cluster_stats import ClusterStats
-from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.model.base import Model
 
 
 class StatsServicer(stats_pb2_grpc.StatsServicer):
     """Resolves the references in a request and encodes the rows."""
 
-    def __init__(self, stats: ClusterStats, store: Store) -> None:
+    def __init__(self, stats: ClusterStats, store: ApiStore) -> None:
         self._stats, self._store = stats, store
 
     async def ListServiceStats(self, request: pb.ListServiceStatsRequest, context: Any) -> pb.StatsResponse:  # noqa: N802  # the proto's name

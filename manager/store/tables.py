@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final, Generic, Protocol, TypeVar
 
+from swarmpy.model.access import Token, User
 from swarmpy.model.alerts import Alert, AlertReceiver
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.certificate import Certificate, IssuerKey
@@ -173,6 +174,24 @@ ALERTS: Final[Table[Alert]] = Table(
 )
 CERTIFICATES: Final[Table[Certificate]] = Table(14, "certificates", "certificate", Certificate)
 ISSUER_KEYS: Final[Table[IssuerKey]] = Table(15, "issuer_keys", "issuer key", IssuerKey)
+USERS: Final[Table[User]] = Table(
+    18,
+    "users",
+    "user",
+    User,
+    (IndexDefinition("name", lambda user: user.name.casefold(), unique=True, normalize=str.casefold),),
+)
+TOKENS: Final[Table[Token]] = Table(
+    19,
+    "tokens",
+    "token",
+    Token,
+    (
+        IndexDefinition("name", lambda token: token.name.casefold(), normalize=str.casefold),
+        IndexDefinition("digest", attrgetter("digest"), unique=True),
+        IndexDefinition("user_id", attrgetter("user_id")),
+    ),
+)
 JOIN_TOKENS: Final[Table[LimitedJoinToken]] = Table(21, "join_tokens", "join token", LimitedJoinToken)
 
 TABLES: Final[tuple[Table[Any], ...]] = (
@@ -191,5 +210,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     ALERTS,
     CERTIFICATES,
     ISSUER_KEYS,
+    USERS,
+    TOKENS,
     JOIN_TOKENS,
 )

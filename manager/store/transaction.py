@@ -9,6 +9,7 @@ import msgspec
 
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.manager.store.codec import EncodedChange, encode_change
+from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.limits import StoreLimits
 from swarmpy.manager.store.overlay import PendingWritesView, RowKey
 from swarmpy.manager.store.tables import T, Table
@@ -33,6 +34,9 @@ class Transaction(StoreView, Protocol):
 
     def delete(self, table: Table[T], row_id: str) -> None:
         """Delete a row. Raises NOT_FOUND if there is no such row."""
+
+    def changes(self) -> list[RowChange[Any]]:
+        """Return the net changes so far, in the order in which the rows were first written."""
 
 
 class OverlayTransaction:
@@ -92,6 +96,10 @@ class OverlayTransaction:
             raise not_found(f"{table.noun} {row_id} does not exist: it may have been removed already")
         self._change(table, row_id, stored, None)
         self._deleted.add((table, row_id))
+
+    def changes(self) -> list[RowChange[Any]]:
+        rows = ((key[0], before, self._overlay.get(*key)) for key, (before, _) in self._touched.items())
+        return [RowChange(table, before, after) for table, before, after in rows if before is not after]
 
     def rollback(self) -> None:
         """Leave the overlay as if nothing had been written."""

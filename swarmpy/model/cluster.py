@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from swarmpy.model.access_spec import DEFAULT_ACCESS, AccessSpec
 from swarmpy.model.base import Model
 from swarmpy.model.network_keys import KeyRing
 from swarmpy.model.route import DEFAULT_EDGE, EdgeSpec
@@ -65,6 +66,7 @@ class ClusterSpec(Model, frozen=True):
     autolock: bool = False
     data_path_port: int = 0
     edge: EdgeSpec = DEFAULT_EDGE
+    access: AccessSpec = DEFAULT_ACCESS
 
 
 class Cluster(Model, frozen=True):

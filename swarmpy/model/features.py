@@ -118,6 +118,9 @@ RELEASES: Final = 7
 AUTOSCALING: Final = 7
 """Minimum feature level for autoscaling policies and the autoscaler's decisions."""
 
+USERS: Final = 7
+"""Minimum feature level for users, their tokens, the user port and the audit log."""
+
 JOIN_TOKEN_LIMITS: Final = 7
 """Minimum feature level for join tokens with a lifetime or a number of uses."""
 

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from swarmpy.model import features
+from swarmpy.model.access_spec import DEFAULT_ACCESS
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.config import ConfigSpec
@@ -56,6 +57,8 @@ def required_levels(spec: Spec) -> Iterator[Requirement]:
                 yield "the autolock setting", features.AUTOLOCK
             if spec.edge != DEFAULT_EDGE:
                 yield "settings for routes", features.ROUTES
+            if spec.access != DEFAULT_ACCESS:
+                yield "settings for remote users", features.USERS
         case ContainerAttachment():
             yield "standalone containers on cluster networks", features.ATTACHMENTS
             if any(network.address for network in spec.networks):

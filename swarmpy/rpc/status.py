@@ -27,6 +27,10 @@ STALE_KEY: Final = "swarmpy-stale"
 """A metadata key whose presence allows a stale read from a manager's local state (see `stale`)."""
 NODE_KEY: Final = "swarmpy-node-bin"
 """The metadata key for the name or id of the node that a manager is to relay a call to, in UTF-8."""
+CREDENTIAL_KEY: Final = "swarmpy-credential"
+"""The metadata key for the credential of the user for whom a manager is to run a call (see `user_tokens`)."""
+SOURCE_KEY: Final = "swarmpy-source"
+"""The metadata key for that user's network address."""
 
 MAX_DETAILS_BYTES: Final = 2000  # a status may take 8 KiB, and percent-encoding can triple each byte
 _MAX_TEXT_BYTES: Final = 7000  # of those 8 KiB, for the encoded message and the problems together

@@ -3150,6 +3150,7 @@ class ClusterSpec(_message.Message):
     AUTOLOCK_FIELD_NUMBER: _builtins.int
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
     EDGE_FIELD_NUMBER: _builtins.int
+    ACCESS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     heartbeat_period_s: _builtins.float
     task_history_limit: _builtins.int
@@ -3167,6 +3168,8 @@ class ClusterSpec(_message.Message):
     def default_addr_pools(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def edge(self) -> Global___EdgeSpec: ...
+    @_builtins.property
+    def access(self) -> Global___AccessSpec: ...
     def __init__(
         self,
         *,
@@ -3184,10 +3187,11 @@ class ClusterSpec(_message.Message):
         autolock: _builtins.bool = ...,
         data_path_port: _builtins.int = ...,
         edge: Global___EdgeSpec | None = ...,
+        access: Global___AccessSpec | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "default_addr_mask", b"default_addr_mask", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "default_addr_mask", b"default_addr_mask", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "autolock", b"autolock", "data_path_port", b"data_path_port", "default_addr_mask", b"default_addr_mask", "default_addr_pools", b"default_addr_pools", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "keep_old_snapshots", b"keep_old_snapshots", "labels", b"labels", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "rebalance_after_s", b"rebalance_after_s", "remove_dead_managers_after_s", b"remove_dead_managers_after_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask", "_heartbeat_period_s", b"_heartbeat_period_s", "_name", b"_name", "_node_cert_expiry_s", b"_node_cert_expiry_s", "_snapshot_interval", b"_snapshot_interval", "_task_history_limit", b"_task_history_limit", "access", b"access", "autolock", b"autolock", "data_path_port", b"data_path_port", "default_addr_mask", b"default_addr_mask", "default_addr_pools", b"default_addr_pools", "edge", b"edge", "heartbeat_period_s", b"heartbeat_period_s", "keep_old_snapshots", b"keep_old_snapshots", "labels", b"labels", "name", b"name", "node_cert_expiry_s", b"node_cert_expiry_s", "rebalance_after_s", b"rebalance_after_s", "remove_dead_managers_after_s", b"remove_dead_managers_after_s", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__default_addr_mask: _TypeAlias = _typing.Literal["default_addr_mask"]  # noqa: Y015
     _WhichOneofArgType__default_addr_mask: _TypeAlias = _typing.Literal["_default_addr_mask", b"_default_addr_mask"]  # noqa: Y015
@@ -3215,6 +3219,29 @@ class ClusterSpec(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__task_history_limit) -> _WhichOneofReturnType__task_history_limit | None: ...
 
 Global___ClusterSpec: _TypeAlias = ClusterSpec  # noqa: Y015
+
+@_typing.final
+class AccessSpec(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PORT_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    port: _builtins.int
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        port: _builtins.int = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names", "port", b"port"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessSpec: _TypeAlias = AccessSpec  # noqa: Y015
 
 @_typing.final
 class Cluster(_message.Message):

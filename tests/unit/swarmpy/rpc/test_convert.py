@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import SwarmError
 from swarmpy.model import (
+    access_spec,
     attachment,
     cluster,
     config,
@@ -35,6 +36,7 @@ from swarmpy.model.base import Model
 from swarmpy.rpc.convert import from_proto, to_proto
 
 MODULES = (attachment, cluster, config, endpoints, issues, network, node, route, secret, service, spec, task)
+MODULES += (access_spec,)
 LOCAL_ONLY = {"Model", "EndpointsUpdate", "Backend", "Neighbour", "NodeAddress", "ServiceEndpoint", "ServiceNetwork"}
 STRUCTS = [
     value

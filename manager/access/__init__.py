@@ -1,0 +1,1 @@
+"""Access control for users: authentication, roles, the allow-list for deployers, and the audit log."""

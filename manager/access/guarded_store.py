@@ -1,0 +1,61 @@
+"""The store as API handlers get it: every transaction is checked against the caller's permissions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias, TypeVar
+
+from swarmpy.manager.access.caller import Caller, current_caller
+from swarmpy.manager.store.commit import RowChange
+from swarmpy.manager.store.snapshot import Snapshot
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import Table
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.watch import Watch
+
+R = TypeVar("R")
+
+WriteHook: TypeAlias = Callable[[Transaction, Caller, Sequence[RowChange[Any]]], None]
+"""Runs at the end of a transaction, with the rows that the handler changed. It may write, or raise to abort."""
+
+
+class GuardedStore:
+    """An `ApiStore` that acts for the current caller.
+
+    Args:
+        checks: run in order, for callers other than admins.
+        recorders: run after the checks, for every caller.
+    """
+
+    def __init__(self, store: Store, checks: Sequence[WriteHook] = (), recorders: Sequence[WriteHook] = ()) -> None:
+        self._store, self._checks, self._recorders = store, checks, recorders
+
+    @property
+    def revision(self) -> int:
+        return self._store.revision
+
+    def view(self) -> StoreView:
+        return self._store.view()
+
+    def watch(self, *tables: Table[Any], since: int | None = None) -> Watch:
+        return self._store.watch(*tables, since=since)
+
+    def snapshot(self) -> Snapshot:
+        return self._store.snapshot()
+
+    async def update(self, change: Callable[[Transaction], R], *, request_id: str = "") -> R:
+        """Run `change`, then the hooks, in one transaction. The transaction reads all rows, hidden ones too."""
+        caller = current_caller()
+        hooks = self._recorders if caller.is_admin else (*self._checks, *self._recorders)
+
+        def guarded(tx: Transaction) -> R:
+            result = change(tx)
+            changes = tx.changes()
+            for hook in hooks:
+                hook(tx, caller, changes)
+            return result
+
+        if request_id and caller.token_id:
+            request_id = f"{caller.token_id}/{request_id}"  # a known id returns its result without any check
+        return await self._store.update(guarded, request_id=request_id)

@@ -1,0 +1,96 @@
+"""Users, their tokens, and the roles that they have on stacks."""
+
+import enum
+from collections.abc import Iterable
+from typing import Final
+
+from swarmpy.model.base import Model
+
+ALL_STACKS: Final = "*"
+"""The pattern that matches every stack, and also the objects that belong to none."""
+
+
+class Role(enum.StrEnum):
+    """A set of permissions. Each role includes those above it."""
+
+    VIEWER = "viewer"
+    OPERATOR = "operator"
+    DEPLOYER = "deployer"
+    ADMIN = "admin"
+
+    def includes(self, other: "Role") -> bool:
+        return _RANKS[self] >= _RANKS[other]
+
+
+_RANKS: Final = {role: rank for rank, role in enumerate(Role)}
+
+
+class Grant(Model, frozen=True):
+    """A role on the stacks that match one of the patterns in `stacks`. The admin role always covers the whole cluster.
+
+    A pattern is a stack's name, or a prefix followed by `*`. `allow` lists a deployer's exceptions, as `kind=value`.
+    """
+
+    role: Role
+    stacks: tuple[str, ...] = ()
+    allow: tuple[str, ...] = ()
+
+    def covers(self, stack: str) -> bool:
+        """Return whether the grant applies to a stack; an empty name stands for objects outside any stack."""
+        return self.role is Role.ADMIN or any(
+            stack.startswith(pattern[:-1]) if pattern.endswith("*") else stack == pattern for pattern in self.stacks
+        )
+
+
+def is_granted(grants: Iterable[Grant], role: Role, stack: str) -> bool:
+    """Return whether one of the grants gives `role`, or a higher one, on a stack."""
+    return any(grant.role.includes(role) and grant.covers(stack) for grant in grants)
+
+
+class User(Model, frozen=True):
+    """A named set of grants. A user authenticates with any of its tokens."""
+
+    id: str
+    name: str
+    grants: tuple[Grant, ...] = ()
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+
+
+class TokenKind(enum.StrEnum):
+    """How a credential is presented: as a secret, as a client certificate, or as the secret of a single sign-on."""
+
+    TOKEN = "token"
+    CERTIFICATE = "certificate"
+    SESSION = "session"
+
+
+class Token(Model, frozen=True):
+    """A credential. It has the current grants of the user `user_id` or, without a user, its own `grants`.
+
+    `digest` is the SHA-256 of the secret or of the certificate; the secret itself is never stored. `expires_at` is a
+    Unix time, or 0 for never. A session's `name` is the identity that its provider reported.
+    """
+
+    id: str
+    name: str
+    kind: TokenKind = TokenKind.TOKEN
+    user_id: str = ""
+    grants: tuple[Grant, ...] = ()
+    digest: str = ""
+    expires_at: float = 0.0
+    created_by: str = ""
+    version: int = 0
+    created_at: float = 0.0
+
+    def is_expired(self, now_s: float) -> bool:
+        return 0 < self.expires_at <= now_s
+
+
+class CallerIdentity(Model, frozen=True):
+    """The response to `whoami`. On a manager's local socket there is no token."""
+
+    user: str
+    grants: tuple[Grant, ...] = ()
+    token: Token | None = None
