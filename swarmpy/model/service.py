@@ -6,6 +6,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.model.job import Run, ScheduleStatus
 from swarmpy.model.network import NetworkAddress
+from swarmpy.model.release_status import ReleaseRequest, ReleaseStatus
 from swarmpy.model.spec import STACK_LABEL, EndpointSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import UpdateState
 
@@ -74,7 +75,8 @@ class Service(Model, frozen=True):
         `moves` (pending task moves), with the update status: the API and the leader's `rebalancer`; the orchestrator
             when they are done.
         `data_left_behind` (the latest case, which becomes an event): the dispatcher.
-        `retry_revision`: the API.
+        `retry_revision`, `release_request`: the API.
+        `release`: the orchestrator.
         `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
         `analysis`: the leader's release analysis.
     """
@@ -98,6 +100,8 @@ class Service(Model, frozen=True):
     retry_revision: int = 0
     analysis: Analysis | None = None
     autoscaled: ScalingDecision | None = None
+    release: ReleaseStatus = ReleaseStatus()
+    release_request: ReleaseRequest = ReleaseRequest()
 
     @property
     def analysis_verdict(self) -> AnalysisVerdict:

@@ -461,6 +461,52 @@ PUBLISH_MODE_INGRESS: PublishMode.ValueType  # 0
 PUBLISH_MODE_HOST: PublishMode.ValueType  # 1
 Global___PublishMode: _TypeAlias = PublishMode  # noqa: Y015
 
+class _ReleaseStage:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ReleaseStageEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ReleaseStage.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RELEASE_STAGE_NONE: _ReleaseStage.ValueType  # 0
+    RELEASE_STAGE_HOOK: _ReleaseStage.ValueType  # 1
+    RELEASE_STAGE_CANARY: _ReleaseStage.ValueType  # 2
+    RELEASE_STAGE_AWAITING_PROMOTION: _ReleaseStage.ValueType  # 3
+    RELEASE_STAGE_STANDBY: _ReleaseStage.ValueType  # 4
+    RELEASE_STAGE_FIRST_BATCH: _ReleaseStage.ValueType  # 5
+    RELEASE_STAGE_ROLLING: _ReleaseStage.ValueType  # 6
+
+class ReleaseStage(_ReleaseStage, metaclass=_ReleaseStageEnumTypeWrapper): ...
+
+RELEASE_STAGE_NONE: ReleaseStage.ValueType  # 0
+RELEASE_STAGE_HOOK: ReleaseStage.ValueType  # 1
+RELEASE_STAGE_CANARY: ReleaseStage.ValueType  # 2
+RELEASE_STAGE_AWAITING_PROMOTION: ReleaseStage.ValueType  # 3
+RELEASE_STAGE_STANDBY: ReleaseStage.ValueType  # 4
+RELEASE_STAGE_FIRST_BATCH: ReleaseStage.ValueType  # 5
+RELEASE_STAGE_ROLLING: ReleaseStage.ValueType  # 6
+Global___ReleaseStage: _TypeAlias = ReleaseStage  # noqa: Y015
+
+class _ReleaseAction:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ReleaseActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ReleaseAction.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RELEASE_ACTION_NONE: _ReleaseAction.ValueType  # 0
+    RELEASE_ACTION_PAUSE: _ReleaseAction.ValueType  # 1
+    RELEASE_ACTION_RESUME: _ReleaseAction.ValueType  # 2
+    RELEASE_ACTION_PROMOTE: _ReleaseAction.ValueType  # 3
+    RELEASE_ACTION_ABORT: _ReleaseAction.ValueType  # 4
+
+class ReleaseAction(_ReleaseAction, metaclass=_ReleaseActionEnumTypeWrapper): ...
+
+RELEASE_ACTION_NONE: ReleaseAction.ValueType  # 0
+RELEASE_ACTION_PAUSE: ReleaseAction.ValueType  # 1
+RELEASE_ACTION_RESUME: ReleaseAction.ValueType  # 2
+RELEASE_ACTION_PROMOTE: ReleaseAction.ValueType  # 3
+RELEASE_ACTION_ABORT: ReleaseAction.ValueType  # 4
+Global___ReleaseAction: _TypeAlias = ReleaseAction  # noqa: Y015
+
 class _AnalysisVerdict:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -2111,6 +2157,70 @@ class UpdateStatus(_message.Message):
 Global___UpdateStatus: _TypeAlias = UpdateStatus  # noqa: Y015
 
 @_typing.final
+class ReleaseStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SPEC_VERSION_FIELD_NUMBER: _builtins.int
+    STAGE_FIELD_NUMBER: _builtins.int
+    STABLE_VERSION_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    PAUSED_AT_FIELD_NUMBER: _builtins.int
+    UNPROMOTED_VERSIONS_FIELD_NUMBER: _builtins.int
+    MIN_SERVING_VERSION_FIELD_NUMBER: _builtins.int
+    ROLLBACK_REASON_FIELD_NUMBER: _builtins.int
+    spec_version: _builtins.int
+    stage: Global___ReleaseStage.ValueType
+    stable_version: _builtins.int
+    since: _builtins.float
+    paused_at: _builtins.float
+    min_serving_version: _builtins.int
+    """tasks of earlier versions get no traffic"""
+    rollback_reason: _builtins.str
+    @_builtins.property
+    def unpromoted_versions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        spec_version: _builtins.int = ...,
+        stage: Global___ReleaseStage.ValueType = ...,
+        stable_version: _builtins.int = ...,
+        since: _builtins.float = ...,
+        paused_at: _builtins.float = ...,
+        unpromoted_versions: _abc.Iterable[_builtins.int] | None = ...,
+        min_serving_version: _builtins.int = ...,
+        rollback_reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["min_serving_version", b"min_serving_version", "paused_at", b"paused_at", "rollback_reason", b"rollback_reason", "since", b"since", "spec_version", b"spec_version", "stable_version", b"stable_version", "stage", b"stage", "unpromoted_versions", b"unpromoted_versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleaseStatus: _TypeAlias = ReleaseStatus  # noqa: Y015
+
+@_typing.final
+class ReleaseRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SPEC_VERSION_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
+    spec_version: _builtins.int
+    action: Global___ReleaseAction.ValueType
+    def __init__(
+        self,
+        *,
+        spec_version: _builtins.int = ...,
+        action: Global___ReleaseAction.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "spec_version", b"spec_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleaseRequest: _TypeAlias = ReleaseRequest  # noqa: Y015
+
+@_typing.final
 class Service(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2131,6 +2241,8 @@ class Service(_message.Message):
     MOVES_FIELD_NUMBER: _builtins.int
     DATA_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     RETRY_REVISION_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    RELEASE_REQUEST_FIELD_NUMBER: _builtins.int
     ANALYSIS_FIELD_NUMBER: _builtins.int
     AUTOSCALED_FIELD_NUMBER: _builtins.int
     id: _builtins.str
@@ -2163,6 +2275,10 @@ class Service(_message.Message):
     @_builtins.property
     def data_left_behind(self) -> Global___DataLeftBehind: ...
     @_builtins.property
+    def release(self) -> Global___ReleaseStatus: ...
+    @_builtins.property
+    def release_request(self) -> Global___ReleaseRequest: ...
+    @_builtins.property
     def analysis(self) -> Global___Analysis: ...
     @_builtins.property
     def autoscaled(self) -> Global___ScalingDecision: ...
@@ -2186,12 +2302,14 @@ class Service(_message.Message):
         moves: _abc.Iterable[Global___Move] | None = ...,
         data_left_behind: Global___DataLeftBehind | None = ...,
         retry_revision: _builtins.int = ...,
+        release: Global___ReleaseStatus | None = ...,
+        release_request: Global___ReleaseRequest | None = ...,
         analysis: Global___Analysis | None = ...,
         autoscaled: Global___ScalingDecision | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "previous_spec", b"previous_spec", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "id", b"id", "moves", b"moves", "previous_spec", b"previous_spec", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "id", b"id", "moves", b"moves", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015

@@ -1,0 +1,82 @@
+"""Queries on a service's release: its stage, its canaries, and which tasks must get no traffic."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.release_status import ReleaseAction, ReleaseStage
+from swarmpy.model.service import Service
+from swarmpy.model.task import Task
+from swarmpy.units import format_duration
+
+STANDBY_S: Final = 30.0
+"""How long the old tasks keep running after a blue-green switch."""
+
+
+def release_stage(service: Service) -> ReleaseStage:
+    """Return the stage of the current version's release; NONE until the orchestrator has seen that version."""
+    release = service.release
+    return release.stage if release.spec_version == service.spec_version else ReleaseStage.NONE
+
+
+def stable_version(service: Service) -> int:
+    """Return the version that a release in progress replaces (0 for a new service), or else the current version."""
+    release = service.release
+    return service.spec_version if release.stage is ReleaseStage.NONE else release.stable_version
+
+
+def requested_action(service: Service) -> ReleaseAction:
+    """Return the user's latest instruction for the current version's update."""
+    request = service.release_request
+    return request.action if request.spec_version == service.spec_version else ReleaseAction.NONE
+
+
+def is_canary(service: Service, task: Task) -> bool:
+    """Return whether a task runs the current version, and that version has not been promoted."""
+    return task.spec_version == service.spec_version and task.spec_version in service.release.unpromoted_versions
+
+
+def is_retired(service: Service, task: Task) -> bool:
+    """Return whether a task is the canary of an abandoned release, or was left behind by a blue-green switch."""
+    release, number = service.release, task.spec_version
+    is_abandoned = number != service.spec_version and number in release.unpromoted_versions
+    return is_abandoned or number < release.min_serving_version
+
+
+def is_withheld(service: Service, task: Task) -> bool:
+    """Return whether a task must get none of the service's traffic, even if it is ready.
+
+    That holds for retired tasks, and for blue-green canaries without a weight.
+    """
+    policy = service.spec.release
+    return is_retired(service, task) or (is_canary(service, task) and policy.is_blue_green and not policy.canary_weight)
+
+
+def canary_count(policy: ReleasePolicy, replicas: int) -> int:
+    """Return the number of canaries for a service with this many replicas. A share is rounded up."""
+    share = math.ceil(round(policy.canary_ratio * replicas, 6))  # 0.07 * 100 is slightly above 7
+    return min(replicas, policy.canary_tasks or share)
+
+
+def promotion_time(service: Service) -> float | None:
+    """Return the Unix time at which waiting canaries are due for promotion; None if no timer is running."""
+    release, after_s = service.release, service.spec.release.promote_after_s
+    is_running = release_stage(service) is ReleaseStage.AWAITING_PROMOTION and not release.paused_at
+    return release.since + after_s if after_s and is_running else None
+
+
+def describe_release(service: Service) -> str:
+    """Return one line on the stage of the release in progress; empty if there is none."""
+    number, stable, policy = service.spec_version, service.release.stable_version, service.spec.release
+    promotion = f"after {format_duration(policy.promote_after_s)}" if policy.promote_after_s else "by hand"
+    return {
+        ReleaseStage.NONE: "",
+        ReleaseStage.HOOK: f"running the before-update command of version {number}",
+        ReleaseStage.CANARY: f"starting the canaries of version {number} next to version {stable}",
+        ReleaseStage.AWAITING_PROMOTION: f"the canaries of version {number} are waiting for promotion {promotion}",
+        ReleaseStage.STANDBY: f"switched to version {number}; version {stable} stays for {format_duration(STANDBY_S)}",
+        ReleaseStage.FIRST_BATCH: f"comparing the first tasks of version {number} with version {stable}",
+        ReleaseStage.ROLLING: f"rolling out version {number}",
+    }[release_stage(service)]
