@@ -10,6 +10,7 @@ from swarmpy.errors import invalid
 
 _MEMORY: Final = re.compile(r"(\d+(?:\.\d+)?|\.\d+)\s*(?:([kmgtp])(?:i?b)?|b)?", re.IGNORECASE | re.ASCII)
 _POWERS: Final = {"k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
+_PERCENTAGE: Final = re.compile(r"[0-9]{1,6}(?:\.[0-9]{1,6})?%")
 _DURATION: Final = re.compile(r"(?<![\d.])(\d+(?:\.\d+)?|\.\d+)(h|ms|m|us|µs|ns|s)", re.ASCII)
 _SECONDS: Final = {
     "h": Decimal(3600),
@@ -63,6 +64,22 @@ def parse_nano_cpus(text: str) -> int:
     if nano != nano.to_integral_value():
         raise invalid(f"the number of CPUs {text!r} is too precise: at most nine decimals")
     return int(nano)
+
+
+def parse_percentage(text: str) -> float:
+    """Parse a percentage such as `2%` or `0.5%` into a ratio, which may be above 1.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT, also for a number without the percent sign.
+    """
+    if not _PERCENTAGE.fullmatch(text):
+        raise invalid(f"invalid percentage {text!r}: write a number with a percent sign, such as 5% or 0.5%")
+    return float(Decimal(text.removesuffix("%")) / 100)
+
+
+def format_percentage(ratio: float) -> str:
+    """Return a ratio as `parse_percentage` reads it: `2%`, `0.5%`."""
+    return f"{ratio * 100:.6f}".rstrip("0").removesuffix(".") + "%"
 
 
 def parse_duration_s(text: str) -> float:

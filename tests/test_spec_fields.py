@@ -49,6 +49,11 @@ COMMAND_LINES = (
     --log-driver local --log-opt max-size=1m web:1 --verbose
     """,
     """
+    --update-canary 1 --update-canary-weight 5% --update-promote 5m --update-max-errors 2% --update-max-latency 1s
+    --update-deadline 1m --before-update migrate --before-update-timeout 1m shop
+    """,
+    "--update-canary 10% shop",
+    """
     --process --mode replicated-job --replicas 4 --max-concurrent 2 --schedule '0 3 * * *' --schedule-timezone Etc/GMT
     --schedule-concurrency allow --schedule-history-limit 2 backup
     """,
@@ -85,6 +90,13 @@ services:
      security_opt: [no-new-privileges, "seccomp=unconfined", "apparmor=web"], runtime: crun,
      pid: host, ipc: host, uts: host, cgroup: host, ports: [{published: 53, target: 5353, protocol: udp, mode: host}],
      deploy: {endpoint_mode: dnsrr}}
+  shop:
+    image: shop
+    ports: ["81:80/http"]
+    x-swarmpy:
+      update: {canary: 1, canary_weight: 5%, promote: 5m, max_errors: 2%, max_latency: 1s, deadline: 1m}
+      before_update: {command: migrate, timeout: 1m}
+  api: {image: api, x-swarmpy: {update: {canary: 10%}}}
   backup:
     command: backup
     deploy: {mode: replicated-job, replicas: 4}
@@ -150,9 +162,7 @@ def set_fields(value, path=""):
         yield path
 
 
-NOT_SETTABLE_YET = {
-    path for path in leaf_fields(type_info(ServiceSpec)) if path.startswith(("release.", "autoscaling."))
-}
+NOT_SETTABLE_YET = {path for path in leaf_fields(type_info(ServiceSpec)) if path.startswith("autoscaling.")}
 
 
 def specs_from_flags():

@@ -124,6 +124,8 @@ def preserve_extension_fields(requested: ServiceSpec, before: ServiceSpec, body:
         mode=mode,
         endpoint=_merge_endpoint(requested.endpoint, before.endpoint, body.get_object("EndpointSpec")),
         routes=requested.routes if body.has("Routes") else before.routes,
+        release=requested.release if body.has("Release") else before.release,
+        autoscaling=requested.autoscaling if body.has("Autoscaling") else before.autoscaling,
     )
 
 

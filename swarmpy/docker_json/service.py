@@ -17,6 +17,7 @@ from swarmpy.docker_json.fragments import (
     to_nanoseconds,
     ulimits_document,
 )
+from swarmpy.docker_json.policies import policy_documents
 from swarmpy.docker_json.routes import route_document
 from swarmpy.docker_json.timestamps import format_timestamp, format_timestamp_or_zero
 from swarmpy.model.job import Run
@@ -130,6 +131,7 @@ def spec_document(spec: ServiceSpec) -> Document:
         "RollbackConfig": _update_config_document(spec.rollback),
         "EndpointSpec": _endpoint_spec(spec),
         **({"Routes": [route_document(route) for route in spec.routes]} if spec.routes else {}),
+        **policy_documents(spec),
     }
 
 

@@ -16,6 +16,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import INTERNAL_PUBLISH_MODE
 from swarmpy.docker_json.health_request import health_warnings, parse_healthcheck
 from swarmpy.docker_json.mount_request import parse_mount_entry
+from swarmpy.docker_json.policies import parse_autoscaling_document, parse_release_document
 from swarmpy.docker_json.privileges import ignored_privileges, with_privileges
 from swarmpy.docker_json.routes import parse_route_document
 from swarmpy.docker_json.spec_adjustments import adjust_spec
@@ -82,6 +83,8 @@ def _parse_unadjusted(body: JsonObject) -> ServiceSpec:
         rollback=_parse_update_config(body, "RollbackConfig"),
         endpoint=_parse_endpoint(body.get_object("EndpointSpec")),
         routes=tuple(map(parse_route_document, body.get_objects("Routes"))),
+        release=parse_release_document(body.get_object("Release")),
+        autoscaling=parse_autoscaling_document(body.get_object("Autoscaling")),
     )
 
 

@@ -46,6 +46,7 @@ from swarmpy.stack.service.container import StackConversionContext, child_mappin
 from swarmpy.stack.service.logging import parse_log_driver
 from swarmpy.stack.service.mode import force_stop_first, parse_service_mode
 from swarmpy.stack.service.ports import check_port_conflicts, parse_ports
+from swarmpy.stack.service.release import parse_release
 from swarmpy.stack.service.routes import check_route_conflicts, parse_routes
 from swarmpy.stack.service.shorthands import RESTART_CONDITIONS, expand_shorthands
 from swarmpy.stack.service.volumes import parse_stack_volumes
@@ -213,6 +214,7 @@ def _convert_service(
         ),
         endpoint=replace_fields(EndpointSpec(ports=ports), mode=mode),
         routes=parse_routes(child_mapping(keys, "x-swarmpy"), path, context.data["secrets"], diagnostics),
+        release=parse_release(keys, path, source_keys, diagnostics),
     )
     spec = force_stop_first(spec, deploy, f"{path}.deploy", diagnostics)
     _check_spec(spec, node, path, source_keys, diagnostics)

@@ -11,17 +11,19 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy import units
+from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.spec import STACK_LABEL, FileReference, Mount, NetworkAttachment, PortSpec, ServiceSpec
 from swarmpy.model.states import enum_name
 from swarmpy.model.template import target_ports, task_template
 from swarmpy.parsing.ports import format_port, protocol_name
+from swarmpy.parsing.release import format_settings
 from swarmpy.parsing.routes import format_route
 from swarmpy.stack.equivalence import normalize_spec
 from swarmpy.stack.key_paths import compose_key
 
 _ENV: Final = "task.container.env"
-_COMMANDS: Final = ("task.container.command", "task.container.args")
+_COMMANDS: Final = ("task.container.command", "task.container.args", "release.before_update.command")
 _INTERNAL_FIELDS: Final = ("name", "task.force_update")
 
 
@@ -73,7 +75,10 @@ def _flatten(value: object, field: str, networks: Mapping[str, str]) -> Iterator
         return
     if isinstance(value, ServiceSpec):
         value = _without_implicit_alias(value)
-    if isinstance(value, msgspec.Struct):
+    if isinstance(value, ReleasePolicy):
+        yield from ((f"{field}.{name}", (text,)) for name, text in format_settings(value).items())
+        yield from _flatten(value.before_update, f"{field}.before_update", networks)
+    elif isinstance(value, msgspec.Struct):
         for name in value.__struct_fields__:
             yield from _flatten(getattr(value, name), f"{field}.{name}".lstrip("."), networks)
     elif isinstance(value, Mapping):

@@ -50,6 +50,11 @@ _KEYS: Final[Mapping[str, str]] = {
     "endpoint": "deploy.endpoint_mode",
     "endpoint.ports": "ports",
     "routes": "x-swarmpy.routes",
+    "release": "x-swarmpy.update",
+    **dict.fromkeys(("release.canary_tasks", "release.canary_ratio"), "x-swarmpy.update.canary"),
+    "release.promote_after_s": "x-swarmpy.update.promote",
+    "release.max_error_ratio": "x-swarmpy.update.max_errors",
+    "release.before_update": "x-swarmpy.before_update",
     "task.limits": "deploy.resources.limits",
     "task.reservations": "deploy.resources.reservations",
     "task.restart": "deploy.restart_policy",
@@ -66,7 +71,7 @@ _MAX_SEARCHED_ITEMS: Final = 200
 """Maximum list items to search for a name. Beyond that, an error points at the list's own line."""
 
 _RESOURCE_KEYS: Final = {"nano_cpus": "cpus", "memory_bytes": "memory", "generic": "generic_resources"}
-_NESTED_FIELD: Final = re.compile(r"(?:task|endpoint|update|rollback|mode)\b")
+_NESTED_FIELD: Final = re.compile(r"(?:task|endpoint|update|rollback|mode|release)\b")
 _SEPARATOR: Final = re.compile(r"[.\[]")
 _STEP: Final = re.compile(r"\.?(?:(?P<name>\w+)|\[(?P<number>\d+)\]|\[(?P<quote>['\"])(?P<item>.*?)(?P=quote)\])")
 

@@ -1,7 +1,8 @@
 """The Compose file schema: which keys are supported, ignored with a warning, or rejected.
 
 Keys that have no meaning in a swarm are ignored, as in Docker. Unknown keys, and keys that would be harmful to ignore,
-are rejected with a reason. `x-*` (except `x-swarmpy`), `version` and `name` are accepted and have no effect.
+are rejected with a reason. `x-*` (except `x-swarmpy` and `x-pre_deploy`), `version` and `name` are accepted and have no
+effect.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from swarmpy.errors import SwarmError
+from swarmpy.parsing.release import SETTINGS
 from swarmpy.parsing.routes import OPTION_NAMES
 from swarmpy.stack.diagnostics import StackDiagnostic, did_you_mean
 from swarmpy.stack.files.tree import YamlNode, not_a_mapping_message
@@ -46,6 +48,13 @@ _ROLLOUT: Final[Keys] = dict.fromkeys(
     ("parallelism", "delay", "failure_action", "monitor", "max_failure_ratio", "order")
 )
 _ROUTE: Final[Keys] = dict.fromkeys(("host", "port", "path", *(name.replace("-", "_") for name in OPTION_NAMES)))
+_HOOK: Final[Keys] = {
+    **dict.fromkeys(("command", "timeout")),
+    **dict.fromkeys(
+        ("environment", "privileged", "user"),
+        RejectedKey("is not supported: the hook runs with the service's settings"),
+    ),
+}
 _GPUS: Final = CollectionItemSchema(dict.fromkeys(("driver", "count", "device_ids", "capabilities", "options")))
 _DEPLOY: Final[Keys] = {
     **dict.fromkeys(("mode", "replicas", "labels", "endpoint_mode")),
@@ -153,12 +162,15 @@ _SERVICE: Final[Keys] = {
     ),
     "secrets": CollectionItemSchema(_FILE),
     "volumes": CollectionItemSchema(_MOUNT),
+    "x-pre_deploy": _HOOK,
     "x-swarmpy": {
         **dict.fromkeys(
             ("runtime", "drain_timeout", "max_concurrent", "schedule", "placement_strategy", "volume_affinity")
         ),
         "readiness": _HEALTHCHECK,
         "routes": CollectionItemSchema(_ROUTE),
+        "update": dict.fromkeys(SETTINGS),
+        "before_update": _HOOK,
     },
 }
 _IPV4: Final = IgnoredKey("swarmpy networks are IPv4 only")

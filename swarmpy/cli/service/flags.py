@@ -42,7 +42,20 @@ def _rollout_flags(kind: str) -> tuple[Flag, ...]:
     )
 
 
+_RELEASE_FLAGS: Final = (
+    Flag("update-canary", "NUMBER|PERCENT|all|none", "Tasks that try a new version first; all is blue-green"),
+    Flag(
+        "update-canary-weight", "PERCENT|auto", "Share of the traffic for the canaries (default: auto, by task count)"
+    ),
+    Flag("update-promote", "DURATION|manual", "When to promote the canaries (default: manual)"),
+    Flag("update-max-errors", "PERCENT|none", "Roll back if a larger share of the new version's HTTP requests fails"),
+    Flag("update-max-latency", "DURATION|none", "Roll back if the new version's HTTP responses take longer"),
+    Flag("update-deadline", "DURATION", "Time without progress after which an update fails (default: 10m)"),
+)
+
 SCALAR_FLAGS: Final = (
+    Flag("before-update", "COMMAND", "Command to run once in a new version before it is rolled out; empty for none"),
+    Flag("before-update-timeout", "DURATION", "Maximum time for the --before-update command (default: 5m)"),
     Flag("detach", "", "Exit immediately instead of waiting for the service to converge", short="d"),
     Flag("drain-timeout", "DURATION", "Maximum time to drain the connections of a stopping task (default: 5s)"),
     Flag(
@@ -112,6 +125,7 @@ SCALAR_FLAGS: Final = (
     ),
     Flag("tty", "", "Allocate a pseudo-TTY", short="t"),
     *_rollout_flags("update"),
+    *_RELEASE_FLAGS,
     Flag("user", "NAME|UID[:GROUP|GID]", "User to run as", short="u"),
     Flag("with-registry-auth", "", "Send your registry credentials from `swarmpy login` to the nodes"),
     Flag("workdir", "DIR", "Working directory", short="w"),

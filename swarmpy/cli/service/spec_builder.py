@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.list_flags import NO_NETWORK_NAMES, apply_list_flags
 from swarmpy.cli.service.mode import initial_mode
+from swarmpy.cli.service.release_flags import apply_release_flags
 from swarmpy.cli.service.route_flags import apply_route_flags
 from swarmpy.cli.service.scalar_flags import apply_scalar_flags
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
@@ -39,7 +40,7 @@ def build_spec(
         task = TaskSpec(container=ContainerSpec(image=arguments[0], args=arguments[1:]))
     name = flags.text("name") or generate_service_name(arguments[0], suffix)
     spec = _with_env_files(ServiceSpec(name=name, task=task, mode=mode), flags, environ)
-    return apply_scalar_flags(apply_route_flags(apply_list_flags(spec, flags, environ), flags), flags)
+    return _apply_common_flags(apply_list_flags(spec, flags, environ), flags)
 
 
 def update_spec(
@@ -53,10 +54,16 @@ def update_spec(
     if flags.any("image") and spec.task.runtime is Runtime.PROCESS:
         raise usage_error(f"service {spec.name} runs host processes and has no image: change its command with --args")
     changed = apply_list_flags(spec, flags, environ, added="-add", removed="-rm", networks=networks)
-    spec = apply_scalar_flags(apply_route_flags(changed, flags), flags)
+    spec = _apply_common_flags(changed, flags)
     if flags.enabled("force"):
         task = msgspec.structs.replace(spec.task, force_update=spec.task.force_update + 1)
         spec = msgspec.structs.replace(spec, task=task)
+    return spec
+
+
+def _apply_common_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
+    for apply in (apply_route_flags, apply_scalar_flags, apply_release_flags):
+        spec = apply(spec, flags)
     return spec
 
 

@@ -36,6 +36,8 @@ _REPLACED_PATHS: Final = frozenset(
         "services.*.environment.*",
         "services.*.healthcheck.test",
         "services.*.ulimits.*",
+        "services.*.x-pre_deploy.command",
+        "services.*.x-swarmpy.before_update.command",
         "services.*.x-swarmpy.readiness.test",
     }
 )

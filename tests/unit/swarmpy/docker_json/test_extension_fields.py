@@ -14,7 +14,9 @@ from swarmpy.docker_json.service import service_document, spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.engine_api.redaction import SERVICE_SPEC_VIEW
 from swarmpy.engine_api.restricted_updates import restricted_update
+from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.endpoints import AppProtocol, PublishMode, ServicePort
+from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy, UpdateHook
 from swarmpy.model.service import Endpoint, Service, UpdateStatus
 from swarmpy.model.spec import (
     ContainerSpec,
@@ -160,3 +162,22 @@ def test_pinned_template_version_stays_a_template(version: int) -> None:
     body["TaskTemplate"]["ContainerSpec"]["Configs"][0]["ConfigVersion"] = version
     fields = JsonObject(body)
     assert preserve_extension_fields(parse_service_request(fields), before, fields).task.container.configs == (former,)
+
+
+def test_policies_survive_an_update_by_docker_and_are_removed_by_empty_objects():
+    before = ServiceSpec(
+        name="web",
+        release=ReleasePolicy(canary_tasks=1, before_update=UpdateHook(("migrate",))),
+        autoscaling=AutoscalingPolicy(min_replicas=1, max_replicas=5, cpu_ratio=0.7, idle_after_s=60.0),
+    )
+
+    def policies_after(document):
+        body = JsonObject(document)
+        spec = preserve_extension_fields(parse_service_request(body), before, body)
+        return spec.release, spec.autoscaling
+
+    assert policies_after({"Name": "web"}) == (before.release, before.autoscaling)
+    assert policies_after(spec_document(before)) == (before.release, before.autoscaling)
+    assert policies_after({"Name": "web", "Release": {}, "Autoscaling": {}}) == (DEFAULT_RELEASE, None)
+    assert restricted_update(JsonObject({"Name": "web"}), before) == before
+    assert restricted_update(JsonObject({"Release": {"BeforeUpdate": {"Command": ["other"]}}}), before) is None

@@ -1,0 +1,96 @@
+"""Validation of a service's release policy, and of the parts of the spec that it relies on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from swarmpy.errors import Problem
+from swarmpy.model.endpoints import AppProtocol, PublishMode
+from swarmpy.model.mounts import local_mounts
+from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy, UpdateHook
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import EndpointMode, MountType
+from swarmpy.model.validate.checks import check_duration, check_no_nul
+
+MAX_CANARY_TASKS: Final = 1_000_000
+
+
+def check_release(spec: ServiceSpec) -> Iterator[Problem]:
+    """Check the values of the release policy, and that the service can be released that way."""
+    policy = spec.release
+    if policy == DEFAULT_RELEASE:
+        return
+    if spec.mode.kind.is_job:
+        given = (field for field in policy.__struct_fields__ if getattr(policy, field))
+        yield Problem(
+            f"release.{next(given)}",
+            "a job has no rolling update, so it cannot have a canary, error limits, a deadline or a hook: "
+            "remove the setting, or try the new version as a job with another name",
+        )
+        return
+    yield from _check_values(policy)
+    if policy.before_update is not None:
+        yield from _check_hook("release.before_update", policy.before_update)
+    if policy.has_canary:
+        yield from _check_canary(spec)
+    else:
+        for field in ("canary_weight", "promote_after_s"):
+            if getattr(policy, field):
+                yield Problem(f"release.{field}", "applies only to a canary: add one, or remove this setting")
+    if policy.has_limits and not _counts_requests(spec):
+        yield Problem(
+            "release.max_error_ratio" if policy.max_error_ratio else "release.max_latency_s",
+            "requests are counted only on routes and on load-balanced HTTP ports, and the service has neither: "
+            "add a route, or publish a port with protocol http, such as 8080:80/http",
+        )
+
+
+def _check_values(policy: ReleasePolicy) -> Iterator[Problem]:
+    for field in ("deadline_s", "promote_after_s", "max_latency_s"):
+        yield from check_duration(f"release.{field}", getattr(policy, field))
+    for field in ("canary_weight", "max_error_ratio"):
+        if not 0 <= (ratio := getattr(policy, field)) < 1:
+            yield Problem(f"release.{field}", f"{ratio:g} is out of range: use a ratio from 0 to below 1")
+    if not 0 <= policy.canary_ratio <= 1:
+        yield Problem("release.canary_ratio", f"{policy.canary_ratio:g} is not a ratio: use a number from 0 to 1")
+    if not 0 <= policy.canary_tasks <= MAX_CANARY_TASKS:
+        yield Problem("release.canary_tasks", f"{policy.canary_tasks} is not a task count: use 0 to {MAX_CANARY_TASKS}")
+    elif policy.canary_tasks and policy.canary_ratio:
+        yield Problem("release.canary_tasks", "the canary has both a task count and a ratio: set one of them")
+
+
+def _check_hook(path: str, hook: UpdateHook) -> Iterator[Problem]:
+    if not hook.command or not hook.command[0]:
+        yield Problem(f"{path}.command", "is missing: give the command to run before an update")
+    yield from check_no_nul(f"{path}.command", "".join(hook.command))
+    yield from check_duration(f"{path}.timeout_s", hook.timeout_s, above_zero=True)
+
+
+def _check_canary(spec: ServiceSpec) -> Iterator[Problem]:
+    """Reject services whose old and new tasks cannot run side by side behind the load balancer."""
+    path = "release.canary_tasks" if spec.release.canary_tasks else "release.canary_ratio"
+    if port := next((port for port in spec.endpoint.ports if port.mode is PublishMode.HOST), None):
+        yield Problem(
+            path,
+            f"port {port.target} is published in host mode, where no load balancer can divide the traffic between "
+            "a canary and the old tasks: publish it in ingress mode, or remove the canary",
+        )
+    if mount := next(iter(local_mounts(spec.task)), None):
+        kind = "volume" if mount.type is MountType.VOLUME else "bind mount"
+        yield Problem(
+            path,
+            f"a canary runs beside the old task, so both versions would write to the local {kind} {mount.source}: "
+            "mount it read-only, use a volume on shared storage such as NFS, or remove the canary",
+        )
+    if spec.release.canary_weight and spec.endpoint.mode is EndpointMode.DNSRR and not spec.routes:
+        yield Problem(
+            "release.canary_weight",
+            "with endpoint mode dnsrr, clients choose a task themselves: use endpoint mode vip, or remove the weight",
+        )
+
+
+def _counts_requests(spec: ServiceSpec) -> bool:
+    return bool(spec.routes) or any(
+        port.app_protocol is AppProtocol.HTTP and port.mode is PublishMode.INGRESS for port in spec.endpoint.ports
+    )
