@@ -16,6 +16,7 @@ from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.certificate import Certificate, IssuerKey
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
+from swarmpy.model.history import DeployRecord, HistoryEntry
 from swarmpy.model.join_token import LimitedJoinToken
 from swarmpy.model.network import Network
 from swarmpy.model.node import Node
@@ -174,6 +175,10 @@ ALERTS: Final[Table[Alert]] = Table(
 )
 CERTIFICATES: Final[Table[Certificate]] = Table(14, "certificates", "certificate", Certificate)
 ISSUER_KEYS: Final[Table[IssuerKey]] = Table(15, "issuer_keys", "issuer key", IssuerKey)
+SERVICE_HISTORY: Final[Table[HistoryEntry]] = Table(
+    16, "service_history", "earlier version", HistoryEntry, (IndexDefinition("service_id", attrgetter("service_id")),)
+)
+DEPLOY_RECORDS: Final[Table[DeployRecord]] = Table(17, "deploy_records", "deploy record", DeployRecord)
 USERS: Final[Table[User]] = Table(
     18,
     "users",
@@ -210,6 +215,8 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     ALERTS,
     CERTIFICATES,
     ISSUER_KEYS,
+    SERVICE_HISTORY,
+    DEPLOY_RECORDS,
     USERS,
     TOKENS,
     JOIN_TOKENS,

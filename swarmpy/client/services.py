@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient
     from swarmpy.client.running_tasks import RunningTask
     from swarmpy.client.task_access import TaskAccess, TaskConnection, TaskSession
+    from swarmpy.model.history import HistoryEntry, StackRollbackStep
     from swarmpy.model.verdict import NodeVerdict
 
 EVERY_SERVICE: Final = ServiceFilter()
@@ -44,17 +45,23 @@ class Services:
         self._on_node = on_node
 
     async def create(
-        self, spec: ServiceSpec, *, auth: RegistryAuth | None = None, timeout_s: float | None = None
+        self,
+        spec: ServiceSpec,
+        *,
+        auth: RegistryAuth | None = None,
+        timeout_s: float | None = None,
+        deploy_id: str = "",
     ) -> ServiceWriteResult:
         """Create a service.
 
         Args:
             auth: registry credentials for pulling the image.
+            deploy_id: a unique text for all changes of one stack deploy, which `rollback_stack` undoes together.
 
         Raises:
             SwarmError: ALREADY_EXISTS, or INVALID_ARGUMENT listing all problems of the spec.
         """
-        request = pb.CreateServiceRequest(request_id=self._call.request_id())
+        request = pb.CreateServiceRequest(request_id=self._call.request_id(), deploy_id=deploy_id)
         fill(request.spec, spec)
         if auth is not None:
             fill(request.auth, auth)
@@ -68,33 +75,75 @@ class Services:
         *,
         auth: RegistryAuth | None = None,
         timeout_s: float | None = None,
+        deploy_id: str = "",
     ) -> ServiceWriteResult:
         """Replace a service's spec. `service` is the object as last read.
 
         Args:
             auth: registry credentials for pulling the image; None keeps the previous ones.
+            deploy_id: as in `create`.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the service has changed since it was read.
         """
         request = pb.UpdateServiceRequest(
-            request_id=self._call.request_id(), service_id=service.id, version=service.version
+            request_id=self._call.request_id(), service_id=service.id, version=service.version, deploy_id=deploy_id
         )
         fill(request.spec, spec)
         if auth is not None:
             fill(request.auth, auth)
         return await self._update(request, timeout_s)
 
-    async def rollback(self, service: Service, *, timeout_s: float | None = None) -> ServiceWriteResult:
-        """Roll the service back to its previous spec."""
+    async def rollback(
+        self, service: Service, *, timeout_s: float | None = None, to: int | None = None
+    ) -> ServiceWriteResult:
+        """Roll the service back to its previous spec or, keeping its replica count, to version `to` of its history.
+
+        Raises:
+            SwarmError: NOT_FOUND if that version is not kept; FAILED_PRECONDITION if it cannot be restored.
+        """
+        if to is not None:
+            restore = pb.RollbackServiceRequest(
+                request_id=self._call.request_id(), service_id=service.id, version=service.version, to_spec_version=to
+            )
+            return _to_write_result(await self._call(self._stub.RollbackService, restore, timeout_s))
         request = pb.UpdateServiceRequest(
             request_id=self._call.request_id(), service_id=service.id, version=service.version, rollback=True
         )
         return await self._update(request, timeout_s)
 
     async def _update(self, request: pb.UpdateServiceRequest, timeout_s: float | None) -> ServiceWriteResult:
-        response = await self._call(self._stub.UpdateService, request, timeout_s)
-        return ServiceWriteResult(service=from_proto(response.service, Service), warnings=tuple(response.warnings))
+        return _to_write_result(await self._call(self._stub.UpdateService, request, timeout_s))
+
+    async def history(self, ref: str, *, timeout_s: float | None = None) -> tuple[HistoryEntry, ...]:
+        """Return the kept versions of a service with their specs, starting with the current one."""
+        from swarmpy.model.history import HistoryEntry
+
+        response = await self._call(self._stub.GetServiceHistory, pb.GetServiceHistoryRequest(ref=ref), timeout_s)
+        return tuple(from_proto(entry, HistoryEntry) for entry in response.entries)
+
+    async def restart(self, ref: str, *, timeout_s: float | None = None) -> ServiceWriteResult:
+        """Replace all tasks of a service, following its update policy. A job runs again."""
+        request = pb.RestartServiceRequest(request_id=self._call.request_id(), ref=ref)
+        return _to_write_result(await self._call(self._stub.RestartService, request, timeout_s))
+
+    async def rollback_stack(
+        self, stack: str, *, prune: bool = False, force: bool = False, timeout_s: float | None = None
+    ) -> tuple[StackRollbackStep, ...]:
+        """Undo the latest deploy that changed a stack's services; return what was done with each of them.
+
+        Args:
+            prune: remove the services that the deploy created.
+            force: also restore services that were changed after the deploy.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if there is no such deploy, or a service cannot be restored.
+        """
+        from swarmpy.model.history import StackRollbackStep
+
+        request = pb.RollbackStackRequest(request_id=self._call.request_id(), stack=stack, prune=prune, force=force)
+        response = await self._call(self._stub.RollbackStack, request, timeout_s)
+        return tuple(from_proto(step, StackRollbackStep) for step in response.steps)
 
     async def modify(
         self, ref: str, change: Callable[[ServiceSpec], ServiceSpec], *, timeout_s: float | None = None
@@ -250,6 +299,10 @@ class Services:
         """Remove a service and return its id; its tasks stop afterwards."""
         request = pb.RemoveServiceRequest(request_id=self._call.request_id(), ref=ref)
         return (await self._call(self._stub.RemoveService, request, timeout_s)).service_id
+
+
+def _to_write_result(response: pb.UpdateServiceResponse) -> ServiceWriteResult:
+    return ServiceWriteResult(service=from_proto(response.service, Service), warnings=tuple(response.warnings))
 
 
 def _to_service_status(message: pb.ServiceStatus) -> ServiceStatus:

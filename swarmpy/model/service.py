@@ -4,6 +4,7 @@ from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.autoscaling import ScalingDecision
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import ServicePort
+from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.job import Run, ScheduleStatus
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.release_status import ReleaseRequest, ReleaseStatus
@@ -59,6 +60,13 @@ class DataLeftBehind(Model, frozen=True):
     new_node: str
 
 
+class VersionOrigin(Model, frozen=True):
+    """Who created a service's current version; empty if the managers did. A rollback sets `restored_from`."""
+
+    user: str = ""
+    restored_from: int = 0
+
+
 class Service(Model, frozen=True):
     """A stored service.
 
@@ -70,6 +78,8 @@ class Service(Model, frozen=True):
 
     Writers:
         specs, `spec_version`: the API, and the orchestrator on an automatic rollback.
+        `origin`: whoever writes `spec_version`.
+        `hook_run` (the latest before-update hook): the leader's hook runner.
         `endpoint`: the allocator.
         `update_status`: the orchestrator. The API resets it: empty for an update, ROLLBACK_STARTED for a rollback.
         `moves` (pending task moves), with the update status: the API and the leader's `rebalancer`; the orchestrator
@@ -102,6 +112,15 @@ class Service(Model, frozen=True):
     autoscaled: ScalingDecision | None = None
     release: ReleaseStatus = ReleaseStatus()
     release_request: ReleaseRequest = ReleaseRequest()
+    hook_run: HookRun | None = None
+    origin: VersionOrigin | None = None
+
+    @property
+    def hook_state(self) -> HookState:
+        """The state of the current version's hook; PENDING if it has not been started."""
+        if self.hook_run is None or self.hook_run.spec_version != self.spec_version:
+            return HookState.PENDING
+        return self.hook_run.state
 
     @property
     def analysis_verdict(self) -> AnalysisVerdict:

@@ -119,6 +119,26 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveServiceRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveServiceResponse.FromString,
                 _registered_method=True)
+        self.GetServiceHistory = channel.unary_unary(
+                '/swarmpy.api.v1.Control/GetServiceHistory',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetServiceHistoryRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetServiceHistoryResponse.FromString,
+                _registered_method=True)
+        self.RollbackService = channel.unary_unary(
+                '/swarmpy.api.v1.Control/RollbackService',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackServiceRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateServiceResponse.FromString,
+                _registered_method=True)
+        self.RestartService = channel.unary_unary(
+                '/swarmpy.api.v1.Control/RestartService',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RestartServiceRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateServiceResponse.FromString,
+                _registered_method=True)
+        self.RollbackStack = channel.unary_unary(
+                '/swarmpy.api.v1.Control/RollbackStack',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.FromString,
+                _registered_method=True)
         self.RebalanceService = channel.unary_unary(
                 '/swarmpy.api.v1.Control/RebalanceService',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebalanceServiceRequest.SerializeToString,
@@ -348,6 +368,34 @@ class ControlServicer:
 
     def RemoveService(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetServiceHistory(self, request, context):
+        """Returns the kept versions of a service with their specs, newest first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RollbackService(self, request, context):
+        """Restores a version from the service's history, keeping the replica count.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestartService(self, request, context):
+        """Replaces all tasks of a service, following its update policy.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RollbackStack(self, request, context):
+        """Undoes the latest deploy that changed a stack's services.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -599,6 +647,26 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveService,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveServiceRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveServiceResponse.SerializeToString,
+            ),
+            'GetServiceHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetServiceHistory,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetServiceHistoryRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetServiceHistoryResponse.SerializeToString,
+            ),
+            'RollbackService': grpc.unary_unary_rpc_method_handler(
+                    servicer.RollbackService,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackServiceRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateServiceResponse.SerializeToString,
+            ),
+            'RestartService': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestartService,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RestartServiceRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateServiceResponse.SerializeToString,
+            ),
+            'RollbackStack': grpc.unary_unary_rpc_method_handler(
+                    servicer.RollbackStack,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.SerializeToString,
             ),
             'RebalanceService': grpc.unary_unary_rpc_method_handler(
                     servicer.RebalanceService,
@@ -1185,6 +1253,114 @@ class Control:
             '/swarmpy.api.v1.Control/RemoveService',
             swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveServiceRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveServiceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetServiceHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/GetServiceHistory',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.GetServiceHistoryRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.GetServiceHistoryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RollbackService(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/RollbackService',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackServiceRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateServiceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestartService(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/RestartService',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.RestartServiceRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.UpdateServiceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RollbackStack(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/RollbackStack',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.FromString,
             options,
             channel_credentials,
             insecure,

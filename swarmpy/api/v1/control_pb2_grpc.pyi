@@ -53,6 +53,14 @@ class ControlStub:
     ListServices: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]
     UpdateService: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateServiceRequest, _control_pb2.UpdateServiceResponse]
     RemoveService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceResponse]
+    GetServiceHistory: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetServiceHistoryRequest, _control_pb2.GetServiceHistoryResponse]
+    """Returns the kept versions of a service with their specs, newest first."""
+    RollbackService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RollbackServiceRequest, _control_pb2.UpdateServiceResponse]
+    """Restores a version from the service's history, keeping the replica count."""
+    RestartService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RestartServiceRequest, _control_pb2.UpdateServiceResponse]
+    """Replaces all tasks of a service, following its update policy."""
+    RollbackStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]
+    """Undoes the latest deploy that changed a stack's services."""
     RebalanceService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RebalanceServiceRequest, _control_pb2.RebalanceServiceResponse]
     """Moves tasks to other nodes if that improves their spread, following the service's update policy."""
     ReleaseService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ReleaseServiceRequest, _control_pb2.ReleaseServiceResponse]
@@ -111,6 +119,14 @@ class ControlAsyncStub(ControlStub):
     ListServices: _aio.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]  # type: ignore[assignment]
     UpdateService: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateServiceRequest, _control_pb2.UpdateServiceResponse]  # type: ignore[assignment]
     RemoveService: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceResponse]  # type: ignore[assignment]
+    GetServiceHistory: _aio.UnaryUnaryMultiCallable[_control_pb2.GetServiceHistoryRequest, _control_pb2.GetServiceHistoryResponse]  # type: ignore[assignment]
+    """Returns the kept versions of a service with their specs, newest first."""
+    RollbackService: _aio.UnaryUnaryMultiCallable[_control_pb2.RollbackServiceRequest, _control_pb2.UpdateServiceResponse]  # type: ignore[assignment]
+    """Restores a version from the service's history, keeping the replica count."""
+    RestartService: _aio.UnaryUnaryMultiCallable[_control_pb2.RestartServiceRequest, _control_pb2.UpdateServiceResponse]  # type: ignore[assignment]
+    """Replaces all tasks of a service, following its update policy."""
+    RollbackStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]  # type: ignore[assignment]
+    """Undoes the latest deploy that changed a stack's services."""
     RebalanceService: _aio.UnaryUnaryMultiCallable[_control_pb2.RebalanceServiceRequest, _control_pb2.RebalanceServiceResponse]  # type: ignore[assignment]
     """Moves tasks to other nodes if that improves their spread, following the service's update policy."""
     ReleaseService: _aio.UnaryUnaryMultiCallable[_control_pb2.ReleaseServiceRequest, _control_pb2.ReleaseServiceResponse]  # type: ignore[assignment]
@@ -268,6 +284,38 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.RemoveServiceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.RemoveServiceResponse, _abc.Awaitable[_control_pb2.RemoveServiceResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def GetServiceHistory(
+        self,
+        request: _control_pb2.GetServiceHistoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.GetServiceHistoryResponse, _abc.Awaitable[_control_pb2.GetServiceHistoryResponse]]:
+        """Returns the kept versions of a service with their specs, newest first."""
+
+    @_abc_1.abstractmethod
+    def RollbackService(
+        self,
+        request: _control_pb2.RollbackServiceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.UpdateServiceResponse, _abc.Awaitable[_control_pb2.UpdateServiceResponse]]:
+        """Restores a version from the service's history, keeping the replica count."""
+
+    @_abc_1.abstractmethod
+    def RestartService(
+        self,
+        request: _control_pb2.RestartServiceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.UpdateServiceResponse, _abc.Awaitable[_control_pb2.UpdateServiceResponse]]:
+        """Replaces all tasks of a service, following its update policy."""
+
+    @_abc_1.abstractmethod
+    def RollbackStack(
+        self,
+        request: _control_pb2.RollbackStackRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.RollbackStackResponse, _abc.Awaitable[_control_pb2.RollbackStackResponse]]:
+        """Undoes the latest deploy that changed a stack's services."""
 
     @_abc_1.abstractmethod
     def RebalanceService(

@@ -526,6 +526,65 @@ ANALYSIS_VERDICT_TOO_LITTLE_TRAFFIC: AnalysisVerdict.ValueType  # 2
 ANALYSIS_VERDICT_FAILED: AnalysisVerdict.ValueType  # 3
 Global___AnalysisVerdict: _TypeAlias = AnalysisVerdict  # noqa: Y015
 
+class _HookState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _HookStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HookState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    HOOK_STATE_PENDING: _HookState.ValueType  # 0
+    HOOK_STATE_RUNNING: _HookState.ValueType  # 1
+    HOOK_STATE_SUCCEEDED: _HookState.ValueType  # 2
+    HOOK_STATE_FAILED: _HookState.ValueType  # 3
+
+class HookState(_HookState, metaclass=_HookStateEnumTypeWrapper): ...
+
+HOOK_STATE_PENDING: HookState.ValueType  # 0
+HOOK_STATE_RUNNING: HookState.ValueType  # 1
+HOOK_STATE_SUCCEEDED: HookState.ValueType  # 2
+HOOK_STATE_FAILED: HookState.ValueType  # 3
+Global___HookState: _TypeAlias = HookState  # noqa: Y015
+
+class _VersionOutcome:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _VersionOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VersionOutcome.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    VERSION_OUTCOME_COMPLETED: _VersionOutcome.ValueType  # 0
+    VERSION_OUTCOME_IN_PROGRESS: _VersionOutcome.ValueType  # 1
+    VERSION_OUTCOME_PAUSED: _VersionOutcome.ValueType  # 2
+    VERSION_OUTCOME_ROLLED_BACK: _VersionOutcome.ValueType  # 3
+    VERSION_OUTCOME_SUPERSEDED: _VersionOutcome.ValueType  # 4
+    VERSION_OUTCOME_FAILED: _VersionOutcome.ValueType  # 5
+
+class VersionOutcome(_VersionOutcome, metaclass=_VersionOutcomeEnumTypeWrapper): ...
+
+VERSION_OUTCOME_COMPLETED: VersionOutcome.ValueType  # 0
+VERSION_OUTCOME_IN_PROGRESS: VersionOutcome.ValueType  # 1
+VERSION_OUTCOME_PAUSED: VersionOutcome.ValueType  # 2
+VERSION_OUTCOME_ROLLED_BACK: VersionOutcome.ValueType  # 3
+VERSION_OUTCOME_SUPERSEDED: VersionOutcome.ValueType  # 4
+VERSION_OUTCOME_FAILED: VersionOutcome.ValueType  # 5
+Global___VersionOutcome: _TypeAlias = VersionOutcome  # noqa: Y015
+
+class _StackRollbackAction:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _StackRollbackActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_StackRollbackAction.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    STACK_ROLLBACK_ACTION_RESTORED: _StackRollbackAction.ValueType  # 0
+    STACK_ROLLBACK_ACTION_REMOVED: _StackRollbackAction.ValueType  # 1
+    STACK_ROLLBACK_ACTION_KEPT: _StackRollbackAction.ValueType  # 2
+
+class StackRollbackAction(_StackRollbackAction, metaclass=_StackRollbackActionEnumTypeWrapper): ...
+
+STACK_ROLLBACK_ACTION_RESTORED: StackRollbackAction.ValueType  # 0
+STACK_ROLLBACK_ACTION_REMOVED: StackRollbackAction.ValueType  # 1
+STACK_ROLLBACK_ACTION_KEPT: StackRollbackAction.ValueType  # 2
+Global___StackRollbackAction: _TypeAlias = StackRollbackAction  # noqa: Y015
+
 @_typing.final
 class ServicePort(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -2245,6 +2304,8 @@ class Service(_message.Message):
     RELEASE_REQUEST_FIELD_NUMBER: _builtins.int
     ANALYSIS_FIELD_NUMBER: _builtins.int
     AUTOSCALED_FIELD_NUMBER: _builtins.int
+    HOOK_RUN_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2282,6 +2343,10 @@ class Service(_message.Message):
     def analysis(self) -> Global___Analysis: ...
     @_builtins.property
     def autoscaled(self) -> Global___ScalingDecision: ...
+    @_builtins.property
+    def hook_run(self) -> Global___HookRun: ...
+    @_builtins.property
+    def origin(self) -> Global___VersionOrigin: ...
     def __init__(
         self,
         *,
@@ -2306,10 +2371,12 @@ class Service(_message.Message):
         release_request: Global___ReleaseRequest | None = ...,
         analysis: Global___Analysis | None = ...,
         autoscaled: Global___ScalingDecision | None = ...,
+        hook_run: Global___HookRun | None = ...,
+        origin: Global___VersionOrigin | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "id", b"id", "moves", b"moves", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "id", b"id", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
@@ -2374,6 +2441,157 @@ class Analysis(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Analysis: _TypeAlias = Analysis  # noqa: Y015
+
+@_typing.final
+class HookRun(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SPEC_VERSION_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    JOB_ID_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    STARTED_AT_FIELD_NUMBER: _builtins.int
+    ENDED_AT_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    LAST_LINES_FIELD_NUMBER: _builtins.int
+    spec_version: _builtins.int
+    state: Global___HookState.ValueType
+    job_id: _builtins.str
+    task_id: _builtins.str
+    started_at: _builtins.float
+    ended_at: _builtins.float
+    timeout_s: _builtins.float
+    message: _builtins.str
+    @_builtins.property
+    def last_lines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        spec_version: _builtins.int = ...,
+        state: Global___HookState.ValueType = ...,
+        job_id: _builtins.str = ...,
+        task_id: _builtins.str = ...,
+        started_at: _builtins.float = ...,
+        ended_at: _builtins.float = ...,
+        timeout_s: _builtins.float = ...,
+        message: _builtins.str = ...,
+        last_lines: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended_at", b"ended_at", "job_id", b"job_id", "last_lines", b"last_lines", "message", b"message", "spec_version", b"spec_version", "started_at", b"started_at", "state", b"state", "task_id", b"task_id", "timeout_s", b"timeout_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HookRun: _TypeAlias = HookRun  # noqa: Y015
+
+@_typing.final
+class VersionOrigin(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_FIELD_NUMBER: _builtins.int
+    RESTORED_FROM_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    restored_from: _builtins.int
+    def __init__(
+        self,
+        *,
+        user: _builtins.str = ...,
+        restored_from: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["restored_from", b"restored_from", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VersionOrigin: _TypeAlias = VersionOrigin  # noqa: Y015
+
+@_typing.final
+class HistoryEntry(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    SPEC_FIELD_NUMBER: _builtins.int
+    CREATED_AT_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    RESTORED_FROM_FIELD_NUMBER: _builtins.int
+    OUTCOME_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    PULL_AUTH_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    service_id: _builtins.str
+    number: _builtins.int
+    created_at: _builtins.float
+    user: _builtins.str
+    restored_from: _builtins.int
+    outcome: Global___VersionOutcome.ValueType
+    message: _builtins.str
+    version: _builtins.int
+    @_builtins.property
+    def spec(self) -> Global___ServiceSpec: ...
+    @_builtins.property
+    def pull_auth(self) -> Global___RegistryAuth:
+        """never set in responses"""
+
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        service_id: _builtins.str = ...,
+        number: _builtins.int = ...,
+        spec: Global___ServiceSpec | None = ...,
+        created_at: _builtins.float = ...,
+        user: _builtins.str = ...,
+        restored_from: _builtins.int = ...,
+        outcome: Global___VersionOutcome.ValueType = ...,
+        message: _builtins.str = ...,
+        pull_auth: Global___RegistryAuth | None = ...,
+        version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["pull_auth", b"pull_auth", "spec", b"spec"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "id", b"id", "message", b"message", "number", b"number", "outcome", b"outcome", "pull_auth", b"pull_auth", "restored_from", b"restored_from", "service_id", b"service_id", "spec", b"spec", "user", b"user", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HistoryEntry: _TypeAlias = HistoryEntry  # noqa: Y015
+
+@_typing.final
+class StackRollbackStep(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    service_id: _builtins.str
+    name: _builtins.str
+    action: Global___StackRollbackAction.ValueType
+    reason: _builtins.str
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        service_id: _builtins.str = ...,
+        name: _builtins.str = ...,
+        action: Global___StackRollbackAction.ValueType = ...,
+        reason: _builtins.str = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "name", b"name", "reason", b"reason", "service_id", b"service_id", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StackRollbackStep: _TypeAlias = StackRollbackStep  # noqa: Y015
 
 @_typing.final
 class DataLeftBehind(_message.Message):
