@@ -55,7 +55,7 @@ class StatsReceiver(Protocol):
 class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     """Serves `Session` and `Beat`. `peer` identifies the caller by its certificate.
 
-    Without `stats`, workers are not asked for stats reports.
+    Without `stats`, workers are not asked for stats reports. `wake` gets the services for which clients are waiting.
     """
 
     def __init__(
@@ -68,6 +68,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         random_bytes: RandomBytes,
         peer: Callable[[Context], CertificateSubject],
         stats: StatsReceiver | None = None,
+        wake: Callable[[Iterable[str]], None] | None = None,
     ) -> None:
         self._dispatcher = dispatcher
         self._broker = broker
@@ -76,6 +77,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         self._random_bytes = random_bytes
         self._peer = peer
         self._stats = stats
+        self._wake = wake
         self._large_updates = asyncio.Semaphore(MAX_CONCURRENT_LARGE_UPDATES)
 
     async def Session(self, request_iterator: AsyncIterator[pb.WorkerMessage], context: Any) -> None:  # type: ignore[override]  # noqa: N802  # gRPC's name; a coroutine handler, which the stub does not know
@@ -208,6 +210,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         elif kind == "stats" and self._stats is not None:
             self._stats.receive(session.node_id, message.stats.report)
             session.request_stats(self._stats.period_s)
+        elif kind == "wake_services" and self._wake is not None:
+            self._wake(message.wake_services.service_ids)
         elif kind == "edge_status":
             session.edge.record_status(message.edge_status.revision, message.edge_status.problems)
             session.wake()

@@ -14,6 +14,9 @@ import msgspec
 from swarmpy.model.base import Model
 from swarmpy.model.network import NetworkAddress, NetworkRow
 
+WAKE_TIMEOUT_S: Final = 60
+"""How long a client waits for a task of a service that scales to zero."""
+
 
 class Transport(enum.IntEnum):
     """The transport protocol of a port."""
@@ -135,6 +138,9 @@ class ServiceEndpoint(Model, frozen=True):
     `vip_index` (1..65534) is cluster-wide; each node maps it into its own loopback /16. If `stack` is set,
     `<short>.<stack>.swarm` also resolves to the service. Tasks on a network discover the services that list it in
     `networks`; tasks without a network use `vip_index`.
+
+    `counts_connections` keeps the published ports out of the kernel, which counts nothing. With `scales_to_zero`, a
+    client that finds no backend is reported to the leader, and waits up to `WAKE_TIMEOUT_S`.
     """
 
     service_id: str
@@ -144,6 +150,8 @@ class ServiceEndpoint(Model, frozen=True):
     stack: str = ""
     dnsrr: bool = False
     networks: tuple[ServiceNetwork, ...] = ()
+    counts_connections: bool = False
+    scales_to_zero: bool = False
 
 
 class Backend(Model, frozen=True):

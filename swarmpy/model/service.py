@@ -142,6 +142,12 @@ class Service(Model, frozen=True):
         return policy.clamp(configured if self.autoscaled is None else self.autoscaled.replicas)
 
     @property
+    def scales_to_zero(self) -> bool:
+        """Whether the service stops when it has no traffic, and starts for its next client."""
+        policy = self.spec.autoscaling
+        return policy is not None and policy.idle_after_s > 0 and self.spec.mode.replicas > 0
+
+    @property
     def is_idle(self) -> bool:
         """Whether the service was scaled to zero for lack of traffic, so that its next client wakes it."""
         decision = self.autoscaled

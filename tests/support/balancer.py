@@ -79,14 +79,20 @@ class BalancerRig:
 
     Attributes:
         busy_calls: the result of `busy()` at each `on_busy_changed` callback.
+        woken: the service of each `on_client_waiting` callback.
     """
 
     def __init__(self, limits: BalancerLimits) -> None:
         self.closed = False
         self.clock = FakeClock()
         self.busy_calls: list[frozenset[str]] = []
+        self.woken: list[str] = []
         self.balancer = LoadBalancer(
-            loop=asyncio.get_running_loop(), clock=self.clock, limits=limits, on_busy_changed=self._on_busy
+            loop=asyncio.get_running_loop(),
+            clock=self.clock,
+            limits=limits,
+            on_busy_changed=self._on_busy,
+            on_client_waiting=self.woken.append,
         )
         self.servers = BackendServers()
         self.key = ListenKey("127.0.0.1", 0)

@@ -115,6 +115,8 @@ class EdgeRig:
         self.haproxy: asyncio.subprocess.Process | None = None
         self.saved_endpoints = EndpointsUpdate(revision=0, complete=True)
         self.clock = SkippingClock()
+        self.woken: list[str] = []
+        self.service = ServiceEndpoint("web", "web")
         self._directory = directory
         self._argv: list[str] = []
         self._revision = 0
@@ -124,7 +126,9 @@ class EdgeRig:
     def _new_controller(self) -> EdgeController:
         process = HaproxyProcess(self._directory, [LOCALHOST], LOCALHOST, self.sync)
         api, state_path = RuntimeApi(process.admin_socket), self._directory / "routes"
-        controller = EdgeController(process, api, state_path, lambda: self.saved_endpoints, lambda: None, self.clock)
+        controller = EdgeController(
+            process, api, state_path, lambda: self.saved_endpoints, lambda: None, self.clock, self.woken.append
+        )
         controller.reset(lambda: None)
         return controller
 
@@ -177,7 +181,7 @@ class EdgeRig:
         self._revision += 1
         backends = (Backend(name, "web", 1, "node", LOCALHOST, (HostPort(TARGET, ports[name]),)) for name in ports)
         self.saved_endpoints = update = EndpointsUpdate(
-            revision=self._revision, complete=True, services=(ServiceEndpoint("web", "web"),), backends=tuple(backends)
+            revision=self._revision, complete=True, services=(self.service,), backends=tuple(backends)
         )
         self.controller.apply_update(update)
         await self._wait_for(lambda: self.controller.applied == update.revision)

@@ -13,6 +13,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.stats_report import Traffic
 from swarmpy.worker.dataplane.protocol import (
     Applied,
+    ClientWaiting,
     Configure,
     Counters,
     Endpoints,
@@ -29,7 +30,7 @@ from swarmpy.worker.dataplane.protocol import (
     worker_decoder,
 )
 
-DataPlaneEvent = Hello | Applied | PortProblem | PortCleared
+DataPlaneEvent = Hello | Applied | PortProblem | PortCleared | ClientWaiting
 _READ_BYTES: Final = 256 * 1024
 
 

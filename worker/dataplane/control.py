@@ -19,6 +19,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate, decoder
 from swarmpy.worker.dataplane.protocol import (
     Applied,
+    ClientWaiting,
     Configure,
     Counters,
     Endpoints,
@@ -93,6 +94,9 @@ class ControlServer:
         """Schedule an `Applied` message to the worker. Bursts of changes are coalesced."""
         if self._current is not None:
             self._current.busy_changed()
+
+    def client_waiting(self, service_id: str) -> None:
+        self.send(ClientWaiting(service_id=service_id))
 
     def _accept(self) -> _ControlConnection:
         assert self._handler is not None, "start() must be called first"

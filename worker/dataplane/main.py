@@ -176,7 +176,11 @@ async def serve(settings: DataPlaneSettings, *, clock: Clock) -> None:
     control = ControlServer()
     processes = read_node_file(settings.state_dir).balancer_processes
     balancer = LoadBalancerGroup(
-        clock=clock, source=settings.data_address, limits=BalancerLimits(), on_busy_changed=control.busy_changed
+        clock=clock,
+        source=settings.data_address,
+        limits=BalancerLimits(),
+        on_busy_changed=control.busy_changed,
+        on_client_waiting=control.client_waiting,
     )
     async with contextlib.AsyncExitStack() as stack:
         plane = DataPlane(

@@ -165,6 +165,12 @@ class PortCleared(Message, frozen=True):
     port: int
 
 
+class ClientWaiting(Message, frozen=True):
+    """Reports that a client waits for a service that scales to zero. It is repeated, so it may be dropped."""
+
+    service_id: str
+
+
 class Counters(Message, frozen=True):
     """Totals since the process started. `loop_lag_max_s` is the maximum since the previous `Counters`."""
 
@@ -182,7 +188,7 @@ class TrafficCounts(Message, frozen=True):
 
 
 ToDataPlane = Configure | Endpoints | GetCounters | TakeTraffic | TaskNamespace | Tasks | TaskGone
-ToWorker = Hello | Applied | PortProblem | PortCleared | Counters | TrafficCounts | TaskServed
+ToWorker = Hello | Applied | PortProblem | PortCleared | ClientWaiting | Counters | TrafficCounts | TaskServed
 M = TypeVar("M", bound=Message)
 
 

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from string import Template
 from typing import Final, NamedTuple
 
+from swarmpy.model.endpoints import WAKE_TIMEOUT_S
+
 MAX_ROUTES: Final = 1024
 """HAProxy cannot add backends at run time, so each possible route has two, at 10 kB each."""
 MAX_CONNECTIONS: Final = 50_000
@@ -15,6 +17,7 @@ SCRIPT_FILE: Final = "actions.lua"
 ADMIN_SOCKET: Final = "api.sock"
 JAIL_DIRECTORY: Final = "jail"
 AUTH_SOCKET: Final = "auth.sock"
+WAKE_SOCKET: Final = "wake.sock"
 _RESERVED_FILES: Final = 200
 _MAX_CLIENT_SHARE: Final = 4  # one client address may hold a quarter of all connections
 
@@ -61,8 +64,13 @@ def render_config(
 
 def render_script(*, is_jailed: bool) -> str:
     """Return the Lua actions."""
-    path = f"/{AUTH_SOCKET}" if is_jailed else f"{JAIL_DIRECTORY}/{AUTH_SOCKET}"
-    return _SCRIPT.substitute(auth_socket=path, wait_s=WAIT_FOR_TASK_S)
+    directory = "" if is_jailed else JAIL_DIRECTORY
+    return _SCRIPT.substitute(
+        auth_socket=f"{directory}/{AUTH_SOCKET}",
+        wake_socket=f"{directory}/{WAKE_SOCKET}",
+        wait_s=WAIT_FOR_TASK_S,
+        wake_timeout_s=WAKE_TIMEOUT_S,
+    )
 
 
 def _bind_line(listener: Listener) -> str:
@@ -195,11 +203,36 @@ defaults tasks
 _SCRIPT: Final = Template("""
 local waiting = Map.new("waiting.map", Map._str)
 
+-- The services that were reported to the worker during the current second.
+local reported, reported_at = {}, 0
+
+local function request_wake(service)
+    if core.now().sec ~= reported_at then
+        reported, reported_at = {}, core.now().sec
+    end
+    if not reported[service] then
+        reported[service] = true
+        local socket = core.tcp()
+        socket:settimeout(1)
+        if socket:connect("unix@$wake_socket") and socket:send(service .. "\\n") then
+            socket:receive("*l")
+        end
+        socket:close()
+    end
+end
+
 core.register_action("wait_for_task", {"http-req"}, function(txn)
-    local route = txn:get_var("txn.id")
-    local deadline = core.now().sec + $wait_s
-    while waiting:lookup(route) and core.now().sec <= deadline do
+    local route, started = txn:get_var("txn.id"), core.now().sec
+    local service = waiting:lookup(route)
+    while service do
+        local scales_to_zero = service ~= "1"
+        if core.now().sec > started + (scales_to_zero and $wake_timeout_s or $wait_s) then
+            return
+        elseif scales_to_zero then
+            request_wake(service)
+        end
         core.msleep(50)
+        service = waiting:lookup(route)
     end
 end)
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +25,7 @@ from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
 from swarmpy.worker.edge.state import EMPTY, EdgeState, apply_update, load_state, short_digest
 from swarmpy.worker.edge.traffic import RouteTraffic, route_counts_between, traffic_between
+from swarmpy.worker.edge.wake import listen_for_wake_requests
 
 log = structlog.get_logger()
 
@@ -44,6 +46,7 @@ class EdgeController:
     Args:
         state_path: the file for the routes and certificates.
         saved_endpoints: returns the last endpoints on disk, for a start without managers.
+        on_client_waiting: called with the ID of a service that scales to zero, every second while requests wait for it.
     """
 
     def __init__(
@@ -54,11 +57,13 @@ class EdgeController:
         saved_endpoints: Callable[[], EndpointsUpdate],
         on_status: Callable[[], None],
         clock: Clock,
+        on_client_waiting: Callable[[str], None],
     ) -> None:
         self._process, self._api, self._clock = process, api, clock
         self._state_path = state_path
         self._saved_endpoints = saved_endpoints
         self._on_status = on_status
+        self._on_client_waiting = on_client_waiting
         self._wake = asyncio.Event()
         self._state = self._saved = load_state(state_path)  # None until the leader sends it; HAProxy is left alone
         self._revision = 0
@@ -144,8 +149,14 @@ class EdgeController:
 
     async def run(self) -> None:
         """Reconcile until cancelled. HAProxy keeps serving afterwards."""
+        passwords, process = PasswordChecker(self._find_htpasswd), self._process
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._check_passwords())
+            group.create_task(self._serve_socket(process.auth_socket, passwords.listen))
+            group.create_task(
+                self._serve_socket(
+                    process.wake_socket, partial(listen_for_wake_requests, on_request=self._on_client_waiting)
+                )
+            )
             while True:
                 self._wake.clear()
                 await self._run_pass()
@@ -153,18 +164,19 @@ class EdgeController:
                 delay_s = BUSY_POLL_S if self.busy or is_starting else IDLE_POLL_S
                 await wait_with_timeout(self._clock, delay_s, self._wake.wait())
 
-    async def _check_passwords(self) -> None:
-        def find_htpasswd(digest: str) -> str:
-            texts = {route.htpasswd for route in self._table.routes.values()}
-            return next((text for text in texts if short_digest(text) == digest), "")
+    def _find_htpasswd(self, digest: str) -> str:
+        texts = {route.htpasswd for route in self._table.routes.values()}
+        return next((text for text in texts if short_digest(text) == digest), "")
 
+    async def _serve_socket(self, path: Path, listen: Callable[[Path], Awaitable[asyncio.Server]]) -> None:
+        """Serve one of the sockets that HAProxy's Lua actions connect to."""
         while True:
             try:
                 self._process.create_directories()
-                async with await PasswordChecker(find_htpasswd).listen(self._process.auth_socket) as server:
+                async with await listen(path) as server:
                     await server.serve_forever()
             except (OSError, SwarmError) as error:  # the disk may be full
-                log.error("password_socket_failed", error=str(error))
+                log.error("haproxy_socket_failed", socket=path.name, error=str(error))
                 await self._clock.sleep(DELETE_AFTER_S)
 
     async def _run_pass(self) -> None:
@@ -215,7 +227,8 @@ class EdgeController:
             if not self._has_endpoints:
                 endpoints = EndpointTable()
                 endpoints.apply(await asyncio.to_thread(self._saved_endpoints))
-            desired = desired_contents(table, endpoints.backends, current)
+            scaling_to_zero = {key for key, service in endpoints.services.items() if service.scales_to_zero}
+            desired = desired_contents(table, endpoints.backends, current, scaling_to_zero)
             await self._api.execute(plan_commands(current, desired))
             await self._sync_certificates(state)
             current, self._loaded = desired, state

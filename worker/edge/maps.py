@@ -6,7 +6,7 @@
 | trusted | a trusted proxy's network | |
 | allow | route ID, address length and a prefix of the address, in hex | |
 | slots | route ID | the number of its backends |
-| waiting | ID of a route without a ready task | |
+| waiting | ID of a route without a ready task | the service's ID if it scales to zero, or `1` |
 | guards | lower-case `host/path/`, for hosts with a restricted route | route ID if that route is restricted, or `-` |
 | options | route ID, if it has any | allow, maintenance, htpasswd digest, HSTS (s), timeout (ms), prefix to strip |
 | routes | `host/path/` | route ID |

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -57,11 +57,17 @@ class Contents:
         return "ready" in self.maps["settings"]
 
 
-def desired_contents(table: RouteTable, backends: Callable[[str], Sequence[Backend]], current: Contents) -> Contents:
+def desired_contents(
+    table: RouteTable,
+    backends: Callable[[str], Sequence[Backend]],
+    current: Contents,
+    scaling_to_zero: Container[str] = (),
+) -> Contents:
     """Return what HAProxy should contain. Servers that are no longer needed stay, disabled, to finish their requests.
 
     Args:
         backends: returns the backends of a service.
+        scaling_to_zero: the IDs of the services that a waiting request wakes.
     """
     slots = _assign_slots(table, current)
     servers = dict.fromkeys(current.servers, False)
@@ -73,7 +79,7 @@ def desired_contents(table: RouteTable, backends: Callable[[str], Sequence[Backe
         for grpc in (False, True):
             servers.update((Server(slot, grpc, route_id, route.service_id, *target), True) for target in targets)
         if not targets:
-            waiting[route_id] = PRESENT
+            waiting[route_id] = route.service_id if route.service_id in scaling_to_zero else PRESENT
     # A request that is retrying a crashed task would fail at once in an empty backend. So a route's last servers stay
     # enabled until it has new ones; new requests wait in the frontend and do not reach them.
     servers.update((server, on) for server, on in current.servers.items() if server.route_id in waiting)

@@ -93,6 +93,7 @@ class HaproxyProcess:
         self._configured: list[Listener] | None = None  # what swarmpyd is known to run
         self.admin_socket = self._directory / config.ADMIN_SOCKET
         self.auth_socket = self._directory / config.JAIL_DIRECTORY / config.AUTH_SOCKET
+        self.wake_socket = self._directory / config.JAIL_DIRECTORY / config.WAKE_SOCKET
 
     @property
     def is_listening(self) -> bool:

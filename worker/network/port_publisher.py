@@ -1,8 +1,8 @@
 """The control loop for load-balancing published ports in the kernel (`swarmpyd --publish-driver`).
 
 The userspace load balancer still listens on every port, so it automatically handles whatever the kernel does not: HTTP
-and PROXY protocol ports, ports with no responding task (connections wait there), and all ports while the nftables table
-is missing.
+and PROXY protocol ports, ports whose connections the autoscaler needs counted, ports with no responding task
+(connections wait there), and all ports while the nftables table is missing.
 
 A port that the load balancer cannot bind belongs to another program. DNAT is therefore set up for a port only after the
 load balancer has bound it.
@@ -211,7 +211,7 @@ def service_routes(table: EndpointTable, service_id: str, published_on: Sequence
     """Return a service's possible DNAT routes, from its plain IPv4 ingress ports to the tasks that serve them."""
     service = table.services.get(service_id)
     found: set[DnatRoute] = set()
-    for port in filter(_is_plain, service.ports if service is not None else ()):
+    for port in filter(_is_plain, () if service is None or service.counts_connections else service.ports):
         addresses = filter(_is_ipv4, [port.address] if port.address else published_on)
         entries = [PortAddress(address, port.published, port.transport) for address in addresses]
         for backend in backends_for(table.backends(service_id), TargetPort(port.target, port.transport)):

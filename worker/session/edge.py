@@ -100,6 +100,7 @@ class RouteUpdateForwarder:
             partial(_load_endpoints, state_dir),
             self._report_status,
             self._clock,
+            self._endpoints.report_waiting_client,
         )
         self._endpoints.add_table(self.controller)
         self._has_controller.set()

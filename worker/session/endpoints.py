@@ -23,7 +23,7 @@ from swarmpy.model.endpoints import EndpointsUpdate, Transport, decoder
 from swarmpy.model.node import UnservedPort
 from swarmpy.model.stats_report import Traffic
 from swarmpy.worker.concurrency.backoff import full_jitter_s
-from swarmpy.worker.dataplane.protocol import Applied, Counters, Hello, PortCleared, PortProblem
+from swarmpy.worker.dataplane.protocol import Applied, ClientWaiting, Counters, Hello, PortCleared, PortProblem
 from swarmpy.worker.network.task_liveness import PortAddress
 
 MAX_QUEUED: Final = 256
@@ -33,7 +33,7 @@ _RETRY_BASE_S: Final = 0.05
 _RETRY_CAP_S: Final = 2.0
 _log = structlog.get_logger()
 
-Event = Hello | Applied | PortProblem | PortCleared
+Event = Hello | Applied | PortProblem | PortCleared | ClientWaiting
 
 
 class DataPlaneConnection(Protocol):
@@ -77,6 +77,7 @@ class DataPlaneStateListener(Protocol):
     def on_endpoints_applied(self, revision: int, busy: tuple[str, ...]) -> None: ...
     def on_endpoints_stale(self, reason: str) -> None: ...
     def on_unserved_ports_change(self) -> None: ...
+    def on_client_waiting(self, service_id: str) -> None: ...
 
 
 class _EndpointsRevisionField(msgspec.Struct, gc=False):
@@ -241,6 +242,13 @@ class EndpointUpdateForwarder:
                 self._report_problems()
             case PortCleared():
                 self._clear({(event.transport, event.address, event.port)})
+            case ClientWaiting():
+                self.report_waiting_client(event.service_id)
+
+    def report_waiting_client(self, service_id: str) -> None:
+        """Report that a client of a port or route waits for a service that scales to zero."""
+        for listener in self._listeners:
+            listener.on_client_waiting(service_id)
 
     def _clear(self, keys: set[tuple[str, str, int]]) -> None:
         if keys:

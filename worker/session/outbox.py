@@ -38,6 +38,7 @@ class Outbox:
         self._volumes: Collection[str] | None = None
         self._security: NodeSecurity | None = None
         self._edge: EdgeStatus | None = None
+        self._services_to_wake: set[str] = set()
         self._chunks: asyncio.Queue[LogChunk] = asyncio.Queue(MAX_QUEUED_CHUNKS)
         self._responses: deque[pb.WorkerMessage] = deque()
         self._stats: asyncio.Queue[bytes] = asyncio.Queue(1)
@@ -79,6 +80,11 @@ class Outbox:
     def edge(self, status: EdgeStatus) -> None:
         """Send the status of the routes that the node serves."""
         self._edge = status
+        self._wake.set()
+
+    def wake_service(self, service_id: str) -> None:
+        """Ask the leader for a task of a service that scales to zero, because a client is waiting."""
+        self._services_to_wake.add(service_id)
         self._wake.set()
 
     def end(self) -> None:
@@ -133,6 +139,9 @@ class Outbox:
         if self._applied is not None:
             applied, self._applied = self._applied, None
             return messages.endpoints_applied(*applied)
+        if self._services_to_wake:
+            service_ids, self._services_to_wake = self._services_to_wake, set()
+            return pb.WorkerMessage(wake_services=pb.WakeServices(service_ids=service_ids))
         if self._ports is not None:
             ports, self._ports = self._ports, None
             return messages.unserved_ports(ports)

@@ -357,6 +357,10 @@ class Session:
     def on_endpoints_stale(self, reason: str) -> None:
         self.restart(reason)
 
+    def on_client_waiting(self, service_id: str) -> None:
+        if self._outbox is not None:
+            self._outbox.wake_service(service_id)
+
     def on_unserved_ports_change(self) -> None:
         if self._outbox is not None:
             self._outbox.unserved_ports(self._endpoints.unserved_ports())

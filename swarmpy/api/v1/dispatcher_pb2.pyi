@@ -67,6 +67,7 @@ class WorkerMessage(_message.Message):
     TUNNEL_RESULT_FIELD_NUMBER: _builtins.int
     STATS_FIELD_NUMBER: _builtins.int
     EDGE_STATUS_FIELD_NUMBER: _builtins.int
+    WAKE_SERVICES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello:
         """first, once"""
@@ -101,6 +102,8 @@ class WorkerMessage(_message.Message):
 
     @_builtins.property
     def edge_status(self) -> _edge_pb2.EdgeStatus: ...
+    @_builtins.property
+    def wake_services(self) -> Global___WakeServices: ...
     def __init__(
         self,
         *,
@@ -117,12 +120,13 @@ class WorkerMessage(_message.Message):
         tunnel_result: Global___TunnelResult | None = ...,
         stats: Global___StatsSample | None = ...,
         edge_status: _edge_pb2.EdgeStatus | None = ...,
+        wake_services: Global___WakeServices | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "wake_services", b"wake_services"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "wake_services", b"wake_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer", "local_volumes", "tunnel_result", "stats", "edge_status"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer", "local_volumes", "tunnel_result", "stats", "edge_status", "wake_services"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -461,6 +465,28 @@ class StatsSample(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatsSample: _TypeAlias = StatsSample  # noqa: Y015
+
+@_typing.final
+class WakeServices(_message.Message):
+    """Services that scale to zero, for which clients wait on this node. Repeated about once a second while they do."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        service_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service_ids", b"service_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WakeServices: _TypeAlias = WakeServices  # noqa: Y015
 
 @_typing.final
 class UnservedPorts(_message.Message):

@@ -35,13 +35,24 @@ class LoadBalancerGroup:
     """The data plane's load balancers. Until `run_children` is called, the in-process one handles every connection."""
 
     def __init__(
-        self, *, clock: Clock, source: str, limits: BalancerLimits, on_busy_changed: Callable[[], None]
+        self,
+        *,
+        clock: Clock,
+        source: str,
+        limits: BalancerLimits,
+        on_busy_changed: Callable[[], None],
+        on_client_waiting: Callable[[str], None] | None = None,
     ) -> None:
         self._clock = clock
         self._limits = limits
         self._on_busy_changed = on_busy_changed
         self._local = LoadBalancer(
-            loop=asyncio.get_running_loop(), clock=clock, source=source, limits=limits, on_busy_changed=on_busy_changed
+            loop=asyncio.get_running_loop(),
+            clock=clock,
+            source=source,
+            limits=limits,
+            on_busy_changed=on_busy_changed,
+            on_client_waiting=on_client_waiting,
         )
         self._rotation: deque[LoadBalancerSubprocess | None] = deque([None])  # None is this process
         self._totals = CounterTotals()

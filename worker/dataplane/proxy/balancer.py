@@ -11,7 +11,7 @@ from typing import Final
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import Backend, ServiceEndpoint, ServicePort, Transport
+from swarmpy.model.endpoints import WAKE_TIMEOUT_S, Backend, ServiceEndpoint, ServicePort, Transport
 from swarmpy.model.stats_report import Traffic
 from swarmpy.worker.dataplane.proxy.admission import admit
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ConnectionRoute, ListenKey, TrafficCounterRow
@@ -35,6 +35,8 @@ class LoadBalancer:
         source: the source address for backend connections; empty lets the kernel choose.
         limits: None for the defaults of `BalancerLimits`.
         on_busy_changed: called soon after `busy()` changes. Several changes may be coalesced.
+        on_client_waiting: called with the ID of a service that scales to zero as soon as a client finds no backend, and
+            then about once a second while clients wait.
     """
 
     def __init__(
@@ -45,6 +47,7 @@ class LoadBalancer:
         source: str = "",
         limits: BalancerLimits | None = None,
         on_busy_changed: Callable[[], None],
+        on_client_waiting: Callable[[str], None] | None = None,
     ) -> None:
         limits = limits if limits is not None else BalancerLimits()
         self._shared = BalancerState(
@@ -57,6 +60,7 @@ class LoadBalancer:
             lingering=ExpiryQueue(limits.linger_s),
             connections=set(),
             parting=ExpiryQueue(limits.answer_s),
+            on_client_waiting=on_client_waiting,
         )
         self._source = source
         self._on_busy_changed = on_busy_changed
@@ -82,6 +86,8 @@ class LoadBalancer:
             backends: the full list of ready backends of each changed service, by service ID, in slot order. Backends
                 missing from it are withdrawn and get no new connections.
         """
+        for service_id, endpoint in services.items():
+            self._service(service_id).scales_to_zero = endpoint.scales_to_zero
         for service_id, ready in backends.items():
             self._set_backends(self._service(service_id), ready)
         for listener in self._listeners.values() if services else ():
@@ -94,6 +100,7 @@ class LoadBalancer:
         service = self._services.get(service_id)
         if service is None:
             return
+        service.scales_to_zero = False
         self._set_backends(service, ())
         for pool in service.pools.values():
             pool.reject_waiting()
@@ -136,7 +143,7 @@ class LoadBalancer:
                 self._draining_services.add(service)
             else:
                 del service.pools[at]
-        if not service.pools and not service.backends:
+        if not service.pools and not service.backends and not service.scales_to_zero:
             self._services.pop(service.service_id, None)
 
     # -- listeners
@@ -275,7 +282,10 @@ class LoadBalancer:
         for connection in shared.connecting.expired(now_s):
             connection.on_connect_failed()
         for connection in shared.held.expired(now_s):
-            connection.on_hold_expired()
+            if connection.pool.service.scales_to_zero and now_s < connection.held_since_s + WAKE_TIMEOUT_S:
+                shared.held.add(connection, now_s)
+            else:
+                connection.on_hold_expired()
         for connection in shared.lingering.expired(now_s):
             connection.close()
         for flow in shared.parting.expired(now_s):

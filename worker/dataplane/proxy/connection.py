@@ -12,12 +12,13 @@ from swarmpy.clock import Clock
 from swarmpy.model.endpoints import Backend
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ConnectionRoute
 from swarmpy.worker.dataplane.proxy.deadlines import ExpiryQueue
-from swarmpy.worker.dataplane.proxy.pool import BackendPool, DatagramClient, PooledBackend
+from swarmpy.worker.dataplane.proxy.pool import BackendPool, DatagramClient, PooledBackend, ServiceProxyState
 from swarmpy.worker.dataplane.proxy.proxy_socket import ProxySocket
 from swarmpy.worker.dataplane.proxy.reactor import BROKEN, WRITABLE, EpollReactor, Socket
 
 OUT_OF_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 _HUP: Final = 0x10
+_WAKE_REQUEST_INTERVAL_S: Final = 0.5
 
 HandOver = Callable[[Socket, ConnectionRoute, tuple[Backend, ...], bool], bool]
 """Offers a client to other processes, and returns whether one took it.
@@ -44,6 +45,7 @@ class BalancerState:
         parting: flows whose backend is withdrawn but may still respond briefly.
         flowless: set while there are no flows.
         hand_over: offers accepted connections to other processes.
+        on_client_waiting: see `LoadBalancer`.
     """
 
     loop: asyncio.AbstractEventLoop
@@ -63,6 +65,13 @@ class BalancerState:
     parting: ExpiryQueue[DatagramClient] = field(default_factory=lambda: ExpiryQueue(BalancerLimits().answer_s))
     flowless: asyncio.Event = field(default_factory=asyncio.Event)
     hand_over: HandOver | None = None
+    on_client_waiting: Callable[[str], None] | None = None
+
+    def request_wake(self, service: ServiceProxyState, now_s: float) -> None:
+        """Ask for a task of `service`, if it scales to zero, because a client found no backend."""
+        if service.scales_to_zero and self.on_client_waiting is not None and now_s >= service.next_wake_request_s:
+            service.next_wake_request_s = now_s + _WAKE_REQUEST_INTERVAL_S
+            self.on_client_waiting(service.service_id)
 
     def stop_waiting_for(self, connection: ProxyConnection) -> None:
         """Stop waiting for a connection in the current shutdown phase."""
@@ -106,6 +115,7 @@ class ProxyConnection:
         "_mark_in_bytes",
         "client",
         "closed",
+        "held_since_s",
         "member",
         "pool",
         "preamble",
@@ -125,6 +135,7 @@ class ProxyConnection:
         self.tried: tuple[PooledBackend, ...] = ()
         self.closed = False
         self.was_held = False
+        self.held_since_s = 0.0
         self._dial: PendingConnect | None = None
         self._mark_in_bytes = 0
         pool.active += 1
@@ -208,6 +219,7 @@ class ProxyConnection:
     def _hold(self, now_s: float) -> None:
         """Queue the connection until a new backend appears or a failed one can be retried."""
         held = self.shared.held
+        self.shared.request_wake(self.pool.service, now_s)
         if self not in held:
             if len(held) >= self.shared.limits.max_held:
                 self.pool.refused += 1
@@ -216,6 +228,7 @@ class ProxyConnection:
             held.add(self, now_s)
             self.pool.held += 1
             self.was_held = True
+            self.held_since_s = now_s
         self.pool.waiting[self] = None
 
     def retry(self) -> None:

@@ -226,11 +226,22 @@ class DrainingTaskSet:
 class ServiceProxyState:
     """State shared by all target ports of a service: backends, TCP connections and UDP flows."""
 
-    __slots__ = ("backends", "clients", "flows", "pools", "service_id", "source")
+    __slots__ = (
+        "backends",
+        "clients",
+        "flows",
+        "next_wake_request_s",
+        "pools",
+        "scales_to_zero",
+        "service_id",
+        "source",
+    )
 
     def __init__(self, service_id: str, source: str = "") -> None:
         self.service_id = service_id
         self.source = source
+        self.scales_to_zero = False
+        self.next_wake_request_s = 0.0
         self.backends: tuple[Backend, ...] = ()
         self.pools: dict[tuple[int, Transport], BackendPool] = {}
         self.clients: IdleConnectionTracker[StreamClient] = IdleConnectionTracker()

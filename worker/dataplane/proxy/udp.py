@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import structlog
 
-from swarmpy.model.endpoints import ServiceEndpoint, ServicePort
+from swarmpy.model.endpoints import WAKE_TIMEOUT_S, ServiceEndpoint, ServicePort
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, BalancerState
 from swarmpy.worker.dataplane.proxy.pool import BackendPool, PooledBackend
@@ -207,7 +207,7 @@ class UdpRelay:
                 return None
             flow = None if tried and held_until_s else self._open(client, tried)
             if flow is None:
-                if tried:
+                if tried or (self.pool.service.scales_to_zero and not self.pool.members):
                     self._hold(client, data, held_until_s)
                 return None
             if flow.forward(data):
@@ -218,7 +218,8 @@ class UdpRelay:
     def _hold(self, client: FlowKey, data: bytes, until_s: float) -> None:
         shared = self.shared
         now_s = shared.clock.monotonic()
-        until_s = until_s or now_s + shared.limits.hold_s
+        shared.request_wake(self.pool.service, now_s)
+        until_s = until_s or now_s + (WAKE_TIMEOUT_S if self.pool.service.scales_to_zero else shared.limits.hold_s)
         if until_s > now_s and len(self._held) < _MAX_HELD:
             if not self._held:
                 shared.loop.call_later(_RETRY_INTERVAL_S, self._send_held)

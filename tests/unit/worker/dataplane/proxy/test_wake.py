@@ -1,0 +1,66 @@
+"""Clients of a service that scales to zero."""
+
+import asyncio
+import socket
+
+from swarmpy.model.endpoints import (
+    WAKE_TIMEOUT_S,
+    Backend,
+    HostPort,
+    ServiceEndpoint,
+    ServicePort,
+    Transport,
+)
+from swarmpy.worker.dataplane.proxy.api import ListenKey
+from tests.support.balancer import SERVICE, TARGET, backend, eventually, rig
+
+IDLE = {SERVICE: ServiceEndpoint(SERVICE, "web", scales_to_zero=True)}
+
+
+async def test_waiting_client_is_reported_repeatedly_and_outlasts_the_usual_timeout():
+    async with rig() as made:
+        made.balancer.apply(IDLE, {SERVICE: ()})
+        reader, _ = await made.open()
+        await eventually(lambda: made.woken == [SERVICE])
+        await made.clock.advance(WAKE_TIMEOUT_S - 20)
+        await eventually(lambda: made.woken == [SERVICE, SERVICE])
+
+        def greet(_reader, writer):
+            writer.write(b"awake")
+            writer.close()
+
+        async with await asyncio.start_server(greet, "127.0.0.1", 0) as server:
+            made.set_ready_backends([backend("task", server.sockets[0].getsockname()[1])])
+            assert await reader.read() == b"awake"
+
+
+async def test_client_is_refused_if_no_task_starts():
+    async with rig() as made:
+        made.balancer.apply(IDLE, {SERVICE: ()})
+        await made.open()
+        await eventually(lambda: bool(made.woken))
+        await made.clock.advance(WAKE_TIMEOUT_S)
+        await eventually(lambda: made.counters().refused == 1)
+
+
+async def test_other_services_are_not_reported():
+    async with rig() as made:
+        await made.open()
+        await eventually(lambda: made.counters().held == 1)
+        assert made.woken == []
+
+
+async def test_datagram_wakes_the_service_and_is_delivered():
+    listener, task, client = (socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) for _ in range(3))
+    with task, client:
+        for sock in (listener, task):
+            sock.bind(("127.0.0.1", 0))
+        async with rig() as made:
+            key = ListenKey(*listener.getsockname(), "udp")
+            await made.balancer.listen(key, listener, SERVICE, ServicePort(TARGET, transport=Transport.UDP))
+            made.balancer.apply(IDLE, {SERVICE: ()})
+            client.sendto(b"first", key[:2])
+            await eventually(lambda: made.woken == [SERVICE])
+            port = HostPort(TARGET, task.getsockname()[1], Transport.UDP)
+            made.set_ready_backends([Backend("task", SERVICE, 1, "node", "127.0.0.1", (port,))])
+            assert await asyncio.get_running_loop().sock_recv(task, 100) == b"first"
