@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from swarmpy.manager.alerts.replicas import StuckSlot
 from swarmpy.model.job import Run
 from swarmpy.model.node import Node
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.route_status import CertificateStatus
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState, UpdateState, enum_name
@@ -145,7 +146,9 @@ def for_failed_update(service: Service, failed: Task | None) -> IssueAdvice:
     """Explain a paused or rolled back update. `failed` is the service's newest failed task."""
     status, name = service.update_status, service.name
     cause = _quote(status.message)
-    if status.state is UpdateState.ROLLBACK_COMPLETED:  # the message no longer has the cause
+    if service.release.spec_version == service.spec_version and service.release.rollback_reason:
+        cause = _quote(service.release.rollback_reason)
+    elif status.state is UpdateState.ROLLBACK_COMPLETED:  # the message no longer has the cause
         cause = "the new tasks did not become ready" if failed is None else _for_stopped_task(service, failed).cause
     fix = f"find the error in `swarmpy service ps {name}`, and deploy a corrected version"
     if status.state is UpdateState.PAUSED and service.previous_spec is not None:
@@ -153,6 +156,14 @@ def for_failed_update(service: Service, failed: Task | None) -> IssueAdvice:
     elif status.state is UpdateState.ROLLBACK_COMPLETED:
         fix = f"{fix}, or accept the current one with `swarmpy service update {name}`"
     return IssueAdvice(cause, fix)
+
+
+def for_waiting_update(service: Service, action: ReleaseAction) -> IssueAdvice:
+    name = service.name
+    return IssueAdvice(
+        f"version {service.spec_version} is not fully rolled out, and will not be until someone decides",
+        f"continue with `swarmpy service {enum_name(action)} {name}`, or cancel with `swarmpy service abort {name}`",
+    )
 
 
 def for_failed_run(service: Service, run: Run) -> IssueAdvice:

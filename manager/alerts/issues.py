@@ -14,6 +14,8 @@ from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import awaited_action
+from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
 from swarmpy.model.route_status import CertificateState
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, RunState, UpdateState
@@ -23,6 +25,8 @@ DISK_CRITICAL: Final = 0.95
 DISK_RECOVERED: Final = 0.80
 JOIN_GRACE_S: Final = 30.0
 """How long a new node may take to connect before it counts as down."""
+FORGOTTEN_UPDATE_S: Final = 3600.0
+"""How long an update may wait for the user to promote or resume it before that is an issue."""
 
 _ROLLING_BACK: Final = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
 
@@ -84,7 +88,7 @@ def find_issues(
             _record(findings, "service", service, _check_job(view, service))
         else:
             _record(findings, "service", service, _check_replicas(view, service, down, now))
-            _record(findings, "service", service, _check_update(view, service))
+            _record(findings, "service", service, _check_update(view, service, now))
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
     return findings
 
@@ -177,8 +181,19 @@ def _check_routes(view: StoreView, service: Service, has_edge: bool, now: float)
         yield Condition.CERTIFICATE_FAILED
 
 
-def _check_update(view: StoreView, service: Service) -> _Checks:
+def _check_update(view: StoreView, service: Service, now: float) -> _Checks:
     status = service.update_status
+    if action := awaited_action(service):
+        yield Condition.UPDATE_FAILED
+        is_paused = action is ReleaseAction.RESUME
+        since = (service.release.paused_at if is_paused else service.release.since) or status.started_at
+        if now - since >= FORGOTTEN_UPDATE_S:
+            summary = (
+                "has an update that was paused and not resumed" if is_paused else "has a canary that is still waiting"
+            )
+            found = advice.for_waiting_update(service, action)
+            yield _IssueDetails(Condition.UPDATE_WAITING, Severity.WARNING, summary, found, since)
+        return
     if status.state is UpdateState.UPDATING:
         yield Condition.UPDATE_FAILED
         return
@@ -186,13 +201,18 @@ def _check_update(view: StoreView, service: Service) -> _Checks:
         summary = "has a failed update, which is paused"
     elif status.state is UpdateState.ROLLBACK_PAUSED:
         summary = "has a failed rollback, which is paused"
-    elif status.state in _ROLLING_BACK and service.previous_spec is None:  # a manual rollback keeps it
+    elif status.state in _ROLLING_BACK and _was_rolled_back_automatically(service):
         summary = "has a failed update, which was rolled back"
     else:
         return
     failed = last_failure(view.find(TASKS, "service_id", service.id))
     found = advice.for_failed_update(service, failed)
     yield _IssueDetails(Condition.UPDATE_FAILED, Severity.WARNING, summary, found, status.started_at)
+
+
+def _was_rolled_back_automatically(service: Service) -> bool:
+    was_aborted = service.release_request == ReleaseRequest(service.spec_version - 1, ReleaseAction.ABORT)
+    return service.previous_spec is None and not was_aborted  # a manual rollback keeps the previous spec
 
 
 def _check_job(view: StoreView, service: Service) -> _Checks:

@@ -15,6 +15,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.DISK_USAGE: 0.0,
     Condition.REPLICAS_MISSING: 120.0,
     Condition.UPDATE_FAILED: 0.0,
+    Condition.UPDATE_WAITING: 0.0,
     Condition.JOB_FAILED: 0.0,
     Condition.JOB_BLOCKED: 120.0,
     Condition.CERTIFICATE_FAILED: 60.0,

@@ -177,8 +177,10 @@ class Client:
 
     async def converge(
         self, service: Service, *, rollback: bool = False, show: Callable[[Progress], None] = lambda progress: None
-    ) -> None:
+    ) -> Progress:
         """Wait until a service's tasks match its spec and have been stable for the update's monitor period.
+
+        The wait also ends if the update needs a call to `promote` or `resume`; `awaits` in the result says which.
 
         Args:
             service: as returned by `create`, `update` or `rollback`.
@@ -192,7 +194,7 @@ class Client:
         from swarmpy.client.waiting import converge
 
         policy = service.spec.rollback if rollback else service.spec.update
-        await converge(self, service, monitor_s=policy.monitor_s, show=show, rollback=rollback)
+        return await converge(self, service, monitor_s=policy.monitor_s, show=show, rollback=rollback)
 
     @cached_property
     def services(self) -> Services:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from swarmpy.client.completion import run_progress, run_to_wait_for
 from swarmpy.client.progress import OUTDATED, Progress, SlotProgress, state_word, trouble
+from swarmpy.client.release_reports import awaits_verdict, hook_output, release_lines, rollback_message
 from swarmpy.client.results import Change
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
+from swarmpy.model.release_progress import awaited_action, release_stage, requested_action
+from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.retries import is_retried
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.spec import ServiceSpec
@@ -40,6 +43,8 @@ class Convergence:
         self._previous_status: UpdateStatus = service.update_status
         # A rollback already in progress was not caused by this mutation.
         self._rollback = rollback or service.update_status.state in _ROLLED_BACK
+        self._spec_version = service.spec_version
+        self._was_paused_by_hand = requested_action(service) is ReleaseAction.PAUSE
         self._run = run_to_wait_for(service)
         self._removed = False
         self._tasks: dict[str, Task] = {}
@@ -99,7 +104,8 @@ class Convergence:
             if self._is_slot_in_use(tasks)
         ]
         done = sum(slot.done for slot in shown)
-        converged = done == wanted == len(shown)
+        # Canaries may be ready in every slot, and a release may be rolled back until its last stage has ended.
+        converged = done == wanted == len(shown) and release_stage(self._service) is ReleaseStage.NONE
         at_rest = len(shown) == wanted and all(slot.done or slot.given_up for slot in shown)
         completed = all(slot.state is TaskState.COMPLETE for slot in shown)
         return Progress(
@@ -113,7 +119,24 @@ class Convergence:
             failure=self._failure_message() or (self._given_up_message(shown) if at_rest else ""),
             note=self._service.allocation_problem,
             held_up=self._service.allocation_problem or trouble(shown),
+            release=release_lines(self._service),
+            awaits=self._awaited_action(shown, wanted, tasks_by_slot),
         )
+
+    def _awaited_action(
+        self, slots: Sequence[SlotProgress], wanted: int, tasks_by_slot: Mapping[SlotId, list[Task]]
+    ) -> ReleaseAction:
+        """Return the instruction that the update needs, once added replicas are up and the canaries are judged."""
+        action = awaited_action(self._service)
+        if action is ReleaseAction.NONE or (action is ReleaseAction.PROMOTE and awaits_verdict(self._service)):
+            return ReleaseAction.NONE
+        is_starting = any(
+            (slot.awaits_update or not slot.reason)
+            and not slot.done
+            and not any(task.is_endpoint or task.error for task in tasks_by_slot[slot.place])
+            for slot in slots
+        )
+        return ReleaseAction.NONE if is_starting or len(slots) < wanted else action
 
     def _group_by_slot(self) -> tuple[dict[SlotId, list[Task]], int]:
         """Return the service's tasks grouped by slot or node, and the desired number of groups."""
@@ -196,9 +219,15 @@ class Convergence:
         if self._removed:
             return f"service {self._service.name} was removed"
         if status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
-            return f"service {self._service.name}: {status.message or 'the update is paused'}"
+            if self._was_paused_by_hand and awaited_action(self._service) is ReleaseAction.RESUME:
+                return ""
+            output = hook_output(self._service, self._spec_version)
+            return f"service {self._service.name}: {status.message or 'the update is paused'}{output}"
         if status.state in _ROLLED_BACK and not self._rollback:
-            return f"service {self._service.name} was rolled back: {status.message or 'the update failed'}"
+            return (
+                rollback_message(self._service, self._spec_version)
+                or f"service {self._service.name} was rolled back: {status.message or 'the update failed'}"
+            )
         return ""
 
     def _given_up_message(self, slots: Iterable[SlotProgress]) -> str:

@@ -9,6 +9,7 @@ import msgspec
 
 from swarmpy.model.base import Model
 from swarmpy.model.place import SlotId
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.states import TaskState, enum_name
 
 OUTDATED: Final = "to be replaced"
@@ -53,6 +54,9 @@ class Progress(Model, frozen=True):
     all have completed. `failure` is set once the service cannot converge. `note` is a problem that blocks the whole
     service, and `held_up` is the reason while no slot is making progress. For a job, `run` is the run number and `done`
     counts completed tasks.
+
+    `release` has lines on the stage of a release and on its analysis. `awaits` is set once nothing more will happen
+    until the user promotes the canaries or resumes the update.
     """
 
     service_id: str
@@ -66,6 +70,8 @@ class Progress(Model, frozen=True):
     note: str = ""
     held_up: str = ""
     run: int = 0
+    release: tuple[str, ...] = ()
+    awaits: ReleaseAction = ReleaseAction.NONE
 
 
 def state_word(slot: SlotProgress) -> str:

@@ -54,21 +54,23 @@ async def converge(
     show: Callable[[Progress], None],
     rollback: bool = False,
     patience_s: float = PROGRESS_TIMEOUT_S,
-) -> None:
+) -> Progress:
     """Wait until the service has matched its spec for `monitor_s` seconds in a row, or its update is complete.
+
+    The wait also ends if the update needs the user to promote or resume it: see `awaits` in the returned progress.
 
     Args:
         service: as returned by the mutation.
         show: a callback for each change in progress.
         rollback: whether the mutation is a rollback.
-        patience_s: how long all unfinished tasks may keep failing or waiting.
+        patience_s: how long all unfinished tasks may keep failing or waiting, beyond the service's own deadline.
 
     Raises:
         SwarmError: FAILED_PRECONDITION if the update paused or was rolled back, or the service was removed or will
             start no more tasks; DEADLINE_EXCEEDED if it makes no progress.
     """
     state = Convergence(service, rollback=rollback)
-    deadline = _ProgressDeadline(patience_s)
+    deadline = _ProgressDeadline(patience_s + service.spec.release.deadline_s)
     while True:
         tasks, revision = await client.tasks.snapshot(TaskFilter(service_ids=(service.id,)))
         kinds = [ObjectKind.SERVICE, ObjectKind.TASK]
@@ -82,12 +84,12 @@ async def converge(
         changes = client.watch(kinds=tuple(kinds), since=revision, service_id=service.id)
         try:
             async with _read_into_queue(changes) as queue:
-                await _wait_until_stable(state, queue, monitor_s, show, deadline)
+                progress = await _wait_until_stable(state, queue, monitor_s, show, deadline)
         except SwarmError as error:
             if error.code is not Code.COMPACTED:
                 raise
         else:
-            return
+            return progress
 
 
 class _ProgressDeadline:
@@ -129,7 +131,7 @@ async def _wait_until_stable(
     monitor_s: float,
     show: Callable[[Progress], None],
     deadline: _ProgressDeadline,
-) -> None:
+) -> Progress:
     loop = asyncio.get_running_loop()
     shown: Progress | None = None
     stable_at_s: float | None = None
@@ -140,8 +142,8 @@ async def _wait_until_stable(
             shown = progress
         if progress.failure:
             raise precondition(progress.failure)
-        if progress.verified:
-            return
+        if progress.verified or progress.awaits:
+            return progress
         deadline.update(progress, loop.time())
         if not progress.converged:
             stable_at_s = None
@@ -152,7 +154,7 @@ async def _wait_until_stable(
                 state.apply(_changes_or_raise(await queue.get()).changes)
         except TimeoutError:
             if progress.converged:
-                return
+                return progress
 
 
 async def tasks_gone(

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.docker_json.fragments import (
     Document,
     healthcheck_document,
@@ -18,9 +20,11 @@ from swarmpy.docker_json.fragments import (
     ulimits_document,
 )
 from swarmpy.docker_json.policies import policy_documents
+from swarmpy.docker_json.release_status import autoscaling_status_document, release_status_document
 from swarmpy.docker_json.routes import route_document
 from swarmpy.docker_json.timestamps import format_timestamp, format_timestamp_or_zero
 from swarmpy.model.job import Run
+from swarmpy.model.release_progress import awaits_promotion, describe_release
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
     DEFAULT_ISOLATION,
@@ -71,6 +75,8 @@ def service_document(service: Service, subnets: Mapping[str, str] = _NO_SUBNETS)
         UpdateStatus=_update_status(service),
         ServiceStatus=None,
         JobStatus=_job_status(service),
+        ReleaseStatus=release_status_document(service),
+        AutoscalingStatus=autoscaling_status_document(service),
     )
 
 
@@ -107,8 +113,12 @@ def _job_run_document(run: Run) -> Document:
 def _update_status(service: Service) -> Document | None:
     """Return `UpdateStatus`, but only if it belongs to the latest change; an older one would
     mislead waiting clients.
+
+    Docker has no state for a canary that waits for promotion. It is shown as paused, which ends a client's wait.
     """
     status = service.update_status
+    if awaits_promotion(service):
+        status = replace(status, state=UpdateState.PAUSED, message=describe_release(service))
     if status.state is UpdateState.NONE or status.started_at != service.updated_at:
         return None
     return OmitEmptyDocument(

@@ -22,6 +22,7 @@ class Condition(enum.StrEnum):
     REPLICAS_MISSING = "replicas_missing"
     PORT_CLOSED = "port_closed"
     UPDATE_FAILED = "update_failed"
+    UPDATE_WAITING = "update_waiting"
     JOB_FAILED = "job_failed"
     JOB_BLOCKED = "job_blocked"
     CERTIFICATE_FAILED = "certificate_failed"

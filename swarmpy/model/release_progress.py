@@ -8,11 +8,14 @@ from typing import Final
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.service import Service
+from swarmpy.model.states import UpdateState
 from swarmpy.model.task import Task
 from swarmpy.units import format_duration
 
 STANDBY_S: Final = 30.0
 """How long the old tasks keep running after a blue-green switch."""
+
+_PAUSED: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 
 
 def release_stage(service: Service) -> ReleaseStage:
@@ -31,6 +34,24 @@ def requested_action(service: Service) -> ReleaseAction:
     """Return the user's latest instruction for the current version's update."""
     request = service.release_request
     return request.action if request.spec_version == service.spec_version else ReleaseAction.NONE
+
+
+def awaited_action(service: Service) -> ReleaseAction:
+    """Return the instruction without which a healthy update stands still: RESUME, PROMOTE, or else NONE."""
+    requested = requested_action(service)
+    if requested is ReleaseAction.PAUSE:
+        return ReleaseAction.RESUME if service.update_status.state in _PAUSED else ReleaseAction.NONE
+    is_manual = awaits_promotion(service) and not service.spec.release.promote_after_s
+    return ReleaseAction.PROMOTE if is_manual else ReleaseAction.NONE
+
+
+def awaits_promotion(service: Service) -> bool:
+    """Return whether the canaries are ready and wait for a timer or the user, with no other instruction pending."""
+    return (
+        release_stage(service) is ReleaseStage.AWAITING_PROMOTION
+        and service.update_status.state is UpdateState.UPDATING
+        and requested_action(service) in (ReleaseAction.NONE, ReleaseAction.RESUME)
+    )
 
 
 def is_canary(service: Service, task: Task) -> bool:

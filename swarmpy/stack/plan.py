@@ -11,6 +11,8 @@ import msgspec
 
 from swarmpy.model.endpoints import published_ports_conflict
 from swarmpy.model.job import has_failed
+from swarmpy.model.release_progress import awaited_action
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.retries import has_given_up
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.service import Service
@@ -109,7 +111,7 @@ def _retry_reason(service: Service, tasks: Sequence[Task]) -> str:
         failed = has_failed(service.runs) and service.spec.mode.schedule is None
         return f"run {service.iteration} failed" if failed else ""
     if service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
-        return "its update is paused"
+        return "" if awaited_action(service) is ReleaseAction.RESUME else "its update is paused"
     latest = {task.place: task for task in sorted(tasks, key=lambda task: task.created_at)}
     occupied = {task.place for task in tasks if task.is_wanted}
     lost = [slot for slot, task in latest.items() if slot not in occupied and has_given_up(task, service.spec.restart)]

@@ -65,6 +65,8 @@ class LineDisplay(SilentDisplay):
         self._progress: Progress | None = None
 
     def show(self, progress: Progress) -> None:
+        for line in _new_release_lines(self._progress, progress):
+            self._line("release", line)
         self._progress = progress
         self._line("overall", f"overall progress: {_format_summary(progress)}")
         if progress.note:
@@ -127,6 +129,8 @@ class BarDisplay:
             self._session.echo(converged_line(self._progress))
 
     def show(self, progress: Progress) -> None:
+        for line in _new_release_lines(self._progress, progress):
+            self._bars.console.print(line, markup=False, emoji=False, soft_wrap=True)
         self._progress = progress
         words = _format_summary(progress)
         if progress.converged and not progress.verified:
@@ -146,6 +150,10 @@ class BarDisplay:
                 completed=_stages_reached(slot),
                 words=_format_slot_state(slot),
             )
+
+
+def _new_release_lines(shown: Progress | None, progress: Progress) -> list[str]:
+    return [line for line in progress.release if shown is None or line not in shown.release]
 
 
 def _format_summary(progress: Progress) -> str:

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.output.table import shorten
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, PublishMode, host_mode_ports
+from swarmpy.model.release_progress import awaited_action, release_stage
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.parsing.images import without_digest
 from swarmpy.parsing.ports import format_port as shown_port
@@ -48,8 +50,8 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
     """Return the REPLICAS cell: running/desired tasks (`2/3`), plus any per-node limit or job completion count.
 
     Args:
-        ready: also show the ready count if some tasks are not ready. Without it, the text matches Docker's, which
-            scripts rely on.
+        ready: also show the ready count if some tasks are not ready, and a canary or manual pause. Without it, the
+            text matches Docker's, which scripts rely on.
     """
     text = f"{status.running}/{status.desired}"
     mode = service.spec.mode
@@ -59,6 +61,10 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
     notes = []
     if ready and status.ready < status.running:
         notes.append(f"{status.ready} ready")
+    if ready and awaited_action(service) is ReleaseAction.RESUME:
+        notes.append("update paused")
+    elif ready and release_stage(service).has_canaries:
+        notes.append("canary")
     if service.spec.task.placement.max_replicas:
         notes.append(f"max {service.spec.task.placement.max_replicas} per node")
     return f"{text} ({', '.join(notes)})" if notes else text

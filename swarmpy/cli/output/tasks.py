@@ -28,6 +28,7 @@ from swarmpy.errors import invalid
 from swarmpy.ids import short_id
 from swarmpy.model.labels import has_labels, parse_label_filters
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import is_canary
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import TaskState, enum_name
@@ -145,6 +146,9 @@ def _row(
     template = listing.templates.get(task.service_version_id)
     reason = listing.status_reason(task)
     in_table = is_table_format(view.format_)
+    service = listing.services.get(task.service_id)
+    if in_table and service is not None and task.is_wanted and is_canary(service, task):
+        name += " (canary)"
     return {
         "ID": short_id(task.id, no_trunc=view.no_trunc),
         "Name": f" \\_ {name}" if indented and in_table else name,
@@ -153,7 +157,7 @@ def _row(
         "DesiredState": capitalize_first(desired_state_name(task)),
         "CurrentState": format_current_state(task, session.now()),
         "Error": reason if view.no_trunc or not in_table else shorten(reason, REASON_WIDTH),
-        "Ports": format_host_ports(task, listing.services.get(task.service_id)),
+        "Ports": format_host_ports(task, service),
         "Addresses": ", ".join(one.address for one in task.networks),
         "ExitCode": task.exit_code,
         "PID": task.pid,

@@ -12,6 +12,8 @@ from swarmpy.docker_json.fragments import isolation_document
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.model.endpoints import PublishMode, ServicePort
 from swarmpy.model.payloads import CONFIGS_DIR, SECRETS_DIR, target_path
+from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy
+from swarmpy.model.release_progress import describe_release
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
     DEFAULT_ISOLATION,
@@ -26,6 +28,7 @@ from swarmpy.model.spec import (
 )
 from swarmpy.model.states import Runtime, UpdateState, enum_name
 from swarmpy.parsing.ports import protocol_name
+from swarmpy.parsing.release import format_settings
 from swarmpy.parsing.routes import format_route
 from swarmpy.template import format_value
 
@@ -59,6 +62,7 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
     if not spec.mode.kind.is_job:
         yield from _rollout_lines("UpdateConfig", spec.update)
         yield from _rollout_lines("RollbackConfig", spec.rollback)
+        yield from _release_lines(spec.release)
     yield from _container_lines(
         "Process" if spec.task.runtime is Runtime.PROCESS else "ContainerSpec", spec.task.container
     )
@@ -147,6 +151,12 @@ def _update_status_lines(service: Service, now: float) -> Iterator[str]:
             yield _line(label, format_ago(at, now), 1)
     if status.message:
         yield _line("Message", status.message, 1)
+    if stage := describe_release(service):
+        yield _line("Stage", stage, 1)
+    if service.analysis is not None and service.analysis_verdict:
+        yield _line("Analysis", service.analysis.message, 1)
+    if service.release.rollback_reason:
+        yield _line("Cause", service.release.rollback_reason, 1)
 
 
 def _placement_lines(service: Service) -> Iterator[str]:
@@ -182,6 +192,16 @@ def _rollout_lines(name: str, config: UpdateConfig) -> Iterator[str]:
     yield _line("Monitor", units.format_duration(config.monitor_s), 1)
     yield _line("Failure ratio", f"{config.max_failure_ratio:g}", 1)
     yield _line("Order", enum_name(config.order), 1)
+
+
+def _release_lines(policy: ReleasePolicy) -> Iterator[str]:
+    if policy == DEFAULT_RELEASE:
+        return
+    yield "Release:"
+    for name, value in format_settings(policy).items():
+        yield _line(name.replace("_", " ").capitalize(), value, 1)
+    if (hook := policy.before_update) is not None:
+        yield _line("Before update", f"{shlex.join(hook.command)} (timeout {units.format_duration(hook.timeout_s)})", 1)
 
 
 def _container_lines(name: str, container: ContainerSpec) -> Iterator[str]:

@@ -11,9 +11,11 @@ from swarmpy.cli.output.port_errors import port_errors_by_node
 from swarmpy.cli.output.progress import create_progress_display
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
+from swarmpy.model.states import enum_name
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
+    from swarmpy.client.progress import Progress
     from swarmpy.model.service import Service
 
 
@@ -69,8 +71,19 @@ async def wait_for_convergence(
         return
     monitor_s = (service.spec.rollback if rollback else service.spec.update).monitor_s
     with create_progress_display(session, quiet=quiet, monitor_s=monitor_s) as progress_display:
-        await converge(client, service, monitor_s=monitor_s, show=progress_display.show, rollback=rollback)
+        progress = await converge(client, service, monitor_s=monitor_s, show=progress_display.show, rollback=rollback)
+    print_next_step(session, progress)
     await print_warnings(session, client, [service])
+
+
+def print_next_step(session: Session, progress: Progress) -> None:
+    """Print the commands that continue and cancel an update, if it waits for the user."""
+    if progress.awaits:
+        session.warn(
+            f"The update of {progress.name} is not finished: continue it with "
+            f"`swarmpy service {enum_name(progress.awaits)} {progress.name}`, "
+            f"or cancel it with `swarmpy service abort {progress.name}`."
+        )
 
 
 async def print_warnings(session: Session, client: Client, services: Sequence[Service]) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from swarmpy.cli.service.wait import print_warnings
+from swarmpy.cli.service.wait import print_next_step, print_warnings
 from swarmpy.cli.stack.data import (
     apply_data,
     fetch_existing_data,
@@ -248,11 +248,11 @@ async def _wait_for_all(
     async def one(service: Service, monitor_s: float) -> None:
         lines = _StackProgressPrinter(session, quiet=quiet)
         try:
-            await converge(client, service, monitor_s=monitor_s, show=lines.show)
+            progress = await converge(client, service, monitor_s=monitor_s, show=lines.show)
         except SwarmError as error:
             failures.append(error.message)
         else:
-            lines.converged(service.name)
+            lines.finish(progress)
 
     async with asyncio.TaskGroup() as group:
         for service in changed:
@@ -277,12 +277,17 @@ class _StackProgressPrinter:
         self._print_once(f"{progress.name}: {progress.done} out of {progress.wanted} tasks")
         if progress.note:
             self._print_once(f"{progress.name}: {progress.note}")
+        for line in progress.release:
+            self._print_once(f"{progress.name}: {line}")
         for slot in progress.slots:
             if slot.reason:
                 self._print_once(f"{progress.name}.{slot.place}: {state_word(slot)}")
 
-    def converged(self, name: str) -> None:
-        self._print_once(f"{name}: converged")
+    def finish(self, progress: Progress) -> None:
+        if progress.awaits:
+            print_next_step(self._session, progress)
+        else:
+            self._print_once(f"{progress.name}: converged")
 
     def _print_once(self, line: str) -> None:
         if not self._quiet and line not in self._printed:

@@ -9,11 +9,13 @@ from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.job import Run
 from swarmpy.model.node import ManagerStatus, Node, NodeSpec
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, NodeState, RestartCondition, RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
+from tests.support.releases import paused_by_hand, rolled_back, with_canary, with_request
 from tests.support.store import running_store
 
 NOW = 10_000.0
@@ -155,6 +157,21 @@ async def test_a_paused_update_suggests_a_rollback():
     issue = await only_issue(NODE, service(update_status=status, previous_spec=service().spec), task())
     assert (issue.condition, issue.cause) == ("update_failed", "update paused")
     assert "`swarmpy service rollback web`" in issue.fix
+
+
+async def test_an_update_that_waits_for_the_user_is_an_issue_after_an_hour():
+    recent, forgotten = (with_canary(service(updated_at=at), since=at) for at in (NOW - 60, NOW - 3600))
+    for waiting in (recent, paused_by_hand(recent)):
+        assert (await find(NODE, waiting, task())).issues == []
+    for waiting, command in ((forgotten, "promote"), (paused_by_hand(forgotten), "resume")):
+        issue = await only_issue(NODE, waiting, task())
+        assert (issue.condition, f"`swarmpy service {command} web`" in issue.fix) == ("update_waiting", True)
+
+
+async def test_a_rejected_release_is_an_issue_but_an_aborted_one_is_not():
+    canary = with_canary(service())
+    assert (await only_issue(NODE, rolled_back(canary, "31% errors"), task())).cause == "31% errors"
+    assert (await find(NODE, rolled_back(with_request(canary, ReleaseAction.ABORT), "aborted"), task())).issues == []
 
 
 async def test_only_an_automatic_rollback_is_an_issue():

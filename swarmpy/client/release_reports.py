@@ -1,0 +1,42 @@
+"""Progress lines and failure messages for a service with a release policy."""
+
+from __future__ import annotations
+
+from swarmpy.model.analysis import AnalysisVerdict
+from swarmpy.model.hook import HookState
+from swarmpy.model.release_progress import describe_release, release_stage
+from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.service import Service
+
+
+def release_lines(service: Service) -> tuple[str, ...]:
+    """Return the stage of the release in progress and its verdict. A failed one is left to the failure message."""
+    if release_stage(service) is ReleaseStage.NONE:
+        return ()
+    if service.analysis is None or not service.analysis_verdict.allows_rollout:
+        return (describe_release(service),)
+    return (service.analysis.message, describe_release(service))
+
+
+def awaits_verdict(service: Service) -> bool:
+    """Return whether the new version gets traffic that is being judged, and there is no verdict yet."""
+    policy = service.spec.release
+    has_traffic = not policy.is_blue_green or bool(policy.canary_weight)
+    return policy.has_limits and has_traffic and service.analysis_verdict is AnalysisVerdict.PENDING
+
+
+def hook_output(service: Service, spec_version: int) -> str:
+    """Return the last lines of the hook, each indented on a new line, if it failed for this version or a later one."""
+    run = service.hook_run
+    if run is None or run.state is not HookState.FAILED or run.spec_version < spec_version:
+        return ""
+    return "".join(f"\n  | {line}" for line in run.last_lines)
+
+
+def rollback_message(service: Service, spec_version: int) -> str:
+    """Return why the release of `spec_version` was rolled back, and to which version; empty if none was."""
+    release = service.release
+    if release.spec_version != service.spec_version or not release.rollback_reason:
+        return ""
+    cause = f"{release.rollback_reason}{hook_output(service, spec_version)}"
+    return f"service {service.name}: {cause}\nrolled back to version {release.stable_version}"
