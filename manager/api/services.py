@@ -10,6 +10,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.admission import check_spec, confine_spec
 from swarmpy.manager.api.attachments import check_feature_level, resolve_networks
 from swarmpy.manager.api.cluster import get_cluster, require_spec_features
 from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
@@ -67,12 +68,13 @@ class ServicesApi:
         service_id = new_id(self._random_bytes)
 
         def change(tx: Transaction) -> Service:
+            check_spec(tx, spec, None)
             _check_name(tx, spec)
             check_ports(tx, spec, service_id)
             check_credentials(tx, spec, auth)
             require_spec_features(get_cluster(tx), spec)
             check_routes(tx, spec, service_id, now_s)
-            wanted = pin_payloads(tx, resolve_networks(tx, spec))
+            wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, spec)), None)
             tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, wanted, auth, now_s))
             service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
             return tx.create(SERVICES, update_job_runs(tx, service))
@@ -108,9 +110,12 @@ class ServicesApi:
             wanted = spec if spec is not None else _previous_spec(service)
             if spec is not None and spec.mode.kind.is_job:
                 wanted = unpin_payloads(spec)  # a job may have been left out of a rotation
+            check_spec(tx, wanted, service)
             check_credentials(tx, wanted, auth)
             require_spec_features(get_cluster(tx), wanted)
             resolved = pin_payloads(tx, resolve_networks(tx, wanted))
+            if spec is not None:
+                resolved = confine_spec(tx, resolved, service)
             replaced = _replace_spec(tx, service, resolved, auth, now_s)
             if wanted.mode.kind.is_job:
                 return replaced
@@ -156,7 +161,7 @@ class ServicesApi:
                 return False
             wanted = pin_payloads(tx, unpin_payloads(service.spec, object_id))
             if wanted != service.spec:
-                _replace_spec(tx, service, wanted, None, now_s)
+                _replace_spec(tx, service, confine_spec(tx, wanted, service), None, now_s)
             return wanted != service.spec
 
         return await self._store.update(change, request_id=request_id)

@@ -1,25 +1,23 @@
 """The rules of the `project` profile: access only to objects with the project's label, and none to the host.
 
-The checks are allow-lists, so a new option is rejected until it is added here.
+The checks use `swarmpy.model.allowlist`, so a new option is rejected until it is classified.
 """
 
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-import msgspec
-
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.engine_api.errors import ApiError
-from swarmpy.model.container import ContainerConfig, HostConfig
-from swarmpy.model.kernel import DOMAIN_NAME
+from swarmpy.model.allowlist import node_access
+from swarmpy.model.allowlist.exceptions import Exceptions, Kind
+from swarmpy.model.allowlist.fields import SPEC_FIELDS, AllowList, Fields, find_needs
+from swarmpy.model.container import ContainerConfig, HostConfig, PortBinding, RestartRule
 from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import RUNC
-from swarmpy.model.spec import ContainerSpec, Isolation, Mount, TaskSpec
-from swarmpy.model.states import MountType, NamespaceMode
+from swarmpy.model.spec import ContainerSpec, NetworkAttachment, TaskSpec
 
 PROJECT_ROUTES: Final = (
     "/_ping",
@@ -37,64 +35,34 @@ PROJECT_ROUTES: Final = (
     "/images/{name:.+}/history",
 )
 """The allowed route prefixes. Images are shared between projects, so they can be pulled but not modified."""
-_ALLOWED_FIELDS: Final[Mapping[type, Collection[str]]] = {
-    ContainerConfig: (
-        "task",
-        "ports",
-        "publish_all",
-        "restart",
-        "auto_remove",
-        "open_stdin",
-        "stdin_once",
-        "given",
-        "fitting",
-        "volumes_from",
-        "declared_volumes",
+PROJECT_FIELDS: Final[AllowList] = {
+    **SPEC_FIELDS,
+    ContainerConfig: Fields(
+        "task ports publish_all restart auto_remove open_stdin stdin_once given fitting volumes_from declared_volumes",
+        refused="volume_driver volume_labels",
     ),
-    HostConfig: (
-        "cpu_shares",
-        "cpu_period_us",
-        "cpu_quota_us",
-        "cpus",
-        "memory_nodes",
-        "swap_bytes",
-        "swappiness",
-        "blkio_weight",
+    HostConfig: Fields(
+        "cpu_shares cpu_period_us cpu_quota_us cpus memory_nodes swap_bytes swappiness blkio_weight",
+        refused="no_oom_kill pid_of ipc_of terminal_width terminal_height",
     ),
-    TaskSpec: ("container", "limits", "networks", "log_driver"),
-    ContainerSpec: (
-        "image",
-        "command",
-        "args",
-        "env",
-        "workdir",
-        "user",
-        "groups",
-        "hostname",
-        "labels",
-        "tty",
-        "init",
-        "read_only",
-        "stop_signal",
-        "stop_grace_period_s",
-        "drain_timeout_s",
-        "healthcheck",
-        "hosts",
-        "dns",
-        "dns_search",
-        "dns_options",
-        "mounts",
-        "cap_drop",
-        "sysctls",
-        "ulimits",
-        "isolation",
-        "open_stdin",
+    PortBinding: Fields("target port transport address last"),
+    RestartRule: Fields("kind most"),
+    TaskSpec: Fields(
+        "container limits networks log_driver", refused="runtime reservations restart placement force_update"
     ),
-    Isolation: ("no_new_privileges", "shm_bytes", "pid", "ipc", "uts", "cgroup", "runtime"),
+    ContainerSpec: Fields(
+        "image command args env workdir user groups hostname labels tty init read_only stop_signal stop_grace_period_s "
+        "drain_timeout_s healthcheck hosts dns dns_search dns_options mounts cap_drop ulimits isolation open_stdin",
+        checked="sysctls",
+        refused="readiness secrets configs cap_add oom_score_adj",
+        needs=node_access.sysctl_needs,
+    ),
+    NetworkAttachment: Fields(
+        "aliases address links mac_address driver_options", checked="target", needs=node_access.attachment_needs
+    ),
 }
+"""The deployers' allow-list, extended to standalone containers."""
 _ALLOWED_SECURITY_OPTIONS: Final = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")
-_LOG_DRIVERS: Final = ("", "json-file", "local", "none")
-"""Log drivers that cannot write to a destination of the user's choice."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,27 +107,7 @@ class ProjectSocketScope:
         Raises:
             ApiError: 403, naming what is not allowed.
         """
-        task = config.task
-        isolation = task.container.isolation
-        for one, default in (
-            (isolation, Isolation()),
-            (task.container, ContainerSpec()),
-            (task, TaskSpec()),
-            (config, ContainerConfig(task=task)),
-            (config.fitting, HostConfig()),
-        ):
-            _check_fields(one, default)
-        for name in ("pid", "ipc", "uts", "cgroup"):
-            if getattr(isolation, name) is NamespaceMode.HOST:
-                raise _forbidden(f"the host {name} namespace")
-        if isolation.runtime not in ("", RUNC):
-            raise _forbidden(f"the runtime {isolation.runtime}")
-        if task.log_driver.name not in _LOG_DRIVERS:
-            raise _forbidden(f"the log driver {task.log_driver.name}")
-        if not task.container.sysctls.keys() <= {DOMAIN_NAME}:
-            raise _forbidden("sysctls")
-        for mount in task.container.mounts:
-            self._check_mount(mount)
+        self._check(config)
 
     def check_network(self, spec: NetworkSpec) -> None:
         """Reject a network on the host's LAN, and one that provides or uses a shared network configuration.
@@ -167,41 +115,20 @@ class ProjectSocketScope:
         Raises:
             ApiError: 403.
         """
-        if spec.is_lan:
-            raise _forbidden("a network on the host's LAN")
-        if spec.config_only or spec.config_from:
-            raise _forbidden("a config-only or config-from network")
+        self._check(spec)
 
-    def _check_mount(self, mount: Mount) -> None:
-        if mount.driver or mount.driver_options:
-            raise _forbidden("a volume with a custom driver or driver options")
-        if mount.type is MountType.BIND:
-            if mount.options.get("propagation", "rprivate") not in ("private", "rprivate"):
-                raise _forbidden("mount propagation")
-            if not self.may_mount(mount.source):
-                where = (
-                    f"only direct subdirectories of {self.directory} are allowed"
-                    if self.directory
-                    else "no host directories are allowed"
-                )
-                raise ApiError(403, f"{mount.source} cannot be mounted on this socket: {where}")
-
-    def may_mount(self, source: str) -> bool:
-        """Return whether a host path may be bind-mounted.
-
-        Only direct children of `directory` are allowed. A container that mounts one could replace a deeper path with a
-        symlink that points outside.
-        """
-        if source == self.socket:
-            return True
-        parent, name = posixpath.split(source)
-        return bool(self.directory) and parent == self.directory and name not in ("", ".", "..")
-
-
-def _check_fields(one: msgspec.Struct, default: msgspec.Struct) -> None:
-    for name in one.__struct_fields__:
-        if name not in _ALLOWED_FIELDS[type(one)] and getattr(one, name) != getattr(default, name):
-            raise _forbidden(name.replace("_", " "))
+    def _check(self, spec: ContainerConfig | NetworkSpec) -> None:
+        paths = (self.socket, self.directory and posixpath.join(self.directory, "*"))
+        exceptions = Exceptions([Kind.SUBNETS, *(f"{Kind.BIND}={path}" for path in paths if path)])
+        for need in exceptions.unmet(find_needs(spec, PROJECT_FIELDS)):
+            if need.kind not in (Kind.BIND, Kind.BIND_READ_ONLY):
+                raise _forbidden(need.what)
+            where = (
+                f"only direct subdirectories of {self.directory} are allowed"
+                if self.directory
+                else "no host directories are allowed"
+            )
+            raise ApiError(403, f"{need.value} cannot be mounted on this socket: {where}")
 
 
 def _forbidden(what: str) -> ApiError:

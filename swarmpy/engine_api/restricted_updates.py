@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from msgspec.structs import replace
+from typing import Any, Final
 
 from swarmpy.docker_json.extension_fields import preserve_extension_fields
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.engine_api.redaction import SERVICE_SPEC_VIEW
+from swarmpy.model.allowlist.changes import with_fields
 from swarmpy.model.spec import ServiceSpec
+
+_ALLOWED_CHANGES: Final = ("task.container.image", "task.force_update", "mode.replicas")
 
 
 def restricted_update(body: JsonObject, before: ServiceSpec) -> ServiceSpec | None:
@@ -29,12 +30,7 @@ def restricted_update(body: JsonObject, before: ServiceSpec) -> ServiceSpec | No
 
 def with_allowed_changes(before: ServiceSpec, requested: ServiceSpec) -> ServiceSpec:
     """Return `before` with the image, the replicas and `ForceUpdate` of `requested`."""
-    container = replace(before.task.container, image=requested.task.container.image)
-    return replace(
-        before,
-        task=replace(before.task, container=container, force_update=requested.task.force_update),
-        mode=replace(before.mode, replicas=requested.mode.replicas),
-    )
+    return with_fields(before, requested, _ALLOWED_CHANGES)
 
 
 def _is_unchanged(requested: Any, real: Any, shown: Any) -> bool:

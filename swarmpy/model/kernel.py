@@ -17,6 +17,13 @@ _NAMES: Final = (
 CAPABILITIES: Final = tuple(f"{CAPABILITY_PREFIX}{name}" for name in _NAMES)
 """All capabilities, each at the index that is its bit in `CapBnd` of `/proc/<pid>/status`."""
 
+_DEFAULT_NAMES: Final = (
+    *("CHOWN", "DAC_OVERRIDE", "FSETID", "FOWNER", "MKNOD", "NET_RAW", "SETGID", "SETUID", "SETFCAP", "SETPCAP"),
+    *("NET_BIND_SERVICE", "SYS_CHROOT", "KILL", "AUDIT_WRITE"),
+)
+DEFAULT_CAPABILITIES: Final = frozenset(f"{CAPABILITY_PREFIX}{name}" for name in _DEFAULT_NAMES)
+"""The capabilities that a container has unless it drops them, as in Docker."""
+
 ULIMITS: Final = (
     *("as", "core", "cpu", "data", "fsize", "locks", "memlock", "msgqueue", "nice", "nofile", "nproc", "ofile", "rss"),
     *("rtprio", "rttime", "sigpending", "stack"),

@@ -3,16 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
 from swarmpy.errors import invalid, precondition
-from swarmpy.model.kernel import ALL, CAPABILITIES, CAPABILITY_PREFIX, capability_name
-
-_DEFAULT_NAMES: Final = (
-    *("CHOWN", "DAC_OVERRIDE", "FSETID", "FOWNER", "MKNOD", "NET_RAW", "SETGID", "SETUID", "SETFCAP", "SETPCAP"),
-    *("NET_BIND_SERVICE", "SYS_CHROOT", "KILL", "AUDIT_WRITE"),
-)
-DEFAULT_CAPABILITIES: Final = frozenset(f"{CAPABILITY_PREFIX}{name}" for name in _DEFAULT_NAMES)
+from swarmpy.model.kernel import ALL, CAPABILITIES, DEFAULT_CAPABILITIES, capability_name
 
 
 def capabilities_from_mask(bits: int) -> frozenset[str]:

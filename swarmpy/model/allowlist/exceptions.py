@@ -7,7 +7,7 @@ import posixpath
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from swarmpy.errors import invalid
 from swarmpy.model.kernel import CAPABILITY_PREFIX, capability_name
@@ -41,6 +41,37 @@ class Kind(enum.StrEnum):
     SUBNETS = "subnets"
     PROCESS = "process"
     PRIVILEGED = "privileged"
+
+
+class Need(NamedTuple):
+    """Something in a spec that is refused by default.
+
+    Attributes:
+        path: the field, such as `task.container.mounts[0]`.
+        what: a noun phrase for messages.
+        kind: with `value`, the exception that allows it; None if there is none.
+        hint: how to do without it.
+    """
+
+    path: str
+    what: str
+    kind: Kind | None = None
+    value: str = ""
+    hint: str = ""
+
+    @property
+    def exception(self) -> str:
+        """The exception as it is written after `--allow`."""
+        return f"{self.kind}={self.value}" if self.value else self.kind or ""
+
+    @property
+    def is_grantable(self) -> bool:
+        """Whether an exception can allow it. None matches a path with `..`, for example."""
+        return self.kind is not None and Exceptions([self.exception]).allow(self.kind, self.value)
+
+    def under(self, parent: str) -> Need:
+        """Return the need with its path made relative to the struct that has `parent` as a field."""
+        return self._replace(path=f"{parent}.{self.path}".strip("."))
 
 
 HELP: Final = (
@@ -125,6 +156,7 @@ _SYNTAXES: Final[Mapping[str, _Syntax]] = {
     **dict.fromkeys((Kind.RESOURCE, Kind.RUNTIME, Kind.LOG_DRIVER, Kind.VOLUME_DRIVER), _NAMES),
 }
 """The kinds that take a value."""
+_IMPLIED_BY: Final = {Kind.BIND_READ_ONLY: Kind.BIND, Kind.ALIAS: Kind.HOST}
 
 
 def parse_allow(values: Iterable[str]) -> tuple[str, ...]:
@@ -166,5 +198,11 @@ class Exceptions:
 
     def allow(self, kind: Kind, value: str = "") -> bool:
         """Return whether an exception of this kind matches the value."""
+        if kind in _IMPLIED_BY and self.allow(_IMPLIED_BY[kind], value):
+            return True
         syntax = _SYNTAXES.get(kind)
         return any(syntax is None or syntax.matches(pattern, value) for pattern in self._values.get(kind, ()))
+
+    def unmet(self, needs: Iterable[Need]) -> list[Need]:
+        """Return the needs that no exception allows."""
+        return [need for need in needs if need.kind is None or not self.allow(need.kind, need.value)]

@@ -1,0 +1,257 @@
+"""Admission of the writes of callers other than admins: the allow-list, applied to the rows that they change.
+
+`check_changes` decides, at the end of every transaction. `check_spec` and `confine_spec` run earlier, in the service
+API, and `review` gives the same result for a dry run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Any, Final, TypeAlias
+
+from msgspec.structs import replace
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.caller import Caller, current_caller
+from swarmpy.manager.access.stacks import stack_of
+from swarmpy.manager.store.commit import RowChange
+from swarmpy.manager.store.tables import (
+    CONFIGS,
+    DEPLOY_RECORDS,
+    NETWORKS,
+    NODES,
+    SECRETS,
+    SERVICE_HISTORY,
+    SERVICE_VERSIONS,
+    SERVICES,
+    Table,
+)
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.access import Role
+from swarmpy.model.allowlist.changes import SCALING_FIELDS, differs_only_in
+from swarmpy.model.allowlist.exceptions import Exceptions, Kind, Need
+from swarmpy.model.allowlist.stack_access import CONSTRAINTS_PATH, StackAccess
+from swarmpy.model.config import Config, ConfigSpec
+from swarmpy.model.network import Network, NetworkSpec
+from swarmpy.model.payloads import mounted_files
+from swarmpy.model.secret import Secret, SecretSpec
+from swarmpy.model.service import Service
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.states import NodeRole
+from swarmpy.model.task import Task
+
+Spec: TypeAlias = ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec
+Row: TypeAlias = Service | Network | Secret | Config
+
+MAX_REPORTED: Final = 5
+"""An error travels in gRPC metadata, which is limited to a few kilobytes."""
+_MAX_REPORTED_LENGTH: Final = 400
+_TABLES: Final[Mapping[Kind, Table[Any]]] = {Kind.NETWORK: NETWORKS, Kind.SECRET: SECRETS, Kind.CONFIG: CONFIGS}
+_CHECKED_TABLES: Final = (SERVICES, *_TABLES.values())
+_KEPT_BY_ROLLBACK: Final = (*SCALING_FIELDS, "mode")
+
+
+def check_changes(view: StoreView, caller: Caller, changes: Sequence[RowChange[Any]]) -> None:
+    """Raise PERMISSION_DENIED if a created or updated row needs more than the caller's exceptions. A `WriteHook`."""
+    for change in changes:
+        before, after = change.before, change.after
+        if change.table not in _CHECKED_TABLES or after is None or (before is not None and before.spec == after.spec):
+            continue
+        is_new_data = before is not None and change.table in (SECRETS, CONFIGS) and before.number != after.number
+        needs = review(view, caller, after.spec, before, is_new_data=is_new_data, changes=changes)
+        if needs:
+            raise _denied(caller, f"{'update' if before else 'create'} {change.table.noun} {after.name}", needs)
+
+
+def review(
+    view: StoreView,
+    caller: Caller,
+    spec: Spec,
+    before: Row | None,
+    *,
+    is_new_data: bool = False,
+    changes: Sequence[RowChange[Any]] = (),
+) -> list[Need]:
+    """Return why the caller may not store a spec, either as a new object or in place of the row `before`.
+
+    Args:
+        is_new_data: the data of a secret or config changes.
+        changes: those of the current transaction, if any.
+    """
+    access = _access(view, caller, spec.labels.get(STACK_LABEL, ""))
+    if before is None:
+        return access.refusals(spec)
+    if stack_of(before) != access.stack:
+        return [Need("labels", f"changing the label {STACK_LABEL}")]
+    if isinstance(before, Service) and isinstance(spec, ServiceSpec):
+        if differs_only_in(before.spec, spec, SCALING_FIELDS):
+            return []
+        if _is_rollback(view, before, spec, changes):
+            return _added(_excess(access, spec), _excess(access, before.spec))
+    needs = _except_name(access.refusals(spec))
+    return [*needs, *_dependent_needs(view, access, before)] if is_new_data else needs
+
+
+def check_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> None:
+    """Raise PERMISSION_DENIED for what a requested spec adds beyond the current caller's exceptions.
+
+    This runs before names are resolved and conflicts are checked, whose errors would reveal other stacks' objects.
+    """
+    caller = current_caller()
+    if caller.is_admin:
+        return
+    stack = spec.labels.get(STACK_LABEL, "") if before is None else before.stack
+    access = _access(view, caller, stack)
+    if before is None:
+        needs = access.refusals(access.confine(spec))
+    else:
+        needs = _added(_excess(access, spec), _excess(access, before.spec))
+    action = f"{'update' if before else 'create'} service {spec.name}"
+    if (needs or before is None) and not caller.may(Role.DEPLOYER, stack):
+        raise caller.denied(action, Role.DEPLOYER, stack)
+    if needs:
+        raise _denied(caller, action, needs)
+
+
+def confine_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> ServiceSpec:
+    """Return the spec to store for the current caller; see `confine`.
+
+    Raises:
+        SwarmError: PERMISSION_DENIED if its tasks would have no node.
+    """
+    caller = current_caller()
+    confined, needs = confine(view, caller, spec, before)
+    if needs:
+        raise _denied(caller, f"{'update' if before else 'create'} service {spec.name}", needs)
+    return confined
+
+
+def confine(
+    view: StoreView, caller: Caller, spec: ServiceSpec, before: Service | None
+) -> tuple[ServiceSpec, list[Need]]:
+    """Return a deployer's spec with its tasks kept off managers, and a need if that leaves them no node.
+
+    Scaling and restarting change nothing else, so they never move the tasks of a service that an admin deployed.
+    """
+    stack = spec.labels.get(STACK_LABEL, "")
+    if caller.is_admin or not caller.may(Role.DEPLOYER, stack):
+        return spec, []
+    if before is not None and differs_only_in(before.spec, spec, SCALING_FIELDS):
+        return spec, []
+    confined = _access(view, caller, stack).confine(spec)
+    is_moved = confined.task.placement != spec.task.placement
+    if is_moved and not any(node.spec.role is NodeRole.WORKER for node in view.all(NODES)):
+        hint = "join a worker: the swarm has none"
+        return confined, [Need(CONSTRAINTS_PATH, "running on managers", Kind.MANAGERS, hint=hint)]
+    return confined, []
+
+
+def check_exec(view: StoreView, caller: Caller, task: Task) -> None:
+    """Raise PERMISSION_DENIED if a task has more access than the caller could give it. `view` must be unfiltered.
+
+    The task's own version counts: it may still be running after the service has got a harmless spec.
+    """
+    if caller.is_admin:
+        return
+    service, version = view.get(SERVICES, task.service_id), view.get(SERVICE_VERSIONS, task.service_version_id)
+    if service is None or version is None:
+        raise caller.denied("enter a task whose service was removed", Role.ADMIN)
+    access = _access(view, caller, service.stack)
+    needs = _excess(access, replace(service.spec, task=version.task))
+    node = view.get(NODES, task.node_id)
+    if node is not None and NodeRole.MANAGER in (node.role, node.spec.role):
+        needs += access.exceptions.unmet([Need(CONSTRAINTS_PATH, "running on managers", Kind.MANAGERS)])
+    if needs:
+        raise _denied(caller, f"enter the tasks of service {service.name}", needs)
+
+
+def describe(need: Need) -> str:
+    """Return a refusal with the grant that is missing, and the way to do without it."""
+    grant = f"the exception `--allow {need.exception}`" if need.is_grantable else "the admin role"
+    return f"{need.what} needs {grant}" + (f" (or {need.hint})" if need.hint else "")
+
+
+def _denied(caller: Caller, action: str, needs: Sequence[Need]) -> SwarmError:
+    reasons = list(dict.fromkeys(describe(need)[:_MAX_REPORTED_LENGTH] for need in needs))
+    if len(reasons) > MAX_REPORTED:
+        reasons[MAX_REPORTED:] = [f"and {len(reasons) - MAX_REPORTED} more"]
+    return SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not {action}: {'; '.join(reasons)}")
+
+
+def _access(view: StoreView, caller: Caller, stack: str) -> StackAccess:
+    grants = (grant for grant in caller.grants if grant.role is Role.DEPLOYER and grant.covers(stack))
+    exceptions = Exceptions(text for grant in grants for text in grant.allow)
+    return StackAccess(stack, exceptions, _StoredNeighbors(view, caller, stack))
+
+
+def _excess(access: StackAccess, spec: ServiceSpec) -> list[Need]:
+    """Return what an existing service has beyond what the caller could deploy."""
+    return _except_name(access.refusals(access.confine(spec)))
+
+
+def _except_name(needs: Iterable[Need]) -> list[Need]:
+    """Names cannot change, so they matter only when an object is created."""
+    return [need for need in needs if need.path != "name"]
+
+
+def _added(needs: Iterable[Need], existing: Iterable[Need]) -> list[Need]:
+    known = {(need.what, need.exception) for need in existing}
+    return [need for need in needs if (need.what, need.exception) not in known]
+
+
+def _is_rollback(view: StoreView, service: Service, spec: ServiceSpec, changes: Sequence[RowChange[Any]]) -> bool:
+    """Return whether the service has had this spec before, which means that its author was allowed to store it."""
+    history = list(view.find(SERVICE_HISTORY, "service_id", service.id))
+    records = [view.get(DEPLOY_RECORDS, service.id)]
+    for change in changes:  # the rollback itself may have replaced the row that it restores
+        if change.table is SERVICE_HISTORY and change.before and change.before.service_id == service.id:
+            history.append(change.before)
+        elif change.table is DEPLOY_RECORDS and change.id == service.id:
+            records.append(change.before)
+    earlier = (service.previous_spec, *(one.spec for one in history), *(one.before for one in records if one))
+    return any(one is not None and differs_only_in(one, spec, _KEPT_BY_ROLLBACK) for one in earlier)
+
+
+def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator[Need]:
+    """Yield the excess of the stack's services that mount a secret or config, since a file can control a program."""
+    for service in view.all(SERVICES):
+        references = mounted_files(service.spec.task.container) if service.stack == access.stack else ()
+        if any(reference.payload.startswith(f"{row.id}.") for _, reference in references):
+            for need in _excess(access, service.spec):
+                yield need._replace(path="", what=f"service {service.name} uses it, and {need.what}", hint="")
+
+
+class _StoredNeighbors:
+    """The `Neighbors` of a stack in the store. Stacks that the caller may deploy cannot take names from it."""
+
+    def __init__(self, view: StoreView, caller: Caller, stack: str) -> None:
+        self._view, self._caller, self._stack = view, caller, stack
+
+    def find(self, kind: Kind, ref: str) -> tuple[str, str] | None:
+        table = _TABLES[kind]
+        row = self._view.get(table, ref) or next(iter(self._view.find(table, "name", ref)), None)
+        return None if row is None else (row.name, stack_of(row))
+
+    def is_taken(self, name: str) -> bool:
+        """A name belongs to the longest stack that it starts with, unless a shorter one already mounts that volume."""
+        for other in (name[:end] for end, character in enumerate(name) if character == "_"):
+            if other.casefold() == self._stack.casefold() or self._caller.may(Role.DEPLOYER, other):
+                continue
+            if len(other) > len(self._stack):
+                if other.casefold() in self._stacks:
+                    return True
+            elif any(map(name.startswith, self._volume_prefixes(other))):
+                return True
+        return False
+
+    def _volume_prefixes(self, stack: str) -> Iterator[str]:
+        """Yield the names, up to any placeholder, of a stack's volumes that also have this stack's prefix."""
+        for service in self._view.all(SERVICES):
+            for mount in service.spec.task.container.mounts if service.stack == stack else ():
+                if mount.source.startswith(f"{self._stack}_"):
+                    yield mount.source.partition("{{")[0]
+
+    @cached_property
+    def _stacks(self) -> set[str]:
+        return {stack_of(row).casefold() for table in _CHECKED_TABLES for row in self._view.all(table)}

@@ -1,0 +1,31 @@
+"""Allow-lists for updates: the fields in which a new spec may differ from the stored one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, TypeVar
+
+import msgspec
+
+from swarmpy.model.spec import ServiceSpec
+
+S = TypeVar("S", bound=msgspec.Struct)
+
+SCALING_FIELDS: Final = ("mode.replicas", "mode.total_completions", "autoscaling", "task.force_update")
+"""The fields that scaling and restarting change. They do not affect what a task runs or what it can reach."""
+
+
+def with_fields(before: S, requested: S, paths: Iterable[str]) -> S:
+    """Return `before` with the values that `requested` has at the dotted field `paths`."""
+    for path in paths:
+        name, _, rest = path.partition(".")
+        value = getattr(requested, name)
+        if rest:
+            value = with_fields(getattr(before, name), value, (rest,))
+        before = msgspec.structs.replace(before, **{name: value})
+    return before
+
+
+def differs_only_in(before: ServiceSpec, after: ServiceSpec, paths: Iterable[str]) -> bool:
+    """Return whether two specs are equal apart from the dotted field `paths`."""
+    return with_fields(before, after, paths) == after

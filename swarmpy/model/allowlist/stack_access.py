@@ -1,0 +1,181 @@
+"""What a spec needs outside its stack: other objects, names that other stacks use, and the managers.
+
+A stack owns the networks, secrets and configs that have its label. Volumes are not stored in the cluster, so it owns
+those whose names start with `<stack>_`, and everything that it creates must have such a name.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import PurePosixPath
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from swarmpy.model import constraints
+from swarmpy.model.allowlist.exceptions import Exceptions, Kind, Need
+from swarmpy.model.allowlist.fields import find_needs
+from swarmpy.model.config import ConfigSpec
+from swarmpy.model.network import PREDEFINED, NetworkSpec
+from swarmpy.model.secret import SecretSpec
+from swarmpy.model.spec import STACK_LABEL, Mount, NetworkAttachment, ServiceSpec
+from swarmpy.model.states import MountType
+
+WORKERS_ONLY: Final = "node.role==worker"
+CONSTRAINTS_PATH: Final = "task.placement.constraints"
+_OFF_MANAGERS: Final = (WORKERS_ONLY, "node.role!=manager")
+_ON_MANAGERS: Final = ("node.role==manager", "node.role!=worker")
+_PLACEHOLDER: Final = re.compile(r"\{\{\s*\.(Service\.(?:ID|Name)|Task\.(?:ID|Name|Slot)|Node\.(?:ID|Hostname))\s*\}\}")
+"""The placeholders whose values the author of a spec cannot choose, unlike labels and template functions."""
+_TEMPLATE_HINT: Final = "use only placeholders such as {{.Task.Slot}}, without labels or functions"
+
+
+class Neighbors(Protocol):
+    """The rest of the cluster, as far as it decides what belongs to a stack."""
+
+    def find(self, kind: Kind, ref: str) -> tuple[str, str] | None:
+        """Return the name and the stack of a network, secret or config, given by name or id; None if it is missing."""
+
+    def is_taken(self, name: str) -> bool:
+        """Return whether a name with the stack's prefix belongs to another stack, as `shop_eu_db` does to `shop_eu`."""
+
+
+@dataclass(frozen=True, slots=True)
+class StackAccess:
+    """Checks the specs of one stack, given the caller's exceptions on it. An empty `stack` is outside any stack."""
+
+    stack: str
+    exceptions: Exceptions
+    neighbors: Neighbors
+
+    def refusals(self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec) -> list[Need]:
+        """Return what the spec needs and the exceptions do not allow."""
+        needs = list(find_needs(spec))
+        if self.stack and not self._owns_name(spec.name):
+            needs.append(Need("name", f"the name {spec.name}", hint=self._name_hint(spec.name)))
+        if isinstance(spec, ServiceSpec):
+            needs += self._service_needs(spec)
+        return self.exceptions.unmet(needs)
+
+    def confine(self, spec: ServiceSpec) -> ServiceSpec:
+        """Return the spec without two defaults that reach outside the stack, unless exceptions allow them.
+
+        Tasks may run on managers by default. Compose also gives a service its short name as an alias on each network;
+        on a shared one, `db` would get a part of the connections that other stacks make to their own `db`.
+        """
+        placement = spec.task.placement
+        if not self.exceptions.allow(Kind.MANAGERS) and not _has_constraint(spec, _OFF_MANAGERS + _ON_MANAGERS):
+            placement = replace(placement, constraints=(*placement.constraints, WORKERS_ONLY))
+        networks = tuple(self._without_short_alias(spec, attachment) for attachment in spec.task.networks)
+        return replace(spec, task=replace(spec.task, placement=placement, networks=networks))
+
+    def _without_short_alias(self, spec: ServiceSpec, attachment: NetworkAttachment) -> NetworkAttachment:
+        short = self._short_name(spec)
+        if self._is_private(attachment) or self.exceptions.allow(Kind.ALIAS, short):
+            return attachment
+        return replace(attachment, aliases=tuple(alias for alias in attachment.aliases if alias.lower() != short))
+
+    def _service_needs(self, spec: ServiceSpec) -> Iterator[Need]:
+        container = spec.task.container
+        yield from self._placement_needs(spec)
+        yield from self._label_needs("task.container.labels", container.labels)
+        for number, mount in enumerate(container.mounts):
+            yield from self._mount_needs(f"task.container.mounts[{number}]", spec, mount)
+        for kind, references in ((Kind.SECRET, container.secrets), (Kind.CONFIG, container.configs)):
+            for number, reference in enumerate(references):
+                yield from self._object_needs(f"task.container.{kind}s[{number}]", kind, reference.source)
+        for number, route in enumerate(spec.routes):
+            for name in route.secret_names:
+                yield from self._object_needs(f"routes[{number}]", Kind.SECRET, name)
+        for number, attachment in enumerate(spec.task.networks):
+            if attachment.target in PREDEFINED:
+                continue
+            path, is_private = f"task.networks[{number}]", self._is_private(attachment)
+            yield from self._object_needs(path, Kind.NETWORK, attachment.target)
+            for alias in attachment.aliases:
+                yield from self._dns_name_needs(f"{path}.aliases", spec, alias, is_private=is_private)
+            if container.hostname:
+                yield from self._dns_name_needs(
+                    "task.container.hostname", spec, container.hostname, is_private=is_private
+                )
+
+    def _placement_needs(self, spec: ServiceSpec) -> Iterator[Need]:
+        if not _has_constraint(spec, _OFF_MANAGERS):
+            yield Need(CONSTRAINTS_PATH, "running on managers", Kind.MANAGERS)
+        for constraint in map(constraints.parse, spec.task.placement.constraints):
+            # Where such a task is placed shows where the other service runs.
+            if constraint.key == constraints.SERVICE and self.stack:
+                for name in constraint.value.split("|"):
+                    if not self._owns_name(name):
+                        yield Need(CONSTRAINTS_PATH, f"a constraint on the service {name} outside the stack")
+
+    def _label_needs(self, path: str, labels: Mapping[str, str]) -> Iterator[Need]:
+        if labels.get(STACK_LABEL, self.stack) != self.stack:
+            yield Need(path, f"the label {STACK_LABEL} of another stack", hint="remove it")
+
+    def _mount_needs(self, path: str, spec: ServiceSpec, mount: Mount) -> Iterator[Need]:
+        if mount.type is MountType.BIND:
+            for parent in map(str, PurePosixPath(mount.source).parents):
+                if self.exceptions.allow(Kind.BIND, parent):
+                    hint = f"mount {parent} instead: a task that mounts it could make this path a symbolic link"
+                    yield Need(path, f"a bind mount of {mount.source}", hint=hint)
+        yield from self._label_needs(path, mount.labels)
+        if mount.type is not MountType.VOLUME or not mount.source:
+            return
+        name = _sample(mount.source, spec)
+        if "{{" in name:
+            yield Need(path, f"the volume {mount.source}", hint=_TEMPLATE_HINT)
+        elif not self._owns_name(name):
+            # For a name with placeholders, only a pattern that covers all their values will do.
+            literal, placeholder, _ = mount.source.partition("{{")
+            value = f"{literal}*" if placeholder else literal
+            yield Need(path, f"the volume {mount.source} outside the stack", Kind.VOLUME, value)
+
+    def _object_needs(self, path: str, kind: Kind, ref: str) -> Iterator[Need]:
+        if name := self._foreign_name(kind, ref):
+            yield Need(path, f"the {kind} {name} outside the stack", kind, name)
+
+    def _dns_name_needs(self, path: str, spec: ServiceSpec, text: str, *, is_private: bool) -> Iterator[Need]:
+        """Another stack's service may join a private network too, so qualified names are restricted there as well."""
+        name = _sample(text, spec).lower()
+        if "{{" in name:
+            yield Need(path, f"the DNS name {text}", hint=_TEMPLATE_HINT)
+            return
+        is_plain = name == self._short_name(spec) or not {".", "_"} & set(name)
+        is_own = name == spec.name.lower() or ("." not in name and self._owns_name(name, ignore_case=True))
+        if not is_own and not (is_plain and is_private):
+            value = "*" if "{{" in text else name
+            yield Need(path, f"the DNS name {text}", Kind.ALIAS, value, f"use a name like {self.stack}_NAME")
+
+    def _is_private(self, attachment: NetworkAttachment) -> bool:
+        return attachment.target in PREDEFINED or not self._foreign_name(Kind.NETWORK, attachment.target)
+
+    def _foreign_name(self, kind: Kind, ref: str) -> str:
+        """Return the name of an object outside the stack, or "". A missing one is treated like an existing one."""
+        found = self.neighbors.find(kind, ref)
+        if found is None:
+            return "" if not self.stack or self._owns_name(ref) else ref
+        name, stack = found
+        return "" if stack == self.stack else name
+
+    def _owns_name(self, name: str, *, ignore_case: bool = False) -> bool:
+        prefix = f"{self.stack.lower() if ignore_case else self.stack}_"
+        return bool(self.stack) and name.startswith(prefix) and not self.neighbors.is_taken(name)
+
+    def _name_hint(self, name: str) -> str:
+        prefix = f"{self.stack}_"
+        return f"use no further _ after {prefix}" if name.startswith(prefix) else f"start it with {prefix}"
+
+    def _short_name(self, spec: ServiceSpec) -> str:
+        return spec.name.removeprefix(f"{self.stack}_").lower()
+
+
+def _has_constraint(spec: ServiceSpec, wanted: tuple[str, ...]) -> bool:
+    return any(str(constraints.parse(text)).lower() in wanted for text in spec.task.placement.constraints)
+
+
+def _sample(template: str, spec: ServiceSpec) -> str:
+    """Expand the placeholders of `_PLACEHOLDER` with typical values, and leave all others."""
+    return _PLACEHOLDER.sub(lambda match: spec.name if match[1].endswith(".Name") else "1", template)
