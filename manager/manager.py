@@ -103,6 +103,7 @@ from swarmpy.manager.stats.servicer import StatsServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.user_port import GatewaySupervisor
 from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
 from swarmpy.model import features
 from swarmpy.model.node import Node
@@ -277,6 +278,7 @@ class Manager:
                 await stack.enter_async_context(metrics)
                 # Last: health checks on this socket report the manager as serving, so all ports must be bound by now.
                 await stack.enter_async_context(self._serve_local())
+                group.create_task(self._create_gateway_supervisor().run())
                 log.info("manager_serving", address=self._address, cluster=self._settings.identity.cluster_id)
                 await asyncio.get_running_loop().create_future()
         finally:
@@ -453,6 +455,17 @@ class Manager:
         routes = RoutesServicer(self._api_store, self._clock, self._dispatcher)
         edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self._health), server)
+
+    def _create_gateway_supervisor(self) -> GatewaySupervisor:
+        return GatewaySupervisor(
+            self._store,
+            self._clock,
+            state_dir=self._settings.state_dir,
+            node_id=self._settings.identity.node_id,
+            listen_host=self._settings.listen.host,
+            advertise_host=self._settings.advertise.host,
+            has_quorum=lambda: self._health().serving,
+        )
 
     def _create_tunnel_broker(self) -> TunnelBroker:
         return TunnelBroker(self._store, self._dispatcher.get_session, self._forwarder)

@@ -10,6 +10,7 @@ from swarmpy.errors import invalid
 
 CONTROL_PORT: Final = 2377
 BOOTSTRAP_OFFSET: Final = 1
+USER_PORT: Final = 2376
 METRICS_PORT_WORKER: Final = 9323
 METRICS_PORT_MANAGER: Final = 9324
 

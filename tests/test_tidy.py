@@ -25,7 +25,7 @@ CONTROL_PLANE: Final = ("api", "orchestrator", "allocator", "scheduler", "dispat
 # The packages in each top-level directory, from the top down. A package imports only those on lower lines.
 LAYERS: Final = {
     "swarmpy": (
-        ("dashboard",),  # the CLI loads its command by name
+        ("dashboard", "gateway"),  # the CLI loads the dashboard's command by name
         ("cli", "engine_api"),
         ("adoption", "buildkit", "stack"),
         ("build", "snapshot"),

@@ -19,12 +19,12 @@ from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.linux import syscalls
 from swarmpy.manager.ca.authority import CertificateAuthority, IssuedNodeCertificate
-from swarmpy.manager.ca.ratelimit import RateLimiter
 from swarmpy.model.states import Availability
+from swarmpy.rate_limit import RateLimiter
 from swarmpy.rpc.bootstrap import read_frame, write_frame
 from swarmpy.security.identity import Identity
+from swarmpy.security.tls_server import server_context
 
 log = structlog.get_logger()
 
@@ -68,7 +68,7 @@ class BootstrapServer:
             SwarmError: FAILED_PRECONDITION, the port cannot be bound.
         """
         contexts = _TlsContextCache(identity)
-        with await _listen(address) as sock:
+        with await listen(address, "joining nodes") as sock:
             async with asyncio.TaskGroup() as group:
                 accepting = group.create_task(self._accept_loop(sock, contexts))
                 try:
@@ -175,8 +175,8 @@ def _request_id(request: pb.IssueCertificateRequest) -> str:
     return f"{type(request).__name__}/{request.request_id}"
 
 
-async def _listen(address: Address) -> socket.socket:
-    """Return a non-blocking socket that listens at `address`, whose host may be a name."""
+async def listen(address: Address, clients: str) -> socket.socket:
+    """Return a non-blocking socket that listens at `address`, whose host may be a name. Errors mention `clients`."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
         family, _, _, _, sockaddr = found[0]
@@ -184,7 +184,7 @@ async def _listen(address: Address) -> socket.socket:
     except OSError as error:
         # The socket module appends its own text to the OS message, and a failed name lookup has no OS errno.
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error.strerror)
-        message = f"cannot listen on {address} for joining nodes: {reason.lower()}"
+        message = f"cannot listen on {address} for {clients}: {reason.lower()}"
         raise SwarmError(Code.FAILED_PRECONDITION, message) from error
     sock.setblocking(False)
     return sock
@@ -212,25 +212,14 @@ class _TlsContextCache:
     def __init__(self, identity: Callable[[], Identity]) -> None:
         self._identity = identity
         self._cached_identity = identity()
-        self._context = server_context(self._cached_identity)
+        self._context = _tls_context(self._cached_identity)
 
     def current(self) -> ssl.SSLContext:
         identity = self._identity()
         if identity is not self._cached_identity:
-            self._cached_identity, self._context = identity, server_context(identity)
+            self._cached_identity, self._context = identity, _tls_context(identity)
         return self._context
 
 
-def server_context(identity: Identity) -> ssl.SSLContext:
-    """Return a TLS server context for this identity.
-
-    The ssl module loads certificates only from files, so this uses a memfd: a locked node's key must never touch the
-    disk.
-    """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    with os.fdopen(syscalls.memfd_create("identity"), "wb") as file:
-        file.write(identity.cert_pem + identity.key_pem)
-        file.flush()
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
-    return context
+def _tls_context(identity: Identity) -> ssl.SSLContext:
+    return server_context(identity.cert_pem + identity.key_pem)

@@ -1,8 +1,9 @@
-"""`swarmpy context`: named connections to clusters over SSH. `default` is the node on this machine."""
+"""`swarmpy context`: named connections to clusters. `default` is the node on this machine."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -11,8 +12,16 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup, unsupported_command
 from swarmpy.cli.output.formats import list_options, show_list, show_objects
 from swarmpy.cli.session import Session
-from swarmpy.client.contexts import CONTEXT_VARIABLE, DEFAULT_CONTEXT, URL_FORMAT, ContextStore, parse_context
+from swarmpy.client.contexts import (
+    CONTEXT_VARIABLE,
+    DEFAULT_CONTEXT,
+    HOST_CONTEXT,
+    URL_FORMAT,
+    ContextStore,
+    parse_context,
+)
 from swarmpy.client.paths import STATE_DIR_VARIABLE, state_dir
+from swarmpy.client.user_context import HOST_VARIABLE, HOSTS_FORMAT, SCHEME
 from swarmpy.errors import SwarmError
 from swarmpy.parsing.engine_paths import NODE_DOCKER_SOCKET
 
@@ -21,7 +30,7 @@ COLUMNS: Final = {"NAME": "Marked", "DESCRIPTION": "Description", "DOCKER ENDPOI
 
 @click.group(cls=CommandGroup)
 def context() -> None:
-    """Manage connections to clusters over SSH. The context `default` is the node on this machine."""
+    """Manage connections to clusters. The context `default` is the node on this machine."""
 
 
 for _verb in ("export", "import", "update"):
@@ -32,18 +41,27 @@ for _verb in ("export", "import", "update"):
 
 @context.command()
 @click.option("--description", default="", metavar="TEXT", help="Description to show in `context ls`.")
+@click.option(
+    "--token-file", default="", metavar="FILE", help="File with the token for a tcp:// URL (default: $SWARMPY_TOKEN)."
+)
 @click.option("--docker", default="", hidden=True)  # Docker's form: --docker host=URL
 @click.argument("name")
 @click.argument("url", metavar="URL", default="")
 @click.pass_obj
-def create(session: Session, name: str, url: str, description: str, docker: str) -> None:
+def create(session: Session, name: str, url: str, description: str, docker: str, token_file: str) -> None:
     """Create a context for a cluster.
 
-    URL is `ssh://[USER@]HOST[:PORT][,HOST...][/STATE_DIR]`. List several managers to have them tried in turn.
+    URL is `ssh://[USER@]HOST[:PORT][,HOST...][/STATE_DIR]`, or `tcp://HOST[:PORT][,HOST...]` for the user port.
+    List several managers to have them tried in turn.
     """
     if bool(url) == bool(docker):
-        raise usage_error(f"specify one URL: {URL_FORMAT}")
-    ContextStore(session.environ).create(parse_context(name, url or docker.removeprefix("host="), description))
+        raise usage_error(f"specify one URL: {URL_FORMAT} or {SCHEME}{HOSTS_FORMAT}")
+    if token_file and not Path(token_file).is_file():
+        raise usage_error("--token-file must be the path of an existing file that contains a token")
+    token_file = token_file and str(Path(token_file).absolute())
+    ContextStore(session.environ).create(
+        parse_context(name, url or docker.removeprefix("host="), description, token_file)
+    )
     session.echo(name)
 
 
@@ -56,7 +74,7 @@ def use(session: Session, name: str) -> None:
     store.use(name)
     session.echo(name)
     if store.selected_name() != name:
-        variable = CONTEXT_VARIABLE if session.environ.get(CONTEXT_VARIABLE) else STATE_DIR_VARIABLE
+        variable = next(filter(session.environ.get, (HOST_VARIABLE, CONTEXT_VARIABLE, STATE_DIR_VARIABLE)))
         session.warn(f"Warning: {variable} overrides the current context: unset it to use {name}")
 
 
@@ -91,7 +109,8 @@ def show(session: Session) -> None:
 def ls(session: Session, format_: str, quiet: bool) -> None:
     """List contexts."""
     selected, rows = _selected_name(session), []
-    for name in (DEFAULT_CONTEXT, *ContextStore(session.environ).names()):
+    unstored = (DEFAULT_CONTEXT, HOST_CONTEXT) if selected == HOST_CONTEXT else (DEFAULT_CONTEXT,)
+    for name in (*unstored, *ContextStore(session.environ).names()):
         endpoint, description, problem = "", "", ""
         try:
             endpoint, description = _describe(session, name)

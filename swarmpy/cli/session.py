@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.contexts import RemoteContext
     from swarmpy.client.remote import ContextConnection
+    from swarmpy.client.user_context import UserPortContext
     from swarmpy.clock import Clock
 
 T = TypeVar("T")
@@ -122,7 +123,7 @@ class Session:
         other.prompts = prompts and self.prompts
         return other
 
-    def remote_context(self) -> RemoteContext | None:
+    def remote_context(self) -> RemoteContext | UserPortContext | None:
         """Return the selected context, or None if commands go to the node on this machine."""
         from swarmpy.client.contexts import ContextStore
 
@@ -135,7 +136,9 @@ class Session:
 
     def require_one_host(self, what: str, alternative: str = "run it on that node") -> None:
         """Reject a command that changes a node's membership or data if failover would decide which node that is."""
-        if (remote := self.remote_context()) is not None and len(remote.hosts) > 1:
+        from swarmpy.client.contexts import RemoteContext
+
+        if isinstance(remote := self.remote_context(), RemoteContext) and len(remote.hosts) > 1:
             raise invalid(
                 f'{what} changes one node, but the context "{remote.name}" has {len(remote.hosts)} hosts: '
                 f"{alternative}, or use a context with only that host"
@@ -191,8 +194,10 @@ class Session:
 
     def _connect_shared(self) -> Client:
         """Like `connect`, but all steps of a command share one SSH login, and so act on the same node."""
+        from swarmpy.client.contexts import RemoteContext
+
         context = self.remote_context()
-        if context is None:
+        if not isinstance(context, RemoteContext):
             return self.connect()
         from swarmpy.client import Client
         from swarmpy.client.remote import ContextConnection, RemoteSockets

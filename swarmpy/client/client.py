@@ -16,6 +16,8 @@ from swarmpy.client.contexts import ContextStore
 from swarmpy.client.paths import Sockets, sockets
 from swarmpy.client.paths import state_dir as find_state_dir
 from swarmpy.client.transport import GrpcTransport, Transport
+from swarmpy.client.user_context import UserPortContext, parse_hosts
+from swarmpy.client.user_transport import UserTransport
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.reasons import Reason
@@ -55,7 +57,7 @@ class Client:
 
     def __init__(
         self,
-        at: Sockets,
+        at: Sockets | UserTransport,
         *,
         timeout_s: float = DEFAULT_TIMEOUT_S,
         clock: Clock | None = None,
@@ -63,7 +65,7 @@ class Client:
         transport: Callable[..., Transport] = GrpcTransport,
         remote: RemoteSockets | None = None,
     ) -> None:
-        """Create a client for the node with these sockets. Needs a running event loop.
+        """Create a client for the node with these sockets, or on a user's transport. Needs a running event loop.
 
         Args:
             timeout_s: the default timeout of a call.
@@ -73,13 +75,16 @@ class Client:
         """
         clock = clock or SystemClock()
         self.remote = remote
-        self._sockets = at
-        self._transport = transport(at, stale=stale)
+        self._transport: Transport
+        if isinstance(at, UserTransport):
+            self._transport = at
+            self._local = self._call = Caller(at.connect, timeout_s, clock, explain=at.fail_over)
+        else:
+            self._transport = transport(at, stale=stale)
+            self._local = Caller(remote.check_node if remote else lambda: reach.check_node(at), timeout_s, clock)
+            explain = self._fail_over if remote else self._check_member
+            self._call = Caller(lambda: self._check_control(at), timeout_s, clock, explain=explain)
         self._control = self._transport.control(control_pb2, "Control")
-        self._local = Caller(remote.check_node if remote else lambda: reach.check_node(at), timeout_s, clock)
-        self._call = Caller(
-            self._check_control, timeout_s, clock, explain=self._fail_over if remote else self._check_member
-        )
 
     @classmethod
     def connect(
@@ -102,17 +107,56 @@ class Client:
             context: the name of a context from `swarmpy context create`, or `default` for the local node.
 
         Raises:
-            SwarmError: NOT_FOUND if there is no such context.
+            SwarmError: NOT_FOUND if there is no such context; UNAUTHENTICATED if it needs a token and there is none.
         """
         environ = os.environ if environ is None else environ
         selected = ContextStore(environ).select(context, state_dir)
         if selected is None:
             at = sockets(find_state_dir(state_dir, environ))
             return cls(at, timeout_s=timeout_s, clock=clock, stale=stale, transport=transport)
+        if isinstance(selected, UserPortContext):
+            token = selected.read_token(environ)
+            return cls.connect_to(selected.url, token, timeout_s=timeout_s, clock=clock, stale=stale)
         from swarmpy.client.remote import ContextConnection, RemoteSockets
 
         remote = RemoteSockets(ContextConnection(selected, environ), close_connection=True)
         return cls(remote.sockets, timeout_s=timeout_s, clock=clock, stale=stale, transport=transport, remote=remote)
+
+    @classmethod
+    def connect_to(
+        cls,
+        hosts: str,
+        token: str | None = None,
+        *,
+        root_digest: str = "",
+        timeout_s: float = DEFAULT_TIMEOUT_S,
+        clock: Clock | None = None,
+        stale: bool = False,
+    ) -> Self:
+        """Return a client for a cluster's user port. It connects on the first call, and fails over between `hosts`.
+
+        Args:
+            hosts: the managers, as `HOST[:PORT][,HOST[:PORT]...]`.
+            token: a token from `swarmpy token create`. It includes the digest by which the managers are verified.
+            root_digest: that digest alone, instead of a token, for the calls that need no credential.
+            timeout_s, clock, stale: see `__init__`.
+
+        Raises:
+            SwarmError: INVALID_ARGUMENT if the hosts or the token are malformed.
+        """
+        from swarmpy.client.user_port import UserPortTransport
+        from swarmpy.security.user_tokens import parse_user_token
+
+        addresses, text = parse_hosts(hosts, "the host"), ""
+        if token is not None or not root_digest:
+            parsed = parse_user_token(token or "")
+            root_digest, text = parsed.root_digest, parsed.text
+        return cls(UserPortTransport(addresses, root_digest, text, stale=stale), timeout_s=timeout_s, clock=clock)
+
+    @property
+    def has_node(self) -> bool:
+        """Whether the client reaches a node's own API. On the user port it does only through `on_node`."""
+        return not isinstance(self._transport, UserTransport)
 
     def watch(
         self, *, kinds: Sequence[ObjectKind] = (), since: int = 0, service_id: str = ""
@@ -306,14 +350,14 @@ class Client:
 
         return NodeClient(ref, self._transport, self._call)
 
-    async def _check_control(self) -> None:
+    async def _check_control(self, at: Sockets) -> None:
         """Raise an explanatory error if the manager is unreachable. The check is skipped while connected."""
         if self._transport.is_connected:
             return
         if self.remote is not None:
             await self.remote.check_control()
         else:
-            await reach.check_control(self._sockets, self._info)
+            await reach.check_control(at, self._info)
 
     async def _fail_over(self) -> None:
         """Choose a manager again for the next call, since one that is hung or has no quorum stays connected."""

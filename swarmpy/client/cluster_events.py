@@ -41,7 +41,9 @@ async def follow_events(
         detailed: see `Client.recent_events`.
     """
     started_at, position, local = now(), _FROM_NOW, list[NodeEvent]()
-    local_events = partial(_local_events_if_any, client, now) if detailed else client.containers.events
+    local_events = (
+        partial(_local_events_if_any, client, now) if detailed or not client.has_node else client.containers.events
+    )
     if since:
         swarm_events, position = await _fetch_history(client, since, until, on_interruption, detailed=detailed)
         local = [one async for one in local_events(since=since, until=min(until or started_at, started_at))]
@@ -130,6 +132,8 @@ async def follow_cluster(
                         if document is not None:
                             yield document
         except SwarmError as error:
+            if error.code is Code.UNAUTHENTICATED:  # the user's token has expired or was revoked
+                raise
             last_revision = 0 if error.code is Code.COMPACTED else last_revision
             if not is_failing:
                 on_interruption(error.message)

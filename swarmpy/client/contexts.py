@@ -1,4 +1,4 @@
-"""Contexts: named lists of SSH hosts, stored in the user's configuration directory."""
+"""Contexts: named lists of SSH hosts or of user ports, stored in the user's configuration directory."""
 
 from __future__ import annotations
 
@@ -11,13 +11,16 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarmpy.client.paths import STATE_DIR_VARIABLE
+from swarmpy.client.user_context import HOST_VARIABLE, HOSTS_FORMAT, SCHEME, UserPortContext, parse_hosts
+from swarmpy.client.user_context import MAX_HOSTS as MAX_HOSTS
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.files import make_directory, write_atomic
 
 CONTEXT_VARIABLE: Final = "SWARMPY_CONTEXT"
 DEFAULT_CONTEXT: Final = "default"
 """The built-in context: the node on this machine."""
-MAX_HOSTS: Final = 9
+HOST_CONTEXT: Final = f"${HOST_VARIABLE}"
+"""The name of the context that this environment variable defines. No stored context can have it."""
 MAX_URL_LENGTH: Final = 2048
 URL_FORMAT: Final = "ssh://[USER@]HOST[:PORT][,HOST...][/STATE_DIR]"
 
@@ -55,8 +58,8 @@ class RemoteContext(NamedTuple):
         return f"ssh://{','.join(map(str, self.hosts))}{self.state_dir}"
 
 
-def parse_context(name: str, url: str, description: str = "") -> RemoteContext:
-    """Parse a context's URL. A host without a user takes the user of the host before it.
+def parse_context(name: str, url: str, description: str = "", token_file: str = "") -> RemoteContext | UserPortContext:
+    """Parse a context's URL. An SSH host without a user takes the user of the host before it.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if the name or the URL is malformed.
@@ -65,8 +68,12 @@ def parse_context(name: str, url: str, description: str = "") -> RemoteContext:
         raise invalid(f"invalid context name {name!r}: use up to 64 letters, digits and _.+-, starting with no symbol")
     if len(url) > MAX_URL_LENGTH:
         raise invalid(f"the URL of a context may have at most {MAX_URL_LENGTH} characters")
+    if url.startswith(SCHEME):
+        return UserPortContext(name, parse_hosts(url, "the context's URL"), token_file, description)
     if not url.startswith("ssh://"):
-        raise invalid(f"invalid context URL {url!r}: use {URL_FORMAT}")
+        raise invalid(f"invalid context URL {url!r}: use {URL_FORMAT} or {SCHEME}{HOSTS_FORMAT}")
+    if token_file:
+        raise invalid(f"an SSH context uses no token: omit the token file, or use {SCHEME}{HOSTS_FORMAT}")
     authority, slash, path = url.removeprefix("ssh://").partition("/")
     if not re.fullmatch(_STATE_DIR, path, re.ASCII):
         raise invalid(f"invalid state directory {slash + path!r}: use only letters, digits and _./+@-")
@@ -111,16 +118,18 @@ class ContextStore:
     def selected_name(self, name: str | None = None, state_dir: Path | None = None) -> str:
         """Return the name of the context to use.
 
-        The first of these decides: `name`, `state_dir`, $SWARMPY_CONTEXT, $SWARMPY_STATE_DIR, `context use`. A state
-        directory selects the local node.
+        The first of these decides: `name`, `state_dir`, $SWARMPY_HOST, $SWARMPY_CONTEXT, $SWARMPY_STATE_DIR,
+        `context use`. A state directory selects the local node.
         """
         if name or state_dir is not None:
             return name or DEFAULT_CONTEXT
+        if self._environ.get(HOST_VARIABLE):
+            return HOST_CONTEXT
         if configured := self._environ.get(CONTEXT_VARIABLE):
             return configured
         return DEFAULT_CONTEXT if self._environ.get(STATE_DIR_VARIABLE) else self.current_name()
 
-    def select(self, name: str | None = None, state_dir: Path | None = None) -> RemoteContext | None:
+    def select(self, name: str | None = None, state_dir: Path | None = None) -> RemoteContext | UserPortContext | None:
         """Return the context that `selected_name` names, or None for the local node."""
         name = self.selected_name(name, state_dir)
         return None if name == DEFAULT_CONTEXT else self.get(name)
@@ -133,28 +142,34 @@ class ContextStore:
         files = self._directory.glob("contexts/*.json") if self._directory else ()
         return sorted(file.stem for file in files if re.fullmatch(_NAME, file.stem))
 
-    def get(self, name: str) -> RemoteContext:
-        """Return a stored context.
+    def get(self, name: str) -> RemoteContext | UserPortContext:
+        """Return a stored context, or `HOST_CONTEXT`.
 
         Raises:
             SwarmError: NOT_FOUND, or CORRUPT if its file is malformed.
         """
+        if name == HOST_CONTEXT and (hosts := self._environ.get(HOST_VARIABLE)):
+            return UserPortContext(name, parse_hosts(hosts, HOST_VARIABLE))
         text = self._read(_file_name(name))
         if text is None:
             raise _no_such_context(name)
         try:
             stored = json.loads(text)
-            return parse_context(name, str(stored["url"]), str(stored.get("description", "")))
+            url = str(stored["url"])
+            return parse_context(name, url, str(stored.get("description", "")), str(stored.get("token_file", "")))
         except (ValueError, TypeError, KeyError, SwarmError) as error:
             path = self._path(_file_name(name))
             raise SwarmError(
                 Code.CORRUPT, f"{path} is not a valid context: run `swarmpy context rm -f {name}` and create it again"
             ) from error
 
-    def create(self, context: RemoteContext) -> None:
+    def create(self, context: RemoteContext | UserPortContext) -> None:
         if context.name == DEFAULT_CONTEXT or self._read(_file_name(context.name)) is not None:
             raise SwarmError(Code.ALREADY_EXISTS, f'context "{context.name}" already exists: choose another name')
-        self._write(_file_name(context.name), json.dumps({"url": context.url, "description": context.description}))
+        stored = {"url": context.url, "description": context.description}
+        if isinstance(context, UserPortContext):
+            stored["token_file"] = context.token_file
+        self._write(_file_name(context.name), json.dumps(stored))
 
     def cluster_id(self, name: str) -> str:
         """Return the id of the cluster that a context first reached; empty if none is recorded."""
@@ -167,6 +182,8 @@ class ContextStore:
 
     def use(self, name: str) -> None:
         """Make a context the current one."""
+        if name == HOST_CONTEXT:
+            raise _no_such_context(name)
         if name != DEFAULT_CONTEXT:
             self._write("current-context", self.get(name).name)
         elif self.current_name() != DEFAULT_CONTEXT:

@@ -37,10 +37,10 @@ class GrpcTransport:
         self._node = unix_channel(at.node)
 
     def control(self, messages: ModuleType, service: str) -> Any:
-        return _stub(self._control, messages, service)
+        return make_stub(self._control, messages, service)
 
     def node(self, messages: ModuleType, service: str) -> Any:
-        return _stub(self._node, messages, service)
+        return make_stub(self._node, messages, service)
 
     @property
     def is_connected(self) -> bool:
@@ -51,7 +51,7 @@ class GrpcTransport:
         await self._node.close()
 
 
-def _stub(channel: Any, messages: ModuleType, service: str) -> Any:
+def make_stub(channel: Any, messages: ModuleType, service: str) -> Any:
     return getattr(importlib.import_module(f"{messages.__name__}_grpc"), f"{service}Stub")(channel)
 
 

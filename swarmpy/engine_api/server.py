@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, TypeAlias
 
 import structlog
 from aiohttp import web
@@ -37,16 +37,23 @@ credentials are long too.
 _SHUTDOWN_TIMEOUT_S: Final = 2.0
 _CLUSTER_ROUTES: Final = ("/services", "/tasks", "/nodes", "/networks")
 
+RequestHandler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
 
 def make_app(
     engine: EngineState,
     profile: SocketAccessProfile = SocketAccessProfile.FULL,
     project: ProjectSocketScope | None = None,
 ) -> web.Application:
-    """Return the aiohttp application for one socket. Each route is served with and without a version prefix."""
+    """Return the aiohttp application for one socket."""
+    return build_app(lambda route: make_handler(engine, route, profile, project))
+
+
+def build_app(handler_for: Callable[[Route], RequestHandler]) -> web.Application:
+    """Return an aiohttp application that serves each route, with and without a version prefix."""
     app = web.Application(middlewares=[_error_middleware], client_max_size=MAX_BODY_BYTES)
     for route in ROUTES:
-        handle = _make_handler(engine, route, profile, project)
+        handle = handler_for(route)
         for path in (route.path, _PREFIX + route.path):
             if route.method == "GET" and not any(r.method == "HEAD" and r.path == route.path for r in ROUTES):
                 app.router.add_get(path, handle, allow_head=True)
@@ -69,9 +76,13 @@ def make_runner(app: web.Application, idle_s: float) -> web.AppRunner:
     )
 
 
-def _make_handler(
-    engine: EngineState, route: Route, profile: SocketAccessProfile, project: ProjectSocketScope | None
-) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
+def make_handler(
+    engine: EngineState,
+    route: Route,
+    profile: SocketAccessProfile = SocketAccessProfile.FULL,
+    project: ProjectSocketScope | None = None,
+) -> RequestHandler:
+    """Return the aiohttp handler of a route."""
     view = view_for_route(profile, route.path)
 
     async def handle(request: web.Request) -> web.StreamResponse:
@@ -130,9 +141,7 @@ def _parse_version(version: str) -> tuple[int, int]:
 
 
 @web.middleware
-async def _error_middleware(
-    request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-) -> web.StreamResponse:
+async def _error_middleware(request: web.Request, handler: RequestHandler) -> web.StreamResponse:
     """Convert every exception to a Docker-style error response."""
     try:
         return await handler(request)

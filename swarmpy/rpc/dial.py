@@ -11,7 +11,7 @@ import grpc.aio
 
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.tls import client_credentials
-from swarmpy.security.names import CertificateSubject, node_name, role_name
+from swarmpy.security.names import USER_PORT_NAME, CertificateSubject, node_name, role_name
 
 if TYPE_CHECKING:
     from swarmpy.security.identity import Identity  # the CLI connects without an identity
@@ -112,6 +112,12 @@ def peer_channel(identity: Identity, node_id: str, address: str) -> grpc.aio.Cha
     return _named_channel(
         identity, node_name(CertificateSubject(identity.cluster_id, node_id, NodeRole.MANAGER)), address
     )
+
+
+def user_port_channel(address: str, root_pem: bytes) -> grpc.aio.Channel:
+    """Return a channel to the user port at `address` (host:port). It accepts only a gateway's certificate."""
+    credentials = grpc.ssl_channel_credentials(root_certificates=root_pem)
+    return grpc.aio.secure_channel(address, credentials, options=_client_options(USER_PORT_NAME))
 
 
 def _named_channel(identity: Identity, name: str, address: str, ping_s: float = PING_S) -> grpc.aio.Channel:

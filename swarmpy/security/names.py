@@ -8,8 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Final
 
 from swarmpy.model.states import NodeRole, enum_name
+
+USER_PORT_NAME: Final = "user-port.swarmpy"
+"""The name that clients verify on the user port. No node's certificate has it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -93,16 +93,8 @@ def new_csr_pem(key_pem: bytes) -> bytes:
     return csr.public_bytes(serialization.Encoding.PEM)
 
 
-def issue(root: RootCaKeyPair, csr_pem: bytes, name: CertificateSubject, *, now_s: float, lifetime_s: float) -> bytes:
-    """Issue a PEM certificate to `name` for the key in `csr_pem`.
-
-    Args:
-        now_s: Unix time; the certificate is backdated by an hour to tolerate clock skew.
-        lifetime_s: the lifetime in seconds, capped at the root's expiry.
-
-    Raises:
-        SwarmError: INVALID_ARGUMENT, the request is malformed or its signature is invalid.
-    """
+def load_csr_key(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
+    """Return the key of a signing request. Raise INVALID_ARGUMENT if it is malformed or its signature is invalid."""
     if len(csr_pem) > MAX_CSR_BYTES:
         raise invalid("the signing request is too large")
     try:
@@ -113,6 +105,20 @@ def issue(root: RootCaKeyPair, csr_pem: bytes, name: CertificateSubject, *, now_
         raise invalid("the signing request cannot be read: it is not PEM, or uses an unknown algorithm") from error
     if not is_signature_valid or not isinstance(public, ec.EllipticCurvePublicKey):
         raise invalid("the signing request is not self-signed with an elliptic-curve key")
+    return public
+
+
+def issue(root: RootCaKeyPair, csr_pem: bytes, name: CertificateSubject, *, now_s: float, lifetime_s: float) -> bytes:
+    """Issue a PEM certificate to `name` for the key in `csr_pem`.
+
+    Args:
+        now_s: Unix time; the certificate is backdated by an hour to tolerate clock skew.
+        lifetime_s: the lifetime in seconds, capped at the root's expiry.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT, the request is malformed or its signature is invalid.
+    """
+    public = load_csr_key(csr_pem)
     issuer = x509.load_pem_x509_certificate(root.cert_pem)
     subject = _subject(name.node_id, name.cluster_id)
     expires_s = min(now_s + lifetime_s, issuer.not_valid_after_utc.timestamp())

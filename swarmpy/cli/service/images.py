@@ -5,6 +5,7 @@ Pinning a mutable tag to a digest makes all tasks run the same image, whichever 
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 from typing import TYPE_CHECKING, Final
 
@@ -111,7 +112,7 @@ class ServiceImageResolver:
         auth = await auth_for(self._session, tag, needed=self._with_auth)
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                found = await self._client.images.resolve(tag, auth=auth)
+                found = await self._query_registry(tag, auth)
         except (SwarmError, TimeoutError) as error:
             if isinstance(error, SwarmError) and error.code is Code.INVALID_ARGUMENT:
                 raise
@@ -123,6 +124,23 @@ class ServiceImageResolver:
             found = ""
         self._cache[tag] = found
         return found
+
+    async def _query_registry(self, tag: str, auth: RegistryAuth | None) -> str:
+        """Have the node resolve a tag or, since users may not make it connect to a host, do so from this machine."""
+        if self._client.has_node:
+            return await self._client.images.resolve(tag, auth=auth)
+        from swarmpy.registry.client import RegistryClient
+        from swarmpy.registry.credentials import Credentials, FixedKeychain
+        from swarmpy.registry.reference import parse_reference
+        from swarmpy.registry.settings import read_settings
+        from swarmpy.registry.transport import RegistryRetryPolicy
+
+        name, settings = parse_reference(tag), read_settings({}, "the environment", self._session.environ)
+        known = {name.domain: Credentials(auth.username, auth.password, auth.identity_token)} if auth else {}
+        async with RegistryClient(
+            settings, FixedKeychain(known), retry_policy=RegistryRetryPolicy(attempts=2)
+        ) as registry:
+            return dataclasses.replace(name, digest=(await registry.resolve(name)).digest).familiar()
 
 
 def _previous_if_same_name(image: str, before: str) -> str | None:

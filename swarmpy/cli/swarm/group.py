@@ -19,6 +19,7 @@ from swarmpy.cli.swarm.edge_flags import EDGE_FLAGS, apply_edge_flags
 from swarmpy.cli.swarm.snapshot import print_recovery_notes, snapshot
 from swarmpy.cli.swarm.status import status
 from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
+from swarmpy.cli.swarm.user_port_flags import USER_PORT_FLAGS, apply_user_port_flags
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability, NodeRole, enum_name
 
@@ -43,6 +44,7 @@ SETTINGS_FLAGS: Final = (
     Flag("snapshot-interval", "NUMBER", "Number of log entries between Raft snapshots (default: 10000)"),
     Flag("task-history-limit", "NUMBER", "Number of stopped tasks to keep per slot (default: 5)"),
     *EDGE_FLAGS,
+    *USER_PORT_FLAGS,
 )
 ADDRESS_FLAGS: Final = (
     Flag(
@@ -247,6 +249,7 @@ def _apply_settings(spec: ClusterSpec, flags: FlagValues) -> ClusterSpec:
         "default_addr_pools": flags.items("default-addr-pool") or None,
         "default_addr_mask": flags.number("default-addr-pool-mask-length"),
         "edge": apply_edge_flags(spec.edge, flags),
+        "access": apply_user_port_flags(spec.access, flags),
     }
     return msgspec.structs.replace(spec, **{k: v for k, v in values.items() if v is not None})
 

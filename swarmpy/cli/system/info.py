@@ -130,6 +130,8 @@ async def _machine(session: Session, client: Client) -> tuple[HostInfo, str]:
     from swarmpy.client.paths import state_dir
     from swarmpy.linux.host_info import HostInfo
 
+    if not client.has_node:
+        return HostInfo("", ""), ""  # not shown to users
     if client.remote is not None:
         found = await client.remote.machine()
     else:

@@ -14,6 +14,7 @@ from swarmpy.model.validate.checks import check_at_least, check_labels
 from swarmpy.model.validate.network import MAX_PREFIX_LENGTH, MIN_PREFIX_LENGTH, check_subnet
 from swarmpy.model.validate.routes import check_edge
 from swarmpy.model.validate.sizes import check_sizes
+from swarmpy.model.validate.user_port import check_user_port
 
 MIN_HEARTBEAT_S: Final = 0.1
 MAX_HEARTBEAT_S: Final = 600.0
@@ -60,6 +61,7 @@ def _check_spec(spec: ClusterSpec) -> Iterator[Problem]:
         yield Problem("data_path_port", f"{spec.data_path_port} is out of range: use 1024 to 19999")
     yield from _check_address_pools(spec)
     yield from check_sizes(spec.edge) or check_edge(spec.edge)
+    yield from check_user_port(spec)
 
 
 def _check_address_pools(spec: ClusterSpec) -> Iterator[Problem]:

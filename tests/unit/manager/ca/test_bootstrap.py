@@ -29,6 +29,7 @@ from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.rpc.bootstrap import MAX_FRAME_BYTES, read_frame
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject, from_alternative_names
+from swarmpy.security.tls_server import server_context
 from swarmpy.security.x509 import new_csr_pem, new_key_pem, validity
 from swarmpy.worker.membership.join import JoinResult, request_join
 from tests.support.new_cluster import new_cluster_state
@@ -174,7 +175,8 @@ async def test_tls_server_with_another_protocol_is_not_a_manager() -> None:
         await reader.read()
         writer.close()
 
-    server = await asyncio.start_server(babble, "127.0.0.1", 0, ssl=bootstrap.server_context(identity))
+    context = server_context(identity.cert_pem + identity.key_pem)
+    server = await asyncio.start_server(babble, "127.0.0.1", 0, ssl=context)
     async with server:
         address = Address("127.0.0.1", server.sockets[0].getsockname()[1])
         error = await refusal(address, new_cluster_state().seed.cluster.join_tokens.worker)

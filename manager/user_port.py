@@ -1,0 +1,163 @@
+"""Supervision of the gateway, the child process that serves the user port while the cluster's settings enable it.
+
+The manager binds the port and sends the gateway its certificate and the digests of the valid tokens. The gateway exits
+at the end of its standard input, so it never outlives the manager.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from swarmpy.addresses import Address
+from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.clock import Clock
+from swarmpy.daemon.settings import ISOLATED_PYTHON
+from swarmpy.errors import SwarmError
+from swarmpy.gateway.protocol import UPDATE_INTERVAL_S, GatewaySettings, GatewayUpdate
+from swarmpy.manager.ca.bootstrap import listen
+from swarmpy.manager.store.commit import Commit
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
+from swarmpy.manager.store.watch import CompactedError, next_or_deadline
+from swarmpy.model.cluster import Cluster
+from swarmpy.security.user_certificates import issue_gateway_certificate
+from swarmpy.security.x509 import RootCaKeyPair, new_csr_pem, new_key_pem
+
+log = structlog.get_logger()
+
+RESTART_DELAY_S: Final = 2.0
+STOP_TIMEOUT_S: Final = 3.0
+HANG_TIMEOUT_S: Final = 30.0
+"""A gateway that does not read its input for this long is restarted."""
+
+
+class GatewaySupervisor:
+    """Starts, updates, restarts and stops this manager's gateway.
+
+    Args:
+        listen_host, advertise_host: the hosts of the manager's own addresses, which the user port shares.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        *,
+        state_dir: Path,
+        node_id: str,
+        listen_host: str,
+        advertise_host: str,
+        has_quorum: Callable[[], bool],
+    ) -> None:
+        self._store = store
+        self._clock = clock
+        self._state_dir = state_dir
+        self._node_id = node_id
+        self._listen_host = listen_host
+        self._advertise_host = advertise_host
+        self._has_quorum = has_quorum
+
+    async def run(self) -> None:
+        """Run until cancelled. A failure of the gateway is logged, and never stops the manager."""
+        last_problem = ""
+        while True:
+            port = await self._wait_until_enabled()
+            try:
+                async with self._start(port) as pipe:
+                    last_problem = ""
+                    while self._cluster_serving(port) is not None:
+                        with contextlib.suppress(CompactedError):  # start over with the whole state
+                            await self._send_updates(pipe, port)
+            except (OSError, SwarmError, ValueError) as error:
+                if repr(error) != last_problem:
+                    log.error("user_port_failed", port=port, reason=str(error) or type(error).__name__)
+                last_problem = repr(error)
+                await self._clock.sleep(RESTART_DELAY_S)
+
+    def _cluster_serving(self, port: int) -> Cluster | None:
+        return next((one for one in self._store.view().all(CLUSTERS) if one.spec.access.port == port), None)
+
+    async def _wait_until_enabled(self) -> int:
+        while True:
+            with self._store.watch(CLUSTERS) as watch, contextlib.suppress(CompactedError):
+                for cluster in self._store.view().all(CLUSTERS):
+                    if cluster.spec.access.port:
+                        return cluster.spec.access.port
+                await watch.next()
+
+    @contextlib.asynccontextmanager
+    async def _start(self, port: int) -> AsyncIterator[asyncio.StreamWriter]:
+        address = Address(self._listen_host, port)
+        with await listen(address, "users") as listener:
+            command = (*ISOLATED_PYTHON, "-m", "swarmpy.gateway", str(self._state_dir), str(listener.fileno()))
+            process = await asyncio.create_subprocess_exec(
+                *command, stdin=asyncio.subprocess.PIPE, pass_fds=(listener.fileno(),)
+            )
+        assert process.stdin is not None
+        log.info("user_port_serving", address=str(address), pid=process.pid)
+        try:
+            yield process.stdin
+        finally:
+            process.stdin.close()
+            await run_to_completion(_reap(process))
+
+    async def _send_updates(self, pipe: asyncio.StreamWriter, port: int) -> None:
+        """Send the whole state and then its changes. Return when the gateway needs a new certificate or port."""
+        cluster = self._cluster_serving(port)
+        assert cluster is not None
+        issued_s, inputs = self._clock.now(), _certificate_inputs(cluster)
+        with self._store.watch(CLUSTERS, TOKENS) as watch:
+            credentials = {token.digest: token.expires_at for token in self._store.view().all(TOKENS)}
+            update = GatewayUpdate(self._has_quorum(), self._settings(cluster), credentials)
+            while cluster is not None and _certificate_inputs(cluster) == inputs:
+                if not 0 <= self._clock.now() - issued_s < cluster.spec.node_cert_expiry_s / 2:
+                    return
+                pipe.write(msgspec.json.encode(update) + b"\n")
+                async with asyncio.timeout(HANG_TIMEOUT_S):
+                    await pipe.drain()
+                commit = await next_or_deadline(watch, self._clock, self._clock.monotonic() + UPDATE_INTERVAL_S)
+                update, cluster = self._to_update(commit), self._cluster_serving(port)
+
+    def _to_update(self, commit: Commit | None) -> GatewayUpdate:
+        changes = commit.changes_to(TOKENS) if commit is not None else ()
+        return GatewayUpdate(
+            self._has_quorum(),
+            credentials={one.after.digest: one.after.expires_at for one in changes if one.after is not None},
+            revoked=tuple(one.before.digest for one in changes if one.before is not None and one.after is None),
+        )
+
+    def _settings(self, cluster: Cluster) -> GatewaySettings:
+        # Not the next root of a rotation: tokens and bundles pin the current one until the rotation ends.
+        root = RootCaKeyPair(cluster.root_ca.cert_pem.encode(), cluster.root_ca.key_pem.encode())
+        key_pem, now_s = new_key_pem(), self._clock.now()
+        names, expires_s = (self._advertise_host, *cluster.spec.access.names), now_s + cluster.spec.node_cert_expiry_s
+        cert_pem = issue_gateway_certificate(root, new_csr_pem(key_pem), names, now_s=now_s, expires_s=expires_s)
+        node = self._store.view().get(NODES, self._node_id)
+        return GatewaySettings(
+            root_pem=cluster.root_ca.cert_pem,
+            cert_and_key_pem=(cert_pem + key_pem).decode(),
+            cluster_id=cluster.id,
+            node_id=self._node_id,
+            hostname=node.description.hostname if node is not None else "",
+        )
+
+
+def _certificate_inputs(cluster: Cluster) -> tuple[object, ...]:
+    return cluster.root_ca.digest, cluster.spec.access.names, cluster.spec.node_cert_expiry_s
+
+
+async def _reap(process: asyncio.subprocess.Process) -> None:
+    """Wait for a gateway whose input was closed, and kill it if it does not exit."""
+    try:
+        async with asyncio.timeout(STOP_TIMEOUT_S):
+            await process.wait()
+    except TimeoutError:
+        process.kill()
+        await process.wait()

@@ -1,0 +1,80 @@
+"""Docker's API for users with a client certificate: the Engine API's handlers, with a client that acts as the user."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import OrderedDict
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+
+from swarmpy.client import Client
+from swarmpy.engine_api.caches import ServiceDocumentCache, TaskSpecCache
+from swarmpy.engine_api.call import EngineState
+from swarmpy.engine_api.errors import ApiError
+from swarmpy.engine_api.routes import Route
+from swarmpy.engine_api.server import RequestHandler, build_app, make_handler
+from swarmpy.gateway.connections import ConnectionTable
+from swarmpy.gateway.manager_link import ManagerLink
+from swarmpy.security.user_tokens import CERTIFICATE_SCHEME
+
+MAX_CERTIFICATES: Final = 1000
+"""The number of most recently used certificates whose exec instances are kept."""
+
+# A trailing * matches the rest of a route's path. The manager authorizes what the handlers of these routes do.
+CLUSTER_ROUTES: Final = (
+    *("/_ping", "/version", "/info", "/events"),
+    *("/services*", "/tasks*", "/configs*", "/secrets*", "/nodes*"),
+    *("/networks", "/networks/", "/networks/create", "/networks/{id}"),
+    *("/swarm", "/swarm/update", "/swarm/unlockkey"),
+    *("/containers/{id}/json", "/containers/{id}/exec", "/exec/*"),  # for tasks, which are reached through the manager
+)
+
+
+def is_served(route: Route) -> bool:
+    """Return whether users may call a route. The others act on the node itself, where no roles or audit apply."""
+    return any(route.path.startswith(one[:-1]) if one.endswith("*") else route.path == one for one in CLUSTER_ROUTES)
+
+
+class DockerApi:
+    """Serves each request as the owner of its connection's certificate."""
+
+    def __init__(self, connections: ConnectionTable, manager: ManagerLink, state_dir: Path) -> None:
+        self._connections = connections
+        self._manager = manager
+        self._state_dir = state_dir
+        self._engines: OrderedDict[str, EngineState] = OrderedDict()
+
+    def make_app(self) -> web.Application:
+        return build_app(self._make_handler)
+
+    def _make_handler(self, route: Route) -> RequestHandler:
+        is_allowed = is_served(route)
+
+        async def handle(request: web.Request) -> web.StreamResponse:
+            engine = await self._log_in(request)
+            if not is_allowed:
+                raise ApiError(
+                    403,
+                    f"{route.method} {route.path} is not served on the user port, because it acts on a single node: "
+                    "use services and stacks, or run this on the node",
+                )
+            return await make_handler(engine, route)(request)
+
+        return handle
+
+    async def _log_in(self, request: web.Request) -> EngineState:
+        peer: bytes = request.get_extra_info("peername") or b""
+        connection = self._connections.get(peer.removeprefix(b"\0").decode(errors="replace"))
+        digest = connection.certificate
+        if not digest:
+            await self._manager.count_failure(connection)
+            raise ApiError(401, "this port needs a client certificate: an admin creates one with `swarmpy user bundle`")
+        client = Client(await self._manager.log_in(connection, CERTIFICATE_SCHEME + digest, digest))
+        engine = self._engines.pop(digest, None) or EngineState(client, self._state_dir)
+        self._engines[digest] = engine
+        if len(self._engines) > MAX_CERTIFICATES:
+            self._engines.popitem(last=False)
+        # Cached documents would outlive a change of the user's grants.
+        return dataclasses.replace(engine, client=client, documents=ServiceDocumentCache(), task_specs=TaskSpecCache())

@@ -1,0 +1,33 @@
+"""The messages that a manager writes to its gateway's standard input, one JSON document per line."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+UPDATE_INTERVAL_S: Final = 1.0
+"""The longest pause between two updates of a working manager."""
+
+
+class GatewaySettings(msgspec.Struct, frozen=True):
+    """The gateway's TLS material, and what it reports about its node."""
+
+    root_pem: str
+    cert_and_key_pem: str
+    cluster_id: str
+    node_id: str
+    hostname: str
+
+
+class GatewayUpdate(msgspec.Struct, frozen=True):
+    """A change of the gateway's state.
+
+    `credentials` maps digests of tokens to their expiry (0: never). An update with `settings` lists all of them; any
+    other lists those that are new, and `revoked` those that are gone.
+    """
+
+    has_quorum: bool
+    settings: GatewaySettings | None = None
+    credentials: dict[str, float] = {}
+    revoked: tuple[str, ...] = ()

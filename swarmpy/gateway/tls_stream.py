@@ -1,0 +1,82 @@
+"""The server side of a TLS connection that can be half-closed.
+
+asyncio's TLS transport ends a connection at the peer's close_notify. Docker's client sends that alert at the end of a
+command's input, and still expects the output.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+READ_BYTES: Final = 64 * 1024
+
+T = TypeVar("T")
+
+
+class TlsStream:
+    """TLS over a non-blocking socket, for one reading and one writing task. Failures raise OSError."""
+
+    def __init__(self, sock: socket.socket, context: ssl.SSLContext) -> None:
+        self._sock = sock
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._send_lock = asyncio.Lock()
+
+    async def handshake(self) -> None:
+        try:
+            await self._complete(self._tls.do_handshake)
+        finally:
+            await self._flush()  # after a failure, this is the alert that gives the client the reason
+
+    @property
+    def protocol(self) -> str | None:
+        """The protocol that was negotiated with ALPN."""
+        return self._tls.selected_alpn_protocol()
+
+    @property
+    def client_certificate(self) -> bytes | None:
+        """The client's verified certificate in DER, if it presented one."""
+        return self._tls.getpeercert(binary_form=True)
+
+    async def read(self) -> bytes:
+        """Return the next data, or empty bytes once the client has sent close_notify."""
+        return await self._complete(lambda: self._tls.read(READ_BYTES))
+
+    async def write(self, data: bytes) -> None:
+        self._tls.write(data)
+        await self._flush()
+
+    async def write_eof(self) -> None:
+        """Send close_notify, and shut down the sending side of the socket."""
+        with contextlib.suppress(ssl.SSLError):  # raised unless the client's own close_notify has arrived
+            self._tls.unwrap()
+        await self._flush()
+        self._sock.shutdown(socket.SHUT_WR)
+
+    async def wait_disconnected(self) -> None:
+        """Discard input until the client closes its socket."""
+        while await self._receive():
+            pass
+
+    async def _complete(self, operation: Callable[[], T]) -> T:
+        while True:
+            with contextlib.suppress(ssl.SSLWantReadError):
+                return operation()
+            await self._flush()
+            if not (data := await self._receive()):
+                raise ConnectionResetError("the client closed the connection")
+            self._incoming.write(data)
+
+    async def _receive(self) -> bytes:
+        await asyncio.sleep(0)  # sock_recv does not yield while data is available, so a fast client would starve others
+        return await asyncio.get_running_loop().sock_recv(self._sock, READ_BYTES)
+
+    async def _flush(self) -> None:
+        if self._outgoing.pending:
+            async with self._send_lock:
+                await asyncio.get_running_loop().sock_sendall(self._sock, self._outgoing.read())

@@ -1,0 +1,19 @@
+"""The parts of the user port's protocol that clients and the gateway share."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+AUTHORIZATION_KEY: Final = "authorization"
+BEARER: Final = "Bearer "
+HELLO_PROTOCOL: Final = "swarmpy-hello/1"
+"""The ALPN protocol in which the server sends one `Hello` as a line of JSON, and closes the connection."""
+
+
+class Hello(msgspec.Struct, frozen=True):
+    """What a client learns before it can verify the server. It trusts `root_pem` only if it has the pinned digest."""
+
+    root_pem: str
+    has_quorum: bool

@@ -1,0 +1,82 @@
+"""The certificates of the user port: the gateway's, and those of users for Docker's client.
+
+The cluster's root signs both. Neither names a node, so the nodes' port rejects them; each is valid for only one side
+of a connection.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import ipaddress
+from collections.abc import Iterable, Sequence
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from swarmpy.security.names import USER_PORT_NAME
+from swarmpy.security.x509 import RootCaKeyPair, certificate_builder, key_usage, load_csr_key, load_root_key
+
+
+def issue_gateway_certificate(
+    root: RootCaKeyPair, csr_pem: bytes, names: Iterable[str], *, now_s: float, expires_s: float
+) -> bytes:
+    """Issue a server certificate for `USER_PORT_NAME` and `names`, which are DNS names or IP addresses."""
+    alternatives = [_general_name(name) for name in dict.fromkeys((USER_PORT_NAME, *names))]
+    extensions = (x509.SubjectAlternativeName(alternatives), x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]))
+    return _issue(root, load_csr_key(csr_pem), USER_PORT_NAME, extensions, now_s, expires_s)
+
+
+def issue_user_certificate(
+    root: RootCaKeyPair, csr_pem: bytes, token_id: str, *, now_s: float, expires_s: float
+) -> bytes:
+    """Issue a client certificate. It grants nothing unless a token has the digest of its key.
+
+    Args:
+        expires_s: Unix time; 0 for the root's expiry.
+    """
+    extensions = (x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]),)
+    return _issue(root, load_csr_key(csr_pem), f"token {token_id}", extensions, now_s, expires_s or float("inf"))
+
+
+def key_digest(cert_der: bytes) -> str:
+    """Return the digest that identifies a client certificate: the hex SHA-256 of its public key."""
+    return _digest(x509.load_der_x509_certificate(cert_der).public_key())
+
+
+def csr_key_digest(csr_pem: bytes) -> str:
+    """Return the `key_digest` of any certificate for this signing request. Raise INVALID_ARGUMENT for a bad one."""
+    return _digest(load_csr_key(csr_pem))
+
+
+def _digest(key: CertificatePublicKeyTypes) -> str:
+    encoded = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(encoded).hexdigest()
+
+
+def _general_name(name: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(name))
+    except ValueError:
+        return x509.DNSName(name)
+
+
+def _issue(
+    root: RootCaKeyPair,
+    key: ec.EllipticCurvePublicKey,
+    common_name: str,
+    extensions: Sequence[x509.ExtensionType],
+    now_s: float,
+    expires_s: float,
+) -> bytes:
+    issuer = x509.load_pem_x509_certificate(root.cert_pem)
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+    expires_s = min(expires_s, issuer.not_valid_after_utc.timestamp())
+    builder = certificate_builder(subject, issuer.subject, key, now_s, expires_s)
+    builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+    builder = builder.add_extension(key_usage(signs_certificates=False), critical=True)
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=False)
+    return builder.sign(load_root_key(root.key_pem), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
