@@ -60,7 +60,10 @@ async def test_past_events_of_node_and_swarm_come_once_and_in_order(until: float
 
     ids = []
     client = SimpleNamespace(
-        node=SimpleNamespace(info=info), recent_events=recent_events, containers=SimpleNamespace(events=of_node)
+        has_node=True,
+        node=SimpleNamespace(info=info),
+        recent_events=recent_events,
+        containers=SimpleNamespace(events=of_node),
     )
     await follow_events(client, emit, since=0.5, until=until, now=lambda: 5.0, pause_s=0.0, on_interruption=ids.append)
     assert "".join(ids) == expected

@@ -28,7 +28,7 @@ def test_url_lists_hosts_that_inherit_the_user() -> None:
 @pytest.mark.parametrize(
     "url",
     [
-        *("tcp://m1", "m1", "ssh://", "ssh://m1,", "ssh://@m1", "ssh://m1:0", "ssh://m1:65536", "ssh://[1:2]"),
+        *("unix://m1", "m1", "ssh://", "ssh://m1,", "ssh://@m1", "ssh://m1:0", "ssh://m1:65536", "ssh://[1:2]"),
         *("ssh://-v", "ssh://-v@m1", "ssh://ann@-v", "ssh://m1 m2", "ssh://m1;true", "ssh://$(true)", "ssh://m1\n"),
         *("ssh://%h", "ssh://m1/a b", "ssh://m1/$HOME", "ssh://m1?x=y", "ssh://é", "ssh://" + "m" * 3000),
         "ssh://" + ",".join(f"m{number}" for number in range(10)),
