@@ -9,6 +9,8 @@ import msgspec
 from swarmpy.manager.api.cluster import get_cluster
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
+from swarmpy.model.release_progress import requested_action
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import UpdateState
@@ -24,8 +26,10 @@ def resume_update(view: StoreView, service: Service, before: ServiceSpec) -> Ser
 
     The status changes in the same write, or a polling client would mistake the old pause for its own result. Slots are
     retried only for what may be a deploy: an update of a stack's service, or one that changes nothing.
+
+    An update that the user has paused stays paused.
     """
-    if service.update_status.state in _RESUMED:
+    if service.update_status.state in _RESUMED and requested_action(service) is not ReleaseAction.PAUSE:
         state, message = _RESUMED[service.update_status.state]
         status = UpdateStatus(state=state, started_at=service.updated_at, message=message)
         service = msgspec.structs.replace(service, update_status=status)

@@ -19,6 +19,7 @@ from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.job import Run
 from swarmpy.model.place import SlotId
+from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.route_claims import claims_of_others, without_conflicting_routes
 from swarmpy.model.service import Service, UpdateStatus, version_id
 from swarmpy.model.states import TaskState, UpdateState
@@ -43,13 +44,18 @@ class ServiceChangePlan:
     groups: tuple[SlotActions, ...]
     status: UpdateStatus | None = None
     ended: tuple[Run, ...] = ()
+    release: ReleaseStatus | None = None
+
+    @property
+    def changes_service(self) -> bool:
+        return self.status is not None or self.release is not None or bool(self.ended)
 
     def split(self) -> Iterator[ServiceChangePlan]:
         """Split the decision into parts that are cheap to copy per transaction.
 
         The first part updates the service row.
         """
-        yield ServiceChangePlan(self.service, self.groups[:_GROUPS_PER_PART], self.status, self.ended)
+        yield ServiceChangePlan(self.service, self.groups[:_GROUPS_PER_PART], self.status, self.ended, self.release)
         for start in range(_GROUPS_PER_PART, len(self.groups), _GROUPS_PER_PART):
             yield ServiceChangePlan(self.service, self.groups[start : start + _GROUPS_PER_PART])
 
@@ -68,18 +74,9 @@ def apply(
         service = tx.get(SERVICES, decided_for.id)
         if service is None or _spec_identity(service) != _spec_identity(decided_for):
             return [], None
-        if decision.status is not None or decision.ended:
+        if decision.changes_service:
             capacity -= _MAX_SERVICE_ROWS
-        if decision.status is not None:
-            moves = () if decision.status.state is UpdateState.COMPLETED else service.moves
-            changed = msgspec.structs.replace(service, update_status=decision.status, moves=moves)
-            if decision.status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service):
-                changed = _roll_back(tx, changed, now)
-            tx.update(SERVICES, changed)
-        elif decision.ended:
-            outcomes = {run.iteration: run for run in decision.ended}
-            runs = tuple(outcomes.get(run.iteration, run) if run.is_active else run for run in service.runs)
-            tx.update(SERVICES, msgspec.structs.replace(service, runs=runs))
+            tx.update(SERVICES, _changed_service(tx, service, decision, now))
     groups = _next_batch(decision.groups, capacity)
     # Check all groups before writing any, so that the new rows need not be indexed.
     validity = [decided_for is None or _is_still_valid(tx, decided_for.id, group) for group in groups]
@@ -95,6 +92,19 @@ def apply(
     return done, ServiceChangePlan(decided_for, decision.groups[processed:]) if processed < len(
         decision.groups
     ) else None
+
+
+def _changed_service(tx: Transaction, service: Service, decision: ServiceChangePlan, now: float) -> Service:
+    if decision.release is not None:
+        service = msgspec.structs.replace(service, release=decision.release)
+    if decision.status is not None:
+        moves = () if decision.status.state is UpdateState.COMPLETED else service.moves
+        changed = msgspec.structs.replace(service, update_status=decision.status, moves=moves)
+        rolls_back = decision.status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service)
+        return _roll_back(tx, changed, now) if rolls_back else changed
+    outcomes = {run.iteration: run for run in decision.ended}
+    runs = tuple(outcomes.get(run.iteration, run) if run.is_active else run for run in service.runs)
+    return msgspec.structs.replace(service, runs=runs)
 
 
 def _next_batch(groups: Iterable[SlotActions], capacity: int) -> list[SlotActions]:
@@ -147,8 +157,10 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
     )
 
 
-def _spec_identity(service: Service) -> tuple[int, float, int]:
-    return (service.spec_version, service.updated_at, service.iteration)
+def _spec_identity(service: Service) -> tuple[object, ...]:
+    """Return the fields whose change voids a decision. A promotion must not overtake a pause or a failed analysis."""
+    intent = (service.release_request, service.analysis_verdict)
+    return (service.spec_version, service.updated_at, service.iteration, *intent)
 
 
 def _starts_task(group: SlotActions) -> bool:

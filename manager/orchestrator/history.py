@@ -8,6 +8,7 @@ from typing import Final
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import stable_version
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
@@ -63,7 +64,7 @@ def expired_tasks(tasks: Sequence[Task], service: Service, limit: int, get_node:
 def unused_versions(
     service: Service | None, versions: Iterable[ServiceVersion], in_use: Collection[int]
 ) -> list[ServiceVersion]:
-    """Return the service versions that no task, active job run or rollback needs, oldest first.
+    """Return the service versions that no task, active job run, release or rollback needs, oldest first.
 
     Args:
         service: the service, or None if it was removed.
@@ -74,7 +75,7 @@ def unused_versions(
     kept = set(in_use)
     if service is not None:
         older = [version.number for version in ordered if version.number < service.spec_version]
-        kept.update(older[-1:])
+        kept.update([*older[-1:], stable_version(service)])
         before = service.previous_spec
         if before is not None and (version := find_matching_version(before, ordered)) is not None:
             kept.add(version.number)

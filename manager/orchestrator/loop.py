@@ -144,8 +144,9 @@ class Orchestrator:
             self._queue.set_waiting((service_id, result.place), result.waits, result.wake_at)
         step = NO_STEP if progress is None else self._next_step(context, progress)
         groups += [group async for group in _iter_yielding(step.groups)]
-        if groups or step.status is not None or step.ended:
-            await self._write(ServiceChangePlan(service, tuple(groups), step.status, step.ended), watch)
+        decision = ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.release)
+        if groups or decision.changes_service:
+            await self._write(decision, watch)
 
     def _reconcile_slot(
         self, context: ServiceContext, progress: ServiceProgressTracker | None, slot: SlotId

@@ -12,6 +12,7 @@ from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, Servi
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.manager.policy.update_policy import active_policy
 from swarmpy.model.retries import is_retried
+from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
@@ -85,12 +86,17 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     since = context.created_at(head) if had_node else max(context.created_at(head), min(head.status_at, context.now))
     if head.state >= TaskState.READY:
         since = max(since, min(head.status_at, context.now))
-    elif head.state is TaskState.PREPARING and not head.not_ready_reason:
-        since += PREPARE_GRACE_S
+    since += prepare_grace_s(context.service, head)
     if len(wanted_tasks) == 1:
         # No older task is serving, so the predecessors had to stop first. Allow for their stop grace period.
         since += context.stop_timeout_s(task for task in tasks if task.desired_reason)
     return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, head.not_ready_reason or head.pending_reason)
+
+
+def prepare_grace_s(service: Service, task: Task) -> float:
+    """Return the extra time that a new task gets for its preparation. A deadline set by the user allows none."""
+    is_preparing = task.state is TaskState.PREPARING and not task.not_ready_reason
+    return PREPARE_GRACE_S if is_preparing and not service.spec.release.deadline_s else 0.0
 
 
 def _released_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:

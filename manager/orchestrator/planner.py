@@ -6,11 +6,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from swarmpy.manager.orchestrator.actions import SlotActions, StopTask
+from swarmpy.manager.orchestrator.lanes import SlotLanes, plan_canary_lane, split_slot, stop_retired
 from swarmpy.manager.orchestrator.modes import Slots, desired_states
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import is_free, plan_first_task, plan_slot
+from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_first_task, plan_slot
 from swarmpy.model.place import SlotId
+from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import DesiredSlot, DesiredSlotState
@@ -46,19 +48,49 @@ def reconcile_slot(
     desired: DesiredSlot,
 ) -> SlotReconcileResult:
     """Plan one slot, given its tasks oldest first, and report its state to `progress`."""
-    if desired.want is not DesiredSlotState.HELD:
+    is_held = desired.want is DesiredSlotState.HELD
+    if context.awaits_release_start:
+        if progress is not None:
+            progress.record(context, slot, tasks, SlotPlan() if is_held else None)
+        return SlotReconcileResult(slot)
+    lanes = split_slot(context.service, tasks)
+    if not is_held:
         if progress is not None:
             progress.record(context, slot, tasks, None)
         groups = tuple(vacate_slot(slot, tasks, desired))
+        if desired.want is DesiredSlotState.LEFT:
+            groups = _leave_slot(context, slot, lanes)
         stops = desired.want is DesiredSlotState.EMPTY and (bool(groups) or any(map(context.is_stopping, tasks)))
         return SlotReconcileResult(slot, groups, waits=stops)
-    if is_free(tasks):
-        first = plan_first_task(context, slot, tasks)
-        return SlotReconcileResult(slot, (first.to_actions(slot, tasks),), first.waits)
-    plan = plan_slot(context, tasks)
-    if progress is not None:
+    is_new = is_free(lanes.main)
+    if not is_new:
+        plan = plan_slot(context, lanes.main)
+    elif context.desired_version(slot.iteration):
+        plan = plan_first_task(context, slot, lanes.main)
+    else:
+        plan = SlotPlan()
+    if lanes.canaries or lanes.retired:
+        plan = _with_release_lanes(context, lanes, plan)
+    if progress is not None and (not is_new or context.stage is not ReleaseStage.NONE):
         progress.record(context, slot, tasks, plan)
-    return SlotReconcileResult(slot, (plan.to_actions(slot, tasks),) if plan.actions else (), plan.waits, plan.wake_at)
+    return SlotReconcileResult(slot, (lanes.to_actions(slot, plan),) if plan.actions else (), plan.waits, plan.wake_at)
+
+
+def _with_release_lanes(context: ServiceContext, lanes: SlotLanes, main: SlotPlan) -> SlotPlan:
+    """Return the plan for a slot's own tasks, combined with those for its canaries and retired tasks."""
+    canary = plan_canary_lane(context, lanes.canaries)
+    actions = [*main.actions, *canary.actions, *stop_retired(context, lanes.retired)]
+    plan = SlotPlan(actions, main.waits or canary.waits, main.wake_at)
+    if canary.wake_at is not None:
+        plan.wake(canary.wake_at)
+    return plan
+
+
+def _leave_slot(context: ServiceContext, slot: SlotId, lanes: SlotLanes) -> tuple[SlotActions, ...]:
+    """Return the actions for a slot that keeps its own task but gets no new one. Its canary moves to another slot."""
+    stops = [StopTask(task.id, "its node accepts no new tasks") for task in lanes.canaries if task.is_wanted]
+    stops += stop_retired(context, lanes.retired)
+    return (SlotActions(slot, frozenset(), tuple(stops)),) if stops else ()
 
 
 def vacate_slot(slot: SlotId, tasks: Sequence[Task], desired: DesiredSlot) -> Iterator[SlotActions]:

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final, Protocol
 
-from swarmpy.manager.orchestrator.actions import SlotActions
+from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
+from swarmpy.manager.orchestrator.canaries import CanarySlots
+from swarmpy.manager.orchestrator.lanes import split_slot
 from swarmpy.manager.orchestrator.modes import is_replaced, open_runs
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase, SlotUpdateStatus, slot_update_status
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.runs import JobSlotCounts, JobSlotStage, job_stage
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_first_task
-from swarmpy.manager.orchestrator.updater import plan_update, switch_slot
+from swarmpy.manager.orchestrator.stages import plan_release, plan_start
+from swarmpy.manager.orchestrator.updater import UpdatePlan, switch_slot
 from swarmpy.model.job import Run
 from swarmpy.model.place import SlotId
+from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import desired_node_ids
@@ -37,6 +42,7 @@ class ServiceReconcileStep:
     wake_at: float | None = None
     is_over: bool = False
     follows: bool = False
+    release: ReleaseStatus | None = None
 
 
 NO_STEP: Final = ServiceReconcileStep()
@@ -61,35 +67,62 @@ def tracker_for(service: Service, previous: ServiceProgressTracker | None) -> Se
 
 
 class UpdateProgressTracker:
-    """Progress of the rolling update to the current spec."""
+    """Progress of the update to the current spec: its canaries, then its rolling update."""
 
     def __init__(self) -> None:
         self.rollout = RollingUpdateSlots()
+        self._canaries = CanarySlots()
+        self._held: set[SlotId] = set()
 
     def record(self, context: ServiceContext, place: SlotId, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
         if plan is None:
+            self._held.discard(place)
+            self._canaries.put(context, place, None)
             self.rollout.put(place, None, context.now)
             return
-        status = slot_update_status(context, plan.preview(tasks))
-        is_empty = not any(task.is_wanted for task in tasks)  # so its next task has yet to prove itself
+        self._held.add(place)
+        lanes = split_slot(context.service, tasks)
+        if context.stage.is_gated:
+            self._canaries.put(context, place, plan.preview(lanes.canaries))
+            return
+        status = slot_update_status(context, plan.preview(lanes.main))
+        is_empty = not any(task.is_wanted for task in lanes.main)  # so its next task has yet to prove itself
         unproven = (SlotUpdatePhase.IDLE, SlotUpdatePhase.OUTDATED, *([SlotUpdatePhase.DONE] if is_empty else []))
         if plan.starts_task and status is not None and status.phase in unproven:
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
         self.rollout.put(place, status, context.now)
 
     def next_step(self, context: ServiceContext, get_tasks: SlotTasksLookup) -> ServiceReconcileStep:
-        plan = plan_update(context.service, self.rollout, context.now)
-        groups = self._switch(context, plan.switch, get_tasks)
-        return ServiceReconcileStep(groups, plan.status, (), plan.wake_at, plan.is_over, follows=True)
+        if context.awaits_release_start:
+            plan = plan_start(context, [get_tasks(slot) for slot in self._held])
+        else:
+            plan = plan_release(context, self.rollout, self._canaries)
+        groups = chain(self._switch(context, plan.switch, get_tasks), self._resize_canaries(context, plan, get_tasks))
+        return ServiceReconcileStep(
+            groups, plan.status, wake_at=plan.wake_at, is_over=plan.is_over, follows=True, release=plan.release
+        )
 
     def _switch(
         self, context: ServiceContext, slots: Sequence[SlotId], get_tasks: SlotTasksLookup
     ) -> Iterator[SlotActions]:
         for slot in slots:
-            tasks = get_tasks(slot)
-            if not is_free(tasks):
+            lanes = split_slot(context.service, get_tasks(slot))
+            if not is_free(lanes.main):
                 self.rollout.put(slot, SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now), context.now)
-                yield switch_slot(context, tasks).to_actions(slot, tasks)
+                yield lanes.to_actions(slot, switch_slot(context, lanes.main))
+
+    def _resize_canaries(
+        self, context: ServiceContext, plan: UpdatePlan, get_tasks: SlotTasksLookup
+    ) -> Iterator[SlotActions]:
+        for slot in plan.start_canaries:
+            lanes = split_slot(context.service, get_tasks(slot))
+            self._canaries.mark_started(slot, context.now)
+            if not is_free(lanes.main):  # or the slot's first task is being created, which triggers another pass
+                yield lanes.to_actions(slot, SlotPlan([StartTask(slot, context.service.spec_version)]))
+        for slot in plan.stop_canaries:
+            lanes = split_slot(context.service, get_tasks(slot))
+            stops = (StopTask(task.id, "fewer canaries are needed") for task in lanes.canaries if task.is_wanted)
+            yield lanes.to_actions(slot, SlotPlan(list(stops)))
 
 
 class JobProgressTracker:

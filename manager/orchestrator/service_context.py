@@ -7,15 +7,17 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 
 from swarmpy.clock import JUMP_THRESHOLD_S
-from swarmpy.manager.policy.task_template import template_key
+from swarmpy.manager.policy.task_template import find_matching_version, template_key
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import is_canary, release_stage, requested_action
+from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
 from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import Placement
-from swarmpy.model.states import Availability, NodeState, TaskState, UpdateOrder
+from swarmpy.model.spec import Placement, TaskSpec
+from swarmpy.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
 
@@ -52,6 +54,8 @@ class ServiceContext:
                 (`swarmpy.model.required_capabilities.network_capability`), by id.
         """
         self.service = service
+        self.stage = release_stage(service)
+        self._is_gated = self.stage.is_gated
         self.now = now
         self._since = since
         self.node = node
@@ -65,7 +69,48 @@ class ServiceContext:
     def is_paused(self) -> bool:
         """Whether the update to the present spec is paused."""
         status = self.service.update_status
-        return status.state in PAUSED and status.started_at == self.service.updated_at
+        is_current = status.started_at == self.service.updated_at
+        return (status.state in PAUSED and is_current) or requested_action(self.service) is ReleaseAction.PAUSE
+
+    @property
+    def has_release_stages(self) -> bool:
+        """Whether the service's release policy asks for more than a rolling update."""
+        spec = self.service.spec
+        return not spec.mode.kind.is_job and (
+            spec.release.has_canary or spec.release.has_limits or spec.release.before_update is not None
+        )
+
+    @cached_property
+    def awaits_release_start(self) -> bool:
+        """Whether the first stage of the current version's release has yet to be chosen. No slot changes until then.
+
+        A policy that is added after an update has begun applies from the next version on.
+        """
+        service = self.service
+        if service.release.spec_version == service.spec_version:
+            return False
+        if service.release.stage is not ReleaseStage.NONE:
+            return True
+        if not self.has_release_stages or service.update_status.state is not UpdateState.NONE or service.moves:
+            return False
+        return service.spec_version > 1 or service.spec.release.before_update is not None
+
+    @cached_property
+    def previous_version(self) -> int:
+        """The number of the version that a rollback would restore; 0 if there is none."""
+        service = self.service
+        if service.previous_spec is None:
+            return 0
+        for number in range(service.spec_version, 0, -1):
+            version = self._version(number)
+            if version is not None and find_matching_version(service.previous_spec, (version,)) is not None:
+                return 0 if number == service.spec_version else number
+        return 0
+
+    def stage_end(self, duration_s: float) -> float:
+        """Return the wall-clock time at which the release's stage has lasted this long, under whichever leaders."""
+        since = self.service.release.since
+        return (since if since <= self.now + JUMP_THRESHOLD_S else self._since) + duration_s
 
     def disposition(self, task: Task) -> NodeEffectOnTask:
         if not task.node_id:
@@ -82,7 +127,7 @@ class ServiceContext:
         A node marked down may only be overloaded. If no other node can take over, replacing its tasks would kill
         healthy containers and add the load of restarting them.
         """
-        spec = self.service.spec.task
+        spec = self._template_for_new_tasks(0)
         needed = needed_capabilities(spec, self._network_needs())
         return any(
             node.state is NodeState.READY
@@ -126,21 +171,26 @@ class ServiceContext:
     def is_outdated(self, task: Task) -> bool:
         """Return whether the task must be replaced, because its template has changed or it must move to another node.
 
-        If only the placement changed, the task stays as long as its node is still eligible.
+        If only the placement changed, the task stays as long as its node is still eligible. No task is outdated until
+        a release has been approved.
         """
+        if self._is_gated:
+            return False
         if self.is_moving(task):
             return True
         number = task.spec_version
         if number == self.desired_version(task.iteration):
             return False
+        return self.has_other_template(number) or not self.fits_placement(task.node_id)
+
+    def has_other_template(self, number: int) -> bool:
+        """Return whether a version differs from the current one in more than the nodes that it may run on."""
         differs = self._differs.get(number)
         if differs is None:
             differs = self._differs[number] = _templates_differ(
                 self._version(number), self._version(self.service.spec_version)
             )
-        if differs:
-            return True
-        return not self.fits_placement(task.node_id)
+        return differs
 
     def fits_placement(self, node_id: str) -> bool:
         fits = self._fits.get(node_id)
@@ -151,20 +201,31 @@ class ServiceContext:
         return fits
 
     def replacement_version(self, task: Task) -> int:
-        """Return the service version for a replacement of `task`. While the update is paused, that is the task's own
-        version.
+        """Return the service version for a replacement of `task`.
+
+        That is the task's own version for a canary, and while the update is paused.
         """
+        if self._is_gated:
+            return task.spec_version if is_canary(self.service, task) else self.service.release.stable_version
         return task.spec_version if self.is_paused else self.desired_version(task.iteration)
 
     def desired_version(self, iteration: int) -> int:
-        """Return the version number for new tasks. A job run keeps the version it started with."""
+        """Return the version number for new tasks. A job run keeps the version it started with.
+
+        Until a release is approved, that is the stable version: 0 for a new service, which gets no task yet.
+        """
+        if self._is_gated:
+            return self.service.release.stable_version
         run = self.service.run(iteration) if iteration else None
         return self.service.spec_version if run is None else run.spec_version
 
     def placement(self, iteration: int) -> Placement:
-        """Return the service's current placement or, for a job run, the placement in that run's template."""
-        version = self._version(self.desired_version(iteration)) if iteration else None
-        return self.service.spec.task.placement if version is None else version.task.placement
+        """Return the placement of new tasks: usually the service's, but that of a job's run or the stable version."""
+        return self._template_for_new_tasks(iteration).placement
+
+    def _template_for_new_tasks(self, iteration: int) -> TaskSpec:
+        version = self._version(self.desired_version(iteration)) if iteration or self._is_gated else None
+        return self.service.spec.task if version is None else version.task
 
     @property
     def allows_overlap(self) -> bool:

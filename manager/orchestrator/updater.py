@@ -19,15 +19,24 @@ from swarmpy.manager.orchestrator.phase import SlotUpdatePhase
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, plan_replacement
-from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, is_rollback
+from swarmpy.manager.policy.update_policy import (
+    IN_PROGRESS,
+    PAUSED,
+    active_policy,
+    format_deadline,
+    is_rollback,
+    progress_deadline_s,
+)
 from swarmpy.model.place import SlotId
+from swarmpy.model.release import DEFAULT_DEADLINE_S
+from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.states import FailureAction, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
 
-PROGRESS_DEADLINE_S: Final = 600.0
-"""Progress deadline: a new task counts as failed if it is not ready this long after its creation, or after this leader
-began tracking the update. This keeps updates from hanging forever.
+PROGRESS_DEADLINE_S: Final = DEFAULT_DEADLINE_S
+"""Default progress deadline: a new task counts as failed if it is not ready this long after its creation, or after this
+leader began tracking the update. This keeps updates from hanging forever.
 """
 
 
@@ -36,13 +45,16 @@ class UpdatePlan:
     """The next step of a rolling update.
 
     It has the slots to update now, any new status, the wall-clock time of the next check, and whether the update is
-    done.
+    done. A release may also change its own status, and start or stop canaries in some slots.
     """
 
     switch: tuple[SlotId, ...] = ()
     status: UpdateStatus | None = None
     wake_at: float | None = None
     is_over: bool = False
+    release: ReleaseStatus | None = None
+    start_canaries: tuple[SlotId, ...] = ()
+    stop_canaries: tuple[SlotId, ...] = ()
 
 
 def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> UpdatePlan:
@@ -64,7 +76,7 @@ def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> Up
     )
     if is_current and stored.state is UpdateState.ROLLBACK_STARTED:
         status = msgspec.structs.replace(stored, completed_at=0.0)  # keep the message, which gives the rollback's cause
-    overdue = _overdue_slots(rollout, now)
+    overdue = _overdue_slots(service, rollout, now)
     if is_current and stored.completed_at and not outdated:
         return _wait_for_nodes(service, rollout, overdue, now)
     pause = _reason_to_pause(service, rollout, overdue)
@@ -92,7 +104,8 @@ def _wait_for_nodes(service: Service, rollout: RollingUpdateSlots, overdue: set[
     """Continue an update that is complete except for tasks without a node. Failures no longer count against it."""
     switching = rollout.slots(SlotUpdatePhase.SWITCHING) - overdue
     if switching or rollout.slots(SlotUpdatePhase.WAITING):
-        return UpdatePlan(wake_at=min((rollout.since(slot) + PROGRESS_DEADLINE_S for slot in switching), default=None))
+        deadline_s = progress_deadline_s(service)
+        return UpdatePlan(wake_at=min((rollout.since(slot) + deadline_s for slot in switching), default=None))
     return UpdatePlan(status=_completed_status(service, rollout, now), is_over=True)
 
 
@@ -120,10 +133,9 @@ def _operation_name(service: Service) -> str:
     return "rollback" if is_rollback(service) else "update"
 
 
-def _overdue_slots(rollout: RollingUpdateSlots, now: float) -> set[SlotId]:
-    return {
-        slot for slot in rollout.slots(SlotUpdatePhase.SWITCHING) if rollout.since(slot) + PROGRESS_DEADLINE_S <= now
-    }
+def _overdue_slots(service: Service, rollout: RollingUpdateSlots, now: float) -> set[SlotId]:
+    deadline_s = progress_deadline_s(service)
+    return {slot for slot in rollout.slots(SlotUpdatePhase.SWITCHING) if rollout.since(slot) + deadline_s <= now}
 
 
 def _reason_to_pause(service: Service, rollout: RollingUpdateSlots, overdue: set[SlotId]) -> str:
@@ -143,7 +155,7 @@ def _reason_to_pause(service: Service, rollout: RollingUpdateSlots, overdue: set
         text = f"{summary} due to failure or early termination of task {first.task_id}"
     else:
         first = rollout.status(min(overdue))
-        text = f"{summary}: task {first.task_id} was not ready within {PROGRESS_DEADLINE_S / 60:.0f} minutes"
+        text = f"{summary}: task {first.task_id} was not ready within {format_deadline(service)}"
     return f"{text}: {first.note}" if first.note else text
 
 
@@ -152,7 +164,8 @@ def _next_slots(
 ) -> tuple[tuple[SlotId, ...], float | None]:
     """Return the slots to update now, and the wall-clock time at which to recheck if no event arrives first."""
     config = active_policy(service)
-    wakes = [rollout.since(slot) + PROGRESS_DEADLINE_S for slot in rollout.slots(SlotUpdatePhase.SWITCHING) - overdue]
+    deadline_s = progress_deadline_s(service)
+    wakes = [rollout.since(slot) + deadline_s for slot in rollout.slots(SlotUpdatePhase.SWITCHING) - overdue]
     outdated = rollout.slots(SlotUpdatePhase.OUTDATED)
     capacity = len(outdated)
     if config.parallelism:

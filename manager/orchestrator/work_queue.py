@@ -127,7 +127,8 @@ def _vacates_slot(before: Task | None, after: Task | None) -> bool:
 
 def _service_inputs(service: Service) -> object:
     """Return the fields of a service whose change requires reconciling it."""
-    return service.spec, service.updated_at, service.runs, service.desired_replicas
+    release = (service.release, service.release_request, service.analysis_verdict, service.hook_state)
+    return service.spec, service.updated_at, service.runs, service.desired_replicas, release
 
 
 def _node_inputs(node: Node) -> object:

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
+from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.service import Service
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import UpdateState
+from swarmpy.model.template import target_ports
+from swarmpy.units import format_duration
 
 PAUSED: Final = frozenset({UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED})
 IN_PROGRESS: Final = PAUSED | {UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED}
@@ -30,6 +35,39 @@ def is_rollback_target(service: Service) -> bool:
         return service.spec_version == 1 or bool(service.moves)
     is_unfinished = status.state in (UpdateState.UPDATING, UpdateState.PAUSED) and not status.completed_at
     return not is_unfinished or bool(service.moves)
+
+
+def rollback_target(service: Service, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec that a rollback should restore after `spec` replaces the current one.
+
+    If the current template's update has not finished, the new spec may be a fix for it, so the older rollback target is
+    kept, unless blue-green has already switched all traffic. If the template stays the same, a change of the replica
+    count or of autoscaling is applied to the target too.
+    """
+    before = service.previous_spec
+    if before is None or spec == before or service.spec.mode.kind.is_job or is_rollback_target(service):
+        return service.spec
+    if (spec.task, target_ports(spec)) == (service.spec.task, target_ports(service.spec)):
+        return msgspec.structs.replace(before, mode=spec.mode, autoscaling=spec.autoscaling)
+    return service.spec if service.release.min_serving_version == service.spec_version else before
+
+
+def is_update_open(service: Service) -> bool:
+    """Return whether an update or a rollback has been requested and has not ended. A rebalance is neither."""
+    state = service.update_status.state
+    is_open = state in IN_PROGRESS or (state is UpdateState.NONE and service.spec_version > 1)
+    return is_open and not service.moves and not service.spec.mode.kind.is_job
+
+
+def progress_deadline_s(service: Service) -> float:
+    """Return how long a new task may take to become ready before it counts as failed."""
+    return service.spec.release.deadline_s or DEFAULT_DEADLINE_S
+
+
+def format_deadline(service: Service) -> str:
+    """Return the progress deadline as text for a message."""
+    deadline_s = service.spec.release.deadline_s
+    return format_duration(deadline_s) if deadline_s else f"{DEFAULT_DEADLINE_S / 60:.0f} minutes"
 
 
 def active_policy(service: Service) -> UpdateConfig:

@@ -33,6 +33,7 @@ from swarmpy.manager.store.watch import CompactedError, Watch
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import release_stage
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.states import NodeState, TaskState, UpdateOrder
 from swarmpy.model.task import Task
@@ -320,8 +321,11 @@ class Scheduler:
         return NodeRequirements.from_version(version, needs, is_start_first=self._is_start_first(version))
 
     def _is_start_first(self, version: ServiceVersion) -> bool:
+        """Return whether new tasks run next to those that they replace, as canaries do under any update order."""
         service = self._store.view().get(SERVICES, version.service_id)
-        return service is not None and active_policy(service).order is UpdateOrder.START_FIRST
+        if service is None:
+            return False
+        return active_policy(service).order is UpdateOrder.START_FIRST or release_stage(service).has_canaries
 
     async def _assign(
         self,

@@ -13,16 +13,24 @@ from typing import Any, cast
 import msgspec
 
 from swarmpy.ids import new_id
+from swarmpy.manager.api.releases import control_update
 from swarmpy.manager.orchestrator.actions import Action
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
 from swarmpy.manager.orchestrator.planner import reconcile_slots
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker, tracker_for
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot_tasks import creation_order
+from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.rows import TableRows
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TABLES, TASKS, T, Table
+from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TABLES, TASKS, T, Table
+from swarmpy.model import features
+from swarmpy.model.analysis import Analysis, AnalysisVerdict
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.job import append_run
 from swarmpy.model.place import SlotId
+from swarmpy.model.release_progress import is_withheld
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus, version_id
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task import Task
@@ -116,7 +124,7 @@ class PlannerHarness:
         after = msgspec.structs.replace(
             before,
             spec=spec,
-            previous_spec=before.spec,
+            previous_spec=rollback_target(before, spec),
             spec_version=before.spec_version + changed,
             updated_at=max(self.now, before.updated_at + 0.001),
             runs=runs,
@@ -125,6 +133,28 @@ class PlannerHarness:
         self.tables.update(SERVICES, after)
         if changed:
             self._add_version(after)
+
+    def request(self, action: ReleaseAction, service_id: str = "web") -> None:
+        """Pause, resume, promote or abort through the API's own code."""
+        if not self.tables.all(CLUSTERS):
+            self.tables.create(CLUSTERS, Cluster(id="cluster", feature_level=features.LEVEL))
+        self.tables.revision += 1  # like a real transaction, this one has a later revision than all stored rows
+        control_update(service_id, action, self.now, self.tables)
+
+    def judge(self, verdict: AnalysisVerdict, service_id: str = "web") -> None:
+        service = self.service(service_id)
+        analysis = Analysis(spec_version=service.spec_version, verdict=verdict, message="31% errors")
+        self.tables.update(SERVICES, msgspec.structs.replace(service, analysis=analysis))
+
+    def end_hook(self, state: HookState, service_id: str = "web") -> None:
+        service = self.service(service_id)
+        run = HookRun(spec_version=service.spec_version, state=state, message="the hook exited with status 1")
+        self.tables.update(SERVICES, msgspec.structs.replace(service, hook_run=run))
+
+    def serving(self, service_id: str = "web") -> list[Task]:
+        """Return the tasks that get traffic."""
+        service = self.service(service_id)
+        return [task for task in self.tasks(service_id) if task.is_endpoint and not is_withheld(service, task)]
 
     def service(self, service_id: str = "web") -> Service:
         row = self.tables.get(SERVICES, service_id)
@@ -157,11 +187,13 @@ class PlannerHarness:
         slots = self.slots(service_id)
         progress = tracker_for(service, self.progress)
         looks = list(reconcile_slots(context, slots, progress))
-        step = progress.next_step(context, lambda place: slots[place])
+        step = progress.next_step(context, lambda place: slots.get(place, ()))
         self.progress = None if step.is_over else progress
         groups = [*(group for look in looks for group in look.groups), *step.groups]
         wakes = [at for at in (*(look.wake_at for look in looks), step.wake_at) if at is not None]
-        return ServiceChangePlan(service, tuple(groups), step.status, step.ended), min(wakes, default=None)
+        return ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.release), min(
+            wakes, default=None
+        )
 
     def plan(self, service_id: str = "web", *, transactions: int | None = None) -> list[Action]:
         """Decide and write. `transactions` limits the number of writes, to simulate losing leadership."""
@@ -189,7 +221,8 @@ class PlannerHarness:
     def settle(self, service_id: str = "web", *, rounds: int = 2000) -> None:
         """Plan, step and advance time until the service converges."""
         for _ in range(rounds):
-            acted = bool(self.plan(service_id))
+            before = self.service(service_id)
+            acted = bool(self.plan(service_id)) or self.service(service_id) != before
             if self.step() or acted:
                 continue
             _, wake_at = self.decide(service_id)

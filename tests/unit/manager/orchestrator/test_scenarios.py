@@ -3,7 +3,8 @@
 node NAME [down|drain|pause]          add or change a node; `remove-node NAME`
 service key=value ...                 create web, or update it: mode replicas total at-once image constraint, order
                                       parallelism delay monitor ratio action, condition restart-delay attempts
-                                      window, grace, check=no, volume bind max-per-node spread
+                                      window, grace, check=no, volume bind max-per-node spread,
+                                      canary=N|P% promote deadline max-errors hook
 look                                  what the orchestrator would do now, not done
 plan                                  do it
 step [N]                              plan, and everyone else's work, N times; prints what was done
@@ -11,27 +12,37 @@ settle                                until nothing happens any more
 move SLOT NODE                        the running task of a slot is to go to a node
 does PLACE.VERSION WHAT               script: serve fail complete reject never-ready never-prepared preparing needs-room
                                       needs-address needs-port hang-on-stop (`*` is any); or @NODE
-end PLACE STATE                       the running task of a slot, or of a node, ends by itself
+end PLACE[.VERSION] STATE             the running task of a slot, or of a node, ends by itself
 wait SECONDS                          time passes
 lead                                  another leader takes over
 tasks                                 what there is
 runs                                  the runs of a job
 status                                the update's status
+pause | resume | promote | abort      the user's request
+verdict WHAT | hook STATE             the analysis, or the hook, of the current version has this result
+run SECONDS                           like `settle`, but for no longer; prints what was done
+traffic                               the tasks that get traffic
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partialmethod
 from pathlib import Path
 
 import msgspec
 import pytest
 
+from swarmpy.errors import SwarmError
 from swarmpy.manager.orchestrator.actions import Action, StartPreparedTask, StartTask, StopTask
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.manager.policy.rebalance import start_rebalance
 from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.model.analysis import AnalysisVerdict
+from swarmpy.model.hook import HookState
 from swarmpy.model.place import SlotId
+from swarmpy.model.release import UpdateHook
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Move
 from swarmpy.model.spec import Mount, Placement, RestartPolicy, ServiceSpec
 from swarmpy.model.states import (
@@ -94,6 +105,8 @@ class Story:
         self.planning.tables.delete(NODES, name)
 
     def do_service(self, *settings: str) -> None:
+        if self.created:
+            self.spec = self.planning.service().spec  # a rollback may have changed it
         for setting in settings:
             key, value = setting.split("=", 1)
             self.spec = changed(self.spec, key, value)
@@ -108,6 +121,40 @@ class Story:
         running = {task.slot: task.id for task in self.planning.tasks() if task.is_endpoint}
         moves = [Move(task_id=running[int(slot)], slot=int(slot), node_id=node) for slot, node in pairs]
         start_rebalance(self.planning.tables, self.planning.service(), moves, self.planning.now)
+
+    def request(self, action: ReleaseAction) -> list[str] | None:
+        try:
+            self.planning.request(action)
+        except SwarmError as error:
+            return [f"error: {self.readable(error.message)}"]
+        return None
+
+    do_pause = partialmethod(request, ReleaseAction.PAUSE)
+    do_resume = partialmethod(request, ReleaseAction.RESUME)
+    do_promote = partialmethod(request, ReleaseAction.PROMOTE)
+    do_abort = partialmethod(request, ReleaseAction.ABORT)
+
+    def do_verdict(self, what: str) -> None:
+        self.planning.judge(AnalysisVerdict[what.upper().replace("-", "_")])
+
+    def do_hook(self, state: str) -> None:
+        self.planning.end_hook(HookState[state.upper()])
+
+    def do_run(self, seconds: str) -> list[str]:
+        start, lines = self.planning.now, []
+        end = start + float(seconds)
+        for _ in range(1000):
+            revision = self.planning.tables.revision
+            elapsed_s = self.planning.now - start
+            lines += [f"{elapsed_s:g} s: {line}" if elapsed_s else line for line in self.do_step()]
+            if self.planning.tables.revision == revision:
+                if self.planning.now == end:
+                    return lines or ["nothing happens"]
+                self.planning.now = min(end, self.planning.decide()[1] or end)
+        raise AssertionError("the service does not come to rest")
+
+    def do_traffic(self) -> list[str]:
+        return [f"traffic: {', '.join(map(self.named, self.planning.serving())) or 'none'}"]
 
     def do_look(self) -> list[str]:
         decision, wake_at = self.planning.decide()
@@ -143,8 +190,10 @@ class Story:
         self.does[key] = TaskBehavior(what.replace("-", " "))
 
     def do_end(self, where: str, state: str) -> None:
+        where, _, version = where.partition(".")
         place = SlotId(int(where)) if where.isdecimal() else SlotId(node_id=where)
-        task = [t for t in self.planning.slots()[place] if t.state is TaskState.RUNNING and t.is_wanted][-1]
+        running = [t for t in self.planning.slots()[place] if t.state is TaskState.RUNNING and t.is_wanted]
+        task = [t for t in running if version in ("", str(t.spec_version))][-1]
         self.planning.tables.update(TASKS, self.planning.workers.terminate(task, TaskState[state.upper()]))
 
     def do_wait(self, seconds: str) -> None:
@@ -204,6 +253,20 @@ class Story:
         return f"web.{task.place}#{number} v{task.spec_version}"
 
 
+def canary_setting(value: str) -> dict[str, object]:
+    tasks, ratio = (0, float(value[:-1]) / 100) if value.endswith("%") else (int(value), 0.0)
+    return {"canary_tasks": tasks, "canary_ratio": ratio}
+
+
+RELEASE_SETTINGS: dict[str, Callable[[str], dict[str, object]]] = {
+    "canary": canary_setting,
+    "promote": lambda value: {"promote_after_s": float(value)},
+    "deadline": lambda value: {"deadline_s": float(value)},
+    "max-errors": lambda value: {"max_error_ratio": float(value)},
+    "hook": lambda value: {"before_update": UpdateHook(command=(value,))},
+}
+
+
 def changed(spec: ServiceSpec, key: str, value: str) -> ServiceSpec:
     replace = msgspec.structs.replace
     update, task = spec.update, spec.task
@@ -223,6 +286,8 @@ def changed(spec: ServiceSpec, key: str, value: str) -> ServiceSpec:
     }
     names = {"delay": "delay_s", "monitor": "monitor_s", "ratio": "max_failure_ratio", "action": "failure_action"}
     restart_names = {"restart-delay": "delay_s", "attempts": "max_attempts", "window": "window_s"}
+    if key in RELEASE_SETTINGS:
+        return replace(spec, release=replace(spec.release, **RELEASE_SETTINGS[key](value)))
     if key == "replicas":
         return replace(spec, mode=replace(spec.mode, replicas=int(value)))
     if key in ("total", "at-once"):

@@ -1,0 +1,112 @@
+"""The canaries of a release: which slots have one, whether they are ready, and whether they have failed.
+
+The state is updated slot by slot, so that an event does not require a scan. A new leader rebuilds it from stored rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from heapq import nlargest, nsmallest
+
+from swarmpy.manager.orchestrator.lanes import has_canary
+from swarmpy.manager.orchestrator.phase import prepare_grace_s
+from swarmpy.manager.orchestrator.restart import exited_on_its_own
+from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.policy.update_policy import format_deadline, progress_deadline_s
+from swarmpy.model.place import SlotId
+from swarmpy.model.release_progress import canary_count
+from swarmpy.model.service import Service
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+
+
+@dataclass(frozen=True, slots=True)
+class _Unready:
+    """A canary that is not ready. Its deadline runs from `since`, when this leader first saw that, plus `grace_s`."""
+
+    task: Task | None
+    since: float
+    grace_s: float = 0.0
+
+
+class CanarySlots:
+    """The slots of a service with canaries. Each is `_vacant`, `_ready`, `_unready`, or cannot have a canary."""
+
+    def __init__(self) -> None:
+        self._all: set[SlotId] = set()
+        self._vacant: set[SlotId] = set()
+        self._ready: set[SlotId] = set()
+        self._unready: dict[SlotId, _Unready] = {}
+        self._crashed: dict[SlotId, Task] = {}
+
+    def __len__(self) -> int:
+        """Return the number of canaries."""
+        return len(self._ready) + len(self._unready)
+
+    def put(self, context: ServiceContext, place: SlotId, canaries: Sequence[Task] | None) -> None:
+        """Record a slot's canary lane; None removes the slot."""
+        before = self._unready.pop(place, None)
+        self._crashed.pop(place, None)
+        for slots in (self._all, self._vacant, self._ready):
+            slots.discard(place)
+        if canaries is None:
+            return
+        self._all.add(place)
+        if not has_canary(canaries):
+            if not place.node_id or context.fits_placement(place.node_id):
+                self._vacant.add(place)
+            return
+        if (crashed := _first_crash(context.service, canaries)) is not None:
+            self._crashed[place] = crashed
+        task = canaries[-1]
+        if not task.is_endpoint:
+            is_just_prepared = before is not None and before.grace_s and task.state >= TaskState.READY
+            since = context.now if before is None or (is_just_prepared and not task.restarts) else before.since
+            self._unready[place] = _Unready(task, since, prepare_grace_s(context.service, task))
+        elif context.now < (trusted_at := context.trusted_at(task)):
+            self._unready[place] = _Unready(task, trusted_at)
+        else:
+            self._ready.add(place)
+
+    def resize(self, service: Service) -> tuple[list[SlotId], list[SlotId]]:
+        """Return the slots in which to start a canary, and those in which to stop one, to reach the policy's number."""
+        missing = canary_count(service.spec.release, len(self._all)) - len(self)
+        if missing >= 0:
+            return nsmallest(missing, self._vacant), []
+        return [], nlargest(-missing, (*self._ready, *self._unready))
+
+    def mark_started(self, place: SlotId, now: float) -> None:
+        self._vacant.discard(place)
+        self._unready[place] = _Unready(None, now)
+
+    @property
+    def are_ready(self) -> bool:
+        return not self._unready
+
+    def next_deadline(self, service: Service) -> float | None:
+        """Return the earliest wall-clock time by which a canary must be ready."""
+        started = min((one.since + one.grace_s for one in self._unready.values()), default=None)
+        return None if started is None else started + progress_deadline_s(service)
+
+    def failure(self, service: Service, now: float) -> str:
+        """Return why the canaries have failed, or an empty string."""
+        if self._crashed and len(self._crashed) / len(self) > service.spec.update.max_failure_ratio:
+            task = self._crashed[min(self._crashed)]
+            return _with_detail(f"canary task {task.id} failed", task.error or task.message)
+        deadline_s = progress_deadline_s(service)
+        for one in self._unready.values():
+            if one.task is not None and one.since + one.grace_s + deadline_s <= now:
+                text = f"canary task {one.task.id} was not ready within {format_deadline(service)}"
+                return _with_detail(text, one.task.not_ready_reason or one.task.pending_reason or one.task.error)
+        return ""
+
+
+def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
+    """Return the first canary that exited since the release was last updated or resumed, however long it had run."""
+    revision = max(service.spec_revision, service.retry_revision)
+    return next((task for task in canaries if exited_on_its_own(task) and task.version >= revision), None)
+
+
+def _with_detail(text: str, detail: str) -> str:
+    return f"{text}: {detail}" if detail else text

@@ -1,0 +1,94 @@
+"""The division of a slot's tasks during and after a release.
+
+A canary runs in a slot next to the slot's own task, and so does the old task after a blue-green switch. Each kind is
+planned on its own, so that the rules for restarts, drains and handovers never mistake one for the other's successor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
+from swarmpy.manager.orchestrator.restart import exited_on_its_own
+from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
+from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
+from swarmpy.model.place import SlotId
+from swarmpy.model.release_progress import is_canary, is_retired
+from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.service import Service
+from swarmpy.model.task import Task
+
+
+@dataclass(frozen=True, slots=True)
+class SlotLanes:
+    """A slot's tasks: `all` of them, oldest first, and the same tasks by kind.
+
+    `main` has the slot's own tasks, in the order in which they succeed each other. Without releases, that is all.
+    """
+
+    all: Sequence[Task]
+    main: Sequence[Task]
+    canaries: Sequence[Task] = ()
+    retired: Sequence[Task] = ()
+
+    def to_actions(self, place: SlotId, plan: SlotPlan) -> SlotActions:
+        """Return a plan for any of the lanes as one atomic group of actions on the whole slot."""
+        if self.main is self.all:
+            return plan.to_actions(place, self.all)
+        after = self.all[-1].created_at
+        actions = [replace(action, after=after) if isinstance(action, StartTask) else action for action in plan.actions]
+        return SlotPlan(actions).to_actions(place, self.all)
+
+
+def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:
+    """Divide a slot's tasks, given oldest first."""
+    release = service.release
+    if not release.spec_version or not tasks:
+        return SlotLanes(tasks, tasks)
+    main: list[Task] = []
+    canaries: list[Task] = []
+    retired: list[Task] = []
+    for task in tasks:
+        (canaries if is_canary(service, task) else retired if is_retired(service, task) else main).append(task)
+    # A promoted canary succeeds even an old task that was restarted after the canary's creation.
+    approved = release.spec_version if release.stage is ReleaseStage.ROLLING else release.stable_version
+    main.sort(key=lambda task: task.spec_version >= approved)
+    return SlotLanes(tasks, main, canaries, retired)
+
+
+def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotPlan:
+    """Restart a canary that exited, or stop one that must leave its node.
+
+    A stopped canary is not replaced here: the release starts the missing canaries, in whichever slots suit it.
+    """
+    if not has_canary(canaries):
+        return SlotPlan()
+    newest = canaries[-1]
+    if newest.is_wanted and context.disposition(newest) is not NodeEffectOnTask.STAYS:
+        return SlotPlan([StopTask(newest.id, context.eviction_reason(newest))])
+    plan = plan_slot(context, canaries)
+    if newest.is_endpoint and context.now < (trusted_at := context.trusted_at(newest)):
+        plan.wake(trusted_at)
+    return plan
+
+
+def has_canary(canaries: Sequence[Task]) -> bool:
+    """Return whether a slot with this canary lane counts as having a canary. One that crashed still counts."""
+    return bool(canaries) and (canaries[-1].is_wanted or exited_on_its_own(canaries[-1]))
+
+
+def stop_retired(context: ServiceContext, retired: Sequence[Task]) -> list[StopTask]:
+    """Stop abandoned canaries, and the old tasks of a blue-green release once they are no longer on standby."""
+    release = context.service.release
+    stops = []
+    for task in retired:
+        if not task.is_wanted:
+            continue
+        if task.spec_version in release.unpromoted_versions:
+            stops.append(StopTask(task.id, f"the release of version {task.spec_version} was abandoned"))
+        elif context.disposition(task) is not NodeEffectOnTask.STAYS:
+            stops.append(StopTask(task.id, context.eviction_reason(task)))
+        elif context.stage is not ReleaseStage.STANDBY:
+            stops.append(StopTask(task.id, f"replaced by version {release.min_serving_version}"))
+    return stops

@@ -1,0 +1,252 @@
+"""The stages of a release, and what may interrupt any update: a pause, an abort or a failed analysis.
+
+Slots are always planned against the stored stage. A change of stage is therefore a step of its own: it writes only the
+service, and that write triggers the next pass over the slots.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.orchestrator.canaries import CanarySlots
+from swarmpy.manager.orchestrator.phase import SlotUpdatePhase
+from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
+from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
+from swarmpy.manager.orchestrator.updater import UpdatePlan, plan_update
+from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, is_update_open
+from swarmpy.model.analysis import AnalysisVerdict
+from swarmpy.model.hook import HookState
+from swarmpy.model.place import SlotId
+from swarmpy.model.release_progress import STANDBY_S, describe_release, is_retired, requested_action
+from swarmpy.model.release_status import ReleaseAction, ReleaseStage, ReleaseStatus
+from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.states import FailureAction, UpdateState
+from swarmpy.model.task import Task
+
+MAX_UNPROMOTED_VERSIONS: Final = 10
+"""How many abandoned versions are remembered. The canaries of earlier ones have long been stopped."""
+
+
+def plan_start(context: ServiceContext, slots: Sequence[Sequence[Task]]) -> UpdatePlan:
+    """Choose the first stage for a version that the orchestrator sees for the first time.
+
+    Args:
+        slots: the tasks of each slot that should have a task.
+    """
+    service, stored = context.service, context.service.release
+    release = replace(stored, spec_version=service.spec_version, stage=ReleaseStage.NONE, since=0.0, paused_at=0.0)
+    if stored.stage is ReleaseStage.STANDBY and all(_has_standby(context, tasks) for tasks in slots):
+        # Switch the traffic back in one write, like the promotion.
+        release = replace(release, min_serving_version=0, unpromoted_versions=_plus(stored, stored.spec_version))
+        return UpdatePlan(release=release, is_over=True)
+    if is_rollback(service):
+        return UpdatePlan(release=release, is_over=True)
+    is_new = not stored.stable_version if stored.stage.is_gated else service.spec_version == 1 and not any(slots)
+    stable = stored.stable_version if stored.stage.is_gated else context.previous_version
+    release = replace(release, stable_version=stable, rollback_reason="")
+    # A return to the stable template, or a change of placement alone, brings nothing new to try.
+    if not (is_new or (stable and context.has_other_template(stable))) or not context.has_release_stages:
+        return UpdatePlan(release=release, is_over=True)
+    if stable:  # new tasks will have this version, so it must not count as retired
+        unpromoted = tuple(number for number in release.unpromoted_versions if number != stable)
+        min_serving = min(release.min_serving_version, stable)
+        release = replace(release, unpromoted_versions=unpromoted, min_serving_version=min_serving)
+    if service.spec.release.before_update is not None:
+        return _enter(context, release, ReleaseStage.HOOK)
+    return _enter(context, release, _stage_after_hook(service, release))
+
+
+def plan_release(context: ServiceContext, rollout: RollingUpdateSlots, canaries: CanarySlots) -> UpdatePlan:
+    """Decide the next step of the service's update, with or without stages."""
+    plan = _plan_interruption(context)
+    if plan is None:
+        if context.stage is ReleaseStage.NONE:
+            return plan_update(context.service, rollout, context.now)
+        if context.stage is ReleaseStage.HOOK:
+            plan = _plan_hook(context)
+        elif context.stage.has_canaries:
+            plan = _plan_canaries(context, canaries)
+        else:
+            plan = _plan_rollout(context, rollout)
+    if plan.status == context.service.update_status:
+        plan = dataclasses.replace(plan, status=None)
+    if plan.status is None or plan.release is not None or context.stage is ReleaseStage.NONE:
+        return plan
+    return dataclasses.replace(plan, release=_release_after(context, plan.status))
+
+
+def _plan_interruption(context: ServiceContext) -> UpdatePlan | None:
+    """Handle an abort, a failed analysis, a pause, or the end of a pause; None if there is none of these."""
+    service, release, status = context.service, context.service.release, context.service.update_status
+    action = requested_action(service) if is_update_open(service) else ReleaseAction.NONE
+    if action is ReleaseAction.ABORT:
+        return _roll_back(context, "aborted by request")
+    is_judged = context.stage is not ReleaseStage.NONE and service.spec.release.has_limits and not status.completed_at
+    if is_judged and service.analysis is not None and service.analysis_verdict is AnalysisVerdict.FAILED:
+        return _roll_back(context, service.analysis.message)
+    if action is ReleaseAction.PAUSE:
+        state, name = (
+            (UpdateState.ROLLBACK_PAUSED, "rollback") if is_rollback(service) else (UpdateState.PAUSED, "update")
+        )
+        paused = replace(status, state=state, started_at=service.updated_at, message=f"{name} paused by request")
+        return UpdatePlan(status=paused, is_over=True)
+    if context.stage is ReleaseStage.NONE:
+        return None
+    if context.is_paused:
+        return UpdatePlan(is_over=True)
+    if release.paused_at:
+        since = release.since + max(0.0, context.now - release.paused_at)
+        return UpdatePlan(release=replace(release, since=since, paused_at=0.0), is_over=True)
+    return None
+
+
+def _plan_hook(context: ServiceContext) -> UpdatePlan:
+    service = context.service
+    if service.spec.release.before_update is None or service.hook_state is HookState.SUCCEEDED:
+        return _enter(context, service.release, _stage_after_hook(service, service.release))
+    if service.hook_run is not None and service.hook_state is HookState.FAILED:
+        return _roll_back(context, service.hook_run.message)
+    return UpdatePlan(status=_in_progress(service), is_over=True)
+
+
+def _plan_canaries(context: ServiceContext, canaries: CanarySlots) -> UpdatePlan:
+    """Keep the policy's number of canaries, and promote them when they are ready and approved."""
+    service, policy = context.service, context.service.spec.release
+    if not policy.has_canary:
+        return _promote(context)
+    if failure := canaries.failure(service, context.now):
+        # A failed canary is never promoted, so the action `continue` pauses too.
+        rolls_back = service.spec.update.failure_action is FailureAction.ROLLBACK
+        return _roll_back(context, failure) if rolls_back else _pause(service, failure)
+    start, stop = canaries.resize(service)
+    if start or stop or not canaries.are_ready:
+        wake_at = canaries.next_deadline(service)
+        return UpdatePlan(
+            status=_in_progress(service), wake_at=wake_at, start_canaries=tuple(start), stop_canaries=tuple(stop)
+        )
+    if context.stage is ReleaseStage.CANARY:
+        return _enter(context, service.release, ReleaseStage.AWAITING_PROMOTION)
+    if requested_action(service) is ReleaseAction.PROMOTE:
+        return _promote(context)
+    due_at = context.stage_end(policy.promote_after_s) if policy.promote_after_s else None
+    if due_at is None or context.now < due_at:
+        return UpdatePlan(status=_in_progress(service), wake_at=due_at)
+    if len(canaries) and _awaits_verdict(service):
+        return UpdatePlan(status=_in_progress(service))
+    return _promote(context)
+
+
+def _promote(context: ServiceContext) -> UpdatePlan:
+    """Approve the current version. For blue-green, this one write switches all endpoints."""
+    service = context.service
+    unpromoted = tuple(number for number in service.release.unpromoted_versions if number != service.spec_version)
+    release = replace(service.release, unpromoted_versions=unpromoted)
+    if service.spec.release.is_blue_green:
+        return _enter(context, replace(release, min_serving_version=service.spec_version), ReleaseStage.STANDBY)
+    return _enter(context, release, ReleaseStage.ROLLING)
+
+
+def _plan_rollout(context: ServiceContext, rollout: RollingUpdateSlots) -> UpdatePlan:
+    """Run the rolling update, but hold it back in the stages STANDBY and FIRST_BATCH."""
+    service = context.service
+    plan = plan_update(service, rollout, context.now)
+    status = plan.status or service.update_status
+    if status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_STARTED):
+        return plan
+    if context.stage is ReleaseStage.ROLLING:
+        if status.state is UpdateState.UPDATING:
+            status = replace(status, message=describe_release(service))
+        return dataclasses.replace(plan, status=status)
+    if context.stage is ReleaseStage.STANDBY:
+        end_at = context.stage_end(STANDBY_S)
+        if context.now < end_at:
+            return UpdatePlan(plan.switch, _in_progress(service), min(end_at, plan.wake_at or end_at))
+    elif _awaits_verdict(service):
+        switch = _first_batch(service, rollout, plan.switch)
+        if switch or plan.wake_at is not None or rollout.slots(SlotUpdatePhase.DONE):  # or no task can be judged
+            return UpdatePlan(switch, _in_progress(service), plan.wake_at)
+    return _enter(context, service.release, ReleaseStage.ROLLING)
+
+
+def _first_batch(service: Service, rollout: RollingUpdateSlots, switch: Sequence[SlotId]) -> tuple[SlotId, ...]:
+    """Limit the slots to update to one batch in all, and to half of the slots, so that old tasks remain to compare."""
+    half = max(1, rollout.total // 2)
+    size = min(service.spec.update.parallelism or half, half)
+    begun = (SlotUpdatePhase.SWITCHING, SlotUpdatePhase.DONE, SlotUpdatePhase.FAILED)
+    capacity = max(0, size - sum(len(rollout.slots(phase)) for phase in begun))
+    idle = rollout.slots(SlotUpdatePhase.IDLE)
+    return (*sorted(idle), *[slot for slot in switch if slot not in idle][:capacity])
+
+
+def _stage_after_hook(service: Service, release: ReleaseStatus) -> ReleaseStage:
+    policy = service.spec.release
+    if release.stable_version and policy.has_canary:
+        return ReleaseStage.CANARY
+    return ReleaseStage.FIRST_BATCH if release.stable_version and policy.has_limits else ReleaseStage.ROLLING
+
+
+def _enter(context: ServiceContext, release: ReleaseStatus, stage: ReleaseStage) -> UpdatePlan:
+    service = context.service
+    if stage is ReleaseStage.CANARY:
+        release = replace(release, unpromoted_versions=_plus(release, service.spec_version))
+    release = replace(release, stage=stage, since=context.now)
+    return UpdatePlan(status=_in_progress(replace(service, release=release)), release=release, is_over=True)
+
+
+def _release_after(context: ServiceContext, status: UpdateStatus) -> ReleaseStatus | None:
+    """Return what the release must record when its update gets this status, if anything."""
+    release = context.service.release
+    if status.state in PAUSED and not release.paused_at:
+        return replace(release, paused_at=context.now)
+    if status.state is UpdateState.ROLLBACK_STARTED:
+        return replace(release, rollback_reason=status.message)
+    if status.state is UpdateState.COMPLETED:
+        return replace(release, stage=ReleaseStage.NONE, stable_version=release.spec_version, since=0.0)
+    return None
+
+
+def _roll_back(context: ServiceContext, reason: str) -> UpdatePlan:
+    """Restore the stable spec, or pause if there is none."""
+    service = context.service
+    is_new = context.stage is not ReleaseStage.NONE and not service.release.stable_version
+    if is_new or not context.previous_version:
+        return _pause(service, reason)
+    message = f"update rolled back: {reason}"
+    status = UpdateStatus(state=UpdateState.ROLLBACK_STARTED, started_at=service.updated_at, message=message)
+    release = None if context.stage is ReleaseStage.NONE else replace(service.release, rollback_reason=reason)
+    return UpdatePlan(status=status, release=release, is_over=True)
+
+
+def _pause(service: Service, reason: str) -> UpdatePlan:
+    status = UpdateStatus(state=UpdateState.PAUSED, started_at=service.updated_at, message=f"update paused: {reason}")
+    return UpdatePlan(status=status, is_over=True)
+
+
+def _in_progress(service: Service) -> UpdateStatus:
+    return UpdateStatus(state=UpdateState.UPDATING, started_at=service.updated_at, message=describe_release(service))
+
+
+def _awaits_verdict(service: Service) -> bool:
+    return service.spec.release.has_limits and not service.analysis_verdict.allows_rollout
+
+
+def _has_standby(context: ServiceContext, tasks: Sequence[Task]) -> bool:
+    """Return whether a slot has a ready task from before the blue-green switch that matches the current template."""
+    service = context.service
+    return any(
+        task.is_endpoint
+        and is_retired(service, task)
+        and task.spec_version not in service.release.unpromoted_versions
+        and context.disposition(task) is not NodeEffectOnTask.LOST
+        and not context.is_outdated(task)
+        for task in tasks
+    )
+
+
+def _plus(release: ReleaseStatus, number: int) -> tuple[int, ...]:
+    """Return the release's unpromoted versions with one more."""
+    return (*release.unpromoted_versions, number)[-MAX_UNPROMOTED_VERSIONS:]
