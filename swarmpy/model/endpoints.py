@@ -158,6 +158,13 @@ class Backend(Model, frozen=True):
     """A task that service names resolve to (`Task.is_discoverable`). `address` is its node's data address.
 
     The task has not listened on its `closed_ports` yet. `starting` is true while that keeps it from being ready.
+
+    Attributes:
+        canary: the task runs a version that has not been promoted.
+        canary_weight: on a canary, the share of the traffic for all canaries together; 0 shares by task count.
+        standby: the canary gets none of the service's traffic; only the canaries' DNS name resolves to it.
+        analyzed_version: the task's version while a release of its service is under analysis, otherwise 0.
+        max_latency_s: the response time above which that analysis counts a request as slow; 0 for none.
     """
 
     task_id: str
@@ -168,6 +175,11 @@ class Backend(Model, frozen=True):
     ports: tuple[HostPort, ...] = ()
     closed_ports: tuple[TargetPort, ...] = ()
     starting: bool = False
+    canary: bool = False
+    canary_weight: float = 0.0
+    standby: bool = False
+    analyzed_version: int = 0
+    max_latency_s: float = 0.0
 
 
 def backends_for(backends: Sequence[Backend], port: TargetPort) -> list[Backend]:
@@ -210,8 +222,8 @@ class EndpointsUpdate(Model, frozen=True):
     service removes its backends. Neighbours remain, even on a removed network. A complete update without nodes comes
     from an earlier release, which does not send them. Updates arrive in increasing order of `revision`.
 
-    `starting_backends` are sent separately from `backends` so that data planes of earlier releases, which would treat
-    them as ready, ignore them.
+    `starting_backends` and `canary_backends` are sent separately from `backends` so that data planes of earlier
+    releases, which would treat them as ordinary ones, ignore them.
     """
 
     revision: int
@@ -227,10 +239,11 @@ class EndpointsUpdate(Model, frozen=True):
     nodes: tuple[NodeAddress, ...] = ()
     removed_nodes: tuple[str, ...] = ()
     starting_backends: tuple[Backend, ...] = ()
+    canary_backends: tuple[Backend, ...] = ()
 
     @property
     def all_backends(self) -> tuple[Backend, ...]:
-        return self.backends + self.starting_backends
+        return self.backends + self.starting_backends + self.canary_backends
 
 
 ENCODER: Final = msgspec.msgpack.Encoder()

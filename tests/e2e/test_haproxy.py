@@ -6,6 +6,7 @@ import json
 import socket
 import ssl
 import tempfile
+from collections import Counter
 from pathlib import Path
 
 import aiohttp
@@ -16,8 +17,9 @@ import pytest_asyncio
 from scripts.cluster.polling import until
 from swarmpy.api.v1.edge_pb2 import EdgeCertificate
 from swarmpy.model.route import RouteSpec, TlsMode
+from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.edge.controller import DELETE_AFTER_S
-from tests.support.edge import LOCALHOST, TARGET, App, EdgeRig, self_signed, trusting
+from tests.support.edge import LOCALHOST, TARGET, App, EdgeRig, backend, self_signed, trusting
 
 pytestmark = [
     pytest.mark.e2e,
@@ -286,6 +288,54 @@ async def test_a_port_that_was_taken_while_the_node_was_stopped_leaves_the_other
         await rig.set_tasks(one=app.port)
         assert "address already in use" in rig.controller.status[1][0]
         assert (await rig.get(HOST, tls=TLS)).status == 200
+
+
+async def test_a_canary_gets_its_weight_until_promotion_even_under_a_new_worker(rig, app):
+    async def tasks_seen(count):
+        return Counter([(await seen_by_task(rig, HOST))["task"] for _ in range(count)])
+
+    await rig.set_routes(plain())
+    async with App("two").serve() as canary:
+        await rig.set_backends(backend("one", app.port), backend("two", canary.port, canary=True, canary_weight=0.1))
+        assert 3 <= (await tasks_seen(40))["two"] <= 5
+        await rig.restart_controller()
+        await rig.set_tasks(one=app.port, two=canary.port)
+        assert 18 <= (await tasks_seen(40))["two"] <= 22
+
+
+async def test_errors_and_retries_are_counted_by_version(rig, app):
+    await rig.set_routes(plain())
+    async with App("two").serve() as new:
+        await rig.set_backends(
+            backend("old", app.port, analyzed_version=1), backend("new", new.port, analyzed_version=2)
+        )
+        assert await rig.controller.take_version_counts() == ()
+        assert sorted([(await rig.get(HOST, "/fail/two")).status for _ in range(4)]) == [200, 200, 500, 500]
+        expected = {VersionCounts("web", 1, requests=2), VersionCounts("web", 2, requests=2, errors=2)}
+        assert set(await rig.controller.take_version_counts()) == expected
+
+        assert [(await rig.get(HOST, "/drop/two")).status for _ in range(4)] == [200] * 4
+        of_old, of_new = sorted(await rig.controller.take_version_counts(), key=lambda row: row.spec_version)
+        assert of_old == VersionCounts("web", 1, requests=4)
+        assert 2 <= of_new.errors == of_new.requests <= 4
+
+
+async def test_late_and_hanging_responses_are_slow(rig, app):
+    take = rig.controller.take_version_counts
+    await rig.set_routes(plain())
+    await rig.set_backends(backend("timed", app.port, analyzed_version=2, max_latency_s=30))
+    await take()
+    await rig.get(HOST)
+    assert await take() == (VersionCounts("web", 2, requests=1, timed=1),)
+
+    await rig.set_backends(backend("timed", app.port, analyzed_version=2, max_latency_s=0.01))
+    held = asyncio.create_task(rig.get(HOST, "/hold"))
+    await app.holding.wait()
+    assert await until(take, what="the request is overdue") == (VersionCounts("web", 2, timed=1, slow=1),)
+    await asyncio.sleep(0.02)  # HAProxy's clock has whole milliseconds
+    app.release.set()
+    await held
+    assert await take() == (VersionCounts("web", 2, requests=1),)
 
 
 async def test_routes_return_from_disk_without_a_manager_and_go_with_the_last_route(rig, app):

@@ -55,6 +55,7 @@ def trusting(certificate: edge_pb2.EdgeCertificate) -> ssl.SSLContext:
 class App:
     """A task. `/ws` echoes WebSocket messages, `/echo` streams the body back, and `/hold` waits for `release`.
 
+    `/fail/NAME` is a 500 and `/drop/NAME` closes the connection, in the task with that name.
     Other paths respond with the task's name, the path and the request headers, as JSON.
     """
 
@@ -85,11 +86,19 @@ class App:
             async for chunk in request.content.iter_any():
                 await response.write(chunk)
             return response
+        if request.path == f"/fail/{self.name}":
+            return web.Response(status=500)
+        if request.path == f"/drop/{self.name}":
+            request.transport.close()
         if request.path == "/hold":
             self.holding.set()
             await self.release.wait()
         headers = {name.lower(): ", ".join(request.headers.getall(name)) for name in request.headers}
         return web.json_response({"task": self.name, "path": request.raw_path, "headers": headers})
+
+
+def backend(name: str, port: int, **fields: object) -> Backend:
+    return Backend(name, "web", 1, "node", LOCALHOST, (HostPort(TARGET, port),), **fields)
 
 
 class Response(NamedTuple):
@@ -178,10 +187,12 @@ class EdgeRig:
 
     async def set_tasks(self, **ports: int) -> None:
         """Replace the tasks, given as name and port, and wait until that is in effect."""
+        await self.set_backends(*(backend(name, port) for name, port in ports.items()))
+
+    async def set_backends(self, *backends: Backend) -> None:
         self._revision += 1
-        backends = (Backend(name, "web", 1, "node", LOCALHOST, (HostPort(TARGET, ports[name]),)) for name in ports)
         self.saved_endpoints = update = EndpointsUpdate(
-            revision=self._revision, complete=True, services=(self.service,), backends=tuple(backends)
+            revision=self._revision, complete=True, services=(self.service,), backends=backends
         )
         self.controller.apply_update(update)
         await self._wait_for(lambda: self.controller.applied == update.revision)

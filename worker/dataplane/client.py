@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import AsyncGenerator
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Final
 from swarmpy.daemon.client import connect_nonblocking
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.stats_report import Traffic
+from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.dataplane.protocol import (
     Applied,
     ClientWaiting,
@@ -22,10 +24,12 @@ from swarmpy.worker.dataplane.protocol import (
     PortCleared,
     PortProblem,
     TakeTraffic,
+    TakeVersionCounts,
     TaskServed,
     ToDataPlane,
     ToWorker,
     TrafficCounts,
+    VersionTraffic,
     encode,
     worker_decoder,
 )
@@ -37,7 +41,7 @@ _READ_BYTES: Final = 256 * 1024
 class DataPlaneClient:
     """A connection to the data plane, opened with `connect`.
 
-    Exactly one task must iterate `events()`, which also receives the responses to `counters` and `take_traffic`.
+    Exactly one task must iterate `events()`, which also receives the responses to the requests for counts.
     """
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -47,6 +51,8 @@ class DataPlaneClient:
         self._pending: deque[ToWorker] = deque()
         self._counter_requests: list[asyncio.Future[Counters]] = []
         self._traffic_response: asyncio.Future[TrafficCounts] | None = None
+        self._version_counts: tuple[VersionCounts, ...] = ()
+        self._has_version_counts = asyncio.Event()
         self.hello: Hello | None = None
 
     @classmethod
@@ -123,6 +129,20 @@ class DataPlaneClient:
                 Code.DEADLINE_EXCEEDED, f"the data plane did not return its traffic counts within {timeout_s:g} s"
             ) from error
 
+    async def take_version_counts(self, *, timeout_s: float = 2.0) -> tuple[VersionCounts, ...]:
+        """Return the requests by version since the previous call. A late response is returned by the next call.
+
+        Raises:
+            SwarmError: UNAVAILABLE if the connection is lost.
+        """
+        self._has_version_counts.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._send(TakeVersionCounts())
+                await self._has_version_counts.wait()
+        rows, self._version_counts = self._version_counts, ()
+        return rows
+
     async def events(self) -> AsyncGenerator[DataPlaneEvent, None]:
         """Yield the data plane's events until the connection closes.
 
@@ -139,6 +159,10 @@ class DataPlaneClient:
                     if isinstance(message, TrafficCounts):
                         if self._traffic_response is not None and not self._traffic_response.done():
                             self._traffic_response.set_result(message)
+                        continue
+                    if isinstance(message, VersionTraffic):
+                        self._version_counts = merge_counts(message.rows + self._version_counts)
+                        self._has_version_counts.set()
                         continue
                     if isinstance(message, TaskServed):
                         continue  # meant for `swarmpy.worker.dataplane.task_dns_client`

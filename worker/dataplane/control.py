@@ -27,6 +27,7 @@ from swarmpy.worker.dataplane.protocol import (
     Hello,
     PortProblem,
     TakeTraffic,
+    TakeVersionCounts,
     TaskGone,
     TaskNamespace,
     Tasks,
@@ -34,6 +35,7 @@ from swarmpy.worker.dataplane.protocol import (
     ToDataPlane,
     ToWorker,
     TrafficCounts,
+    VersionTraffic,
     data_plane_decoder,
     encode,
 )
@@ -58,6 +60,8 @@ class ControlHandler(Protocol):
     def counters(self) -> Counters: ...
 
     def take_traffic(self) -> TrafficCounts: ...
+
+    def take_version_counts(self) -> VersionTraffic: ...
 
     def update_task_dns(self, message: TaskNamespace | Tasks | TaskGone) -> None: ...
 
@@ -186,6 +190,8 @@ class _ControlConnection(asyncio.Protocol):
                 self.send(self._handler.counters())
             case TakeTraffic():
                 self.send(self._handler.take_traffic())
+            case TakeVersionCounts():
+                self.send(self._handler.take_version_counts())
 
     def send(self, message: ToWorker) -> None:
         if self._configured and not self._paused and not self._transport.is_closing():

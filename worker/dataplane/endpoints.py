@@ -59,8 +59,12 @@ class EndpointTable:
         return MappingProxyType(self._services)
 
     def backends(self, service_id: str) -> tuple[Backend, ...]:
-        """Return the backends of a service, ordered by slot; () if there are none."""
-        return self._by_service.get(service_id, ())
+        """Return the backends that get a service's traffic, ordered by slot; () if there are none."""
+        return tuple([backend for backend in self._by_service.get(service_id, ()) if not backend.standby])
+
+    def canaries(self, service_id: str) -> tuple[Backend, ...]:
+        """Return a service's canaries, including those on standby."""
+        return tuple(backend for backend in self._by_service.get(service_id, ()) if backend.canary)
 
     def ready(self, service_id: str) -> tuple[Backend, ...]:
         """Return the backends of a service that are not starting."""
@@ -72,7 +76,8 @@ class EndpointTable:
             revision=self.revision,
             complete=True,
             services=tuple(self._services.values()),
-            backends=tuple(self._backends.values()),
+            backends=tuple(backend for backend in self._backends.values() if not backend.canary),
+            canary_backends=tuple(backend for backend in self._backends.values() if backend.canary),
             networks=tuple(self.neighbours.networks.values()),
             neighbours=tuple(self.neighbours.rows.values()),
         )
@@ -127,7 +132,7 @@ class EndpointTable:
         by_service = {service_id: tuple(sorted(members, key=_ORDER)) for service_id, members in grouped.items()}
         redefined = frozenset(s for s, endpoint in services.items() if self._services.get(s) != endpoint)
         change = EndpointDiff(
-            changed=redefined.union(s for s in services if self.backends(s) != by_service.get(s, ())),
+            changed=redefined.union(s for s in services if self._by_service.get(s) != by_service.get(s)),
             redefined=redefined,
             removed=frozenset(self._services.keys() - services.keys()),
             withdrawn=frozenset(self._backends.keys() - backends.keys()),

@@ -20,6 +20,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.stats_report import Traffic
+from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane import store, vip
 from swarmpy.worker.dataplane.dns.forwarder import PORT, Forwarder
 from swarmpy.worker.dataplane.dns.resolvers import HostDnsServers
@@ -41,6 +42,7 @@ from swarmpy.worker.dataplane.protocol import (
     Tasks,
     ToWorker,
     TrafficCounts,
+    VersionTraffic,
 )
 from swarmpy.worker.dataplane.proxy.api import TrafficCounterRow
 from swarmpy.worker.dataplane.sockets import Port, SocketProvider
@@ -61,6 +63,8 @@ class DataPlaneBalancer(ListenerRegistry, BackendRegistry, Protocol):
     def counters(self) -> list[TrafficCounterRow]: ...
 
     def take_traffic(self) -> list[Traffic]: ...
+
+    def take_version_counts(self) -> tuple[VersionCounts, ...]: ...
 
     async def drain(self) -> None: ...
 
@@ -229,6 +233,7 @@ class DataPlane:
     def hello(self) -> Hello:
         return Hello(
             counts_traffic=True,
+            counts_versions=True,
             dns_address=self._data_address,
             dns_port=self._dns.port,
             vip_prefix=self._zone.vip_prefix,
@@ -257,6 +262,9 @@ class DataPlane:
 
     def take_traffic(self) -> TrafficCounts:
         return TrafficCounts(rows=tuple(self._balancer.take_traffic()))
+
+    def take_version_counts(self) -> VersionTraffic:
+        return VersionTraffic(rows=self._balancer.take_version_counts())
 
     def _update(self, update: EndpointsUpdate) -> bool:
         change = self._table.apply(update)

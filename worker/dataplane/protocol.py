@@ -14,6 +14,7 @@ import msgspec
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.stats_report import Traffic
+from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane.proxy.api import TrafficCounterRow, TransportName
 
 MAX_FRAME_BYTES: Final = 256 * 1024 * 1024
@@ -49,6 +50,10 @@ class GetCounters(Message, frozen=True):
 
 class TakeTraffic(Message, frozen=True):
     """Requests a `TrafficCounts` message. Sent only if `Hello.counts_traffic` is set."""
+
+
+class TakeVersionCounts(Message, frozen=True):
+    """Requests a `VersionTraffic` message. Sent only if `Hello.counts_versions` is set."""
 
 
 # ---- worker to data plane, on a separate connection that needs no `Configure`
@@ -124,8 +129,8 @@ class Hello(Message, frozen=True):
     All current `PortProblem`s follow it, so the worker should discard earlier ones.
 
     `dns_port` is 0 and `vip_prefix` (such as "127.93") is empty until the node has acquired them. `revision` is the
-    last applied revision, or 0. Revisions are comparable only within one `cluster_id`. `counts_traffic` is false for a
-    data plane of an older release, which keeps running while its worker is upgraded.
+    last applied revision, or 0. Revisions are comparable only within one `cluster_id`. `counts_traffic` and
+    `counts_versions` are false for a data plane of an older release, which keeps running while its worker is upgraded.
     """
 
     dns_address: str
@@ -134,6 +139,7 @@ class Hello(Message, frozen=True):
     cluster_id: str
     revision: int
     counts_traffic: bool = False
+    counts_versions: bool = False
 
 
 class Applied(Message, frozen=True):
@@ -187,8 +193,16 @@ class TrafficCounts(Message, frozen=True):
     rows: tuple[Traffic, ...]
 
 
-ToDataPlane = Configure | Endpoints | GetCounters | TakeTraffic | TaskNamespace | Tasks | TaskGone
-ToWorker = Hello | Applied | PortProblem | PortCleared | ClientWaiting | Counters | TrafficCounts | TaskServed
+class VersionTraffic(Message, frozen=True):
+    """The load balancer's requests by version since the previous `VersionTraffic`."""
+
+    rows: tuple[VersionCounts, ...]
+
+
+ToDataPlane = Configure | Endpoints | GetCounters | TakeTraffic | TakeVersionCounts | TaskNamespace | Tasks | TaskGone
+ToWorker = (
+    Hello | Applied | PortProblem | PortCleared | ClientWaiting | Counters | TrafficCounts | VersionTraffic | TaskServed
+)
 M = TypeVar("M", bound=Message)
 
 

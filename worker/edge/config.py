@@ -13,6 +13,7 @@ MAX_ROUTES: Final = 1024
 MAX_CONNECTIONS: Final = 50_000
 WAIT_FOR_TASK_S: Final = 10
 CERTIFICATE_LIST: Final = "certificates.list"
+FAST_TABLE: Final = "fast_responses"
 SCRIPT_FILE: Final = "actions.lua"
 ADMIN_SOCKET: Final = "api.sock"
 JAIL_DIRECTORY: Final = "jail"
@@ -55,6 +56,7 @@ def render_config(
         binds="\n    ".join(map(_bind_line, listeners)),
         http_port="" if ports.get(False, 80) == 80 else f":{ports[False]}",
         https_port="" if ports.get(True, 443) == 443 else f":{ports[True]}",
+        fast_table=FAST_TABLE,
         script=SCRIPT_FILE,
         source=source,
     )
@@ -181,8 +183,18 @@ frontend edge
     http-request set-var(txn.timeout) var(txn.options),field(5,|) if { var(txn.options),field(5,|) -m len 1: }
     acl grpc req.fhdr(content-type) -m reg '^application/grpc($$|[+;])'
     http-request set-var(txn.timeout,ifnotset) int(3600000) if grpc
+
+    # While a release has a latency limit, count each server's responses that start within it.
+    http-request set-var(txn.limit) var(txn.id),map_str_int(latency.map)
+    http-request set-var(txn.due) date(0,ms),add(txn.limit) if { var(txn.limit) -m found }
+    http-response set-var(txn.server) srv_name if { var(txn.due) -m found } { date(0,ms),sub(txn.due) le 0 }
+    http-response track-sc1 be_name,concat(/,txn.server) table $fast_table if { var(txn.server) -m found }
+
     use_backend grpc%[var(txn.slot)] if grpc
     use_backend http%[var(txn.slot)]
+
+backend $fast_table
+    stick-table type string len 200 size 100k expire 1h store http_req_cnt
 
 defaults tasks
     mode http

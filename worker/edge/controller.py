@@ -17,6 +17,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.files import write_atomic
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.stats_report import RouteSample, Traffic
+from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.edge.maps import build_table
 from swarmpy.worker.edge.passwords import PasswordChecker
@@ -25,6 +26,7 @@ from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
 from swarmpy.worker.edge.state import EMPTY, EdgeState, apply_update, load_state, short_digest
 from swarmpy.worker.edge.traffic import RouteTraffic, route_counts_between, traffic_between
+from swarmpy.worker.edge.versions import VersionCounter
 from swarmpy.worker.edge.wake import listen_for_wake_requests
 
 log = structlog.get_logger()
@@ -80,6 +82,7 @@ class EdgeController:
         self._available_s = clock.monotonic()
         self._reported_stats: dict[Server, ServerStats] | None = None
         self._route_reading: tuple[float, dict[Server, ServerStats]] | None = None  # with its monotonic time
+        self._versions = VersionCounter()
         self.applied = 0
         self.busy: frozenset[str] = frozenset()
         self.status: tuple[int, tuple[str, ...]] = (0, ())
@@ -137,6 +140,23 @@ class EdgeController:
         before_s, before = previous
         addresses = {route_id: route.spec.address for route_id, route in self._table.routes.items()}
         return RouteSample(now_s - before_s, route_counts_between(before, stats, addresses))
+
+    async def take_version_counts(self) -> tuple[VersionCounts, ...]:
+        """Return the requests since the previous call, for the services that are under analysis."""
+        service_ids = {route.service_id for route in self._table.routes.values()}
+        tasks = {
+            one.task_id: one for key in service_ids for one in self._endpoints.backends(key) if one.analyzed_version
+        }
+        servers = self._contents.servers if self._contents is not None else {}
+        backends = {server: tasks[server.task_id] for server in servers if server.task_id in tasks}
+        try:
+            stats = await self._api.read_stats({server.backend for server in backends})
+            has_limit = any(one.max_latency_s for one in backends.values())
+            fast = await self._api.read_fast_responses() if has_limit else {}
+        except SwarmError as error:
+            log.warning("haproxy_stats_unavailable", error=error.message)
+            return ()
+        return self._versions.take(backends, stats, fast, self._clock.monotonic())
 
     async def read_route_traffic(self) -> list[RouteTraffic]:
         """Return the counters of the current routes' tasks."""

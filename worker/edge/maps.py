@@ -7,6 +7,7 @@
 | allow | route ID, address length and a prefix of the address, in hex | |
 | slots | route ID | the number of its backends |
 | waiting | ID of a route without a ready task | the service's ID if it scales to zero, or `1` |
+| latency | ID of a route whose release has a latency limit | the limit (ms) |
 | guards | lower-case `host/path/`, for hosts with a restricted route | route ID if that route is restricted, or `-` |
 | options | route ID, if it has any | allow, maintenance, htpasswd digest, HSTS (s), timeout (ms), prefix to strip |
 | routes | `host/path/` | route ID |
@@ -30,7 +31,10 @@ from swarmpy.worker.edge.state import EdgeState, Route, short_digest
 
 Maps = dict[str, dict[str, str]]
 
-MAP_NAMES: Final = ("trusted", "allow", "waiting", "guards", "options", "slots", "routes", "hosts", "settings")
+MAP_NAMES: Final = (
+    *("trusted", "allow", "waiting", "latency", "guards"),
+    *("options", "slots", "routes", "hosts", "settings"),
+)
 """Entries are added in this order and removed in reverse, so that a request never finds half a route."""
 PRESENT: Final = "1"
 _HOST: Final = re.compile(r"(\*\.)?[a-z0-9_.-]{1,253}")
@@ -41,7 +45,7 @@ _MAX_TIMEOUT_MS: Final = 2**31 - 1
 
 @dataclass(frozen=True, slots=True)
 class RouteTable:
-    """The routes that can be served, by ID; their maps, except `slots` and `waiting`; and why others were left out."""
+    """The routes that can be served, by ID; their maps, but those about tasks; and why others were left out."""
 
     routes: dict[str, Route]
     maps: Maps

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from swarmpy.model.endpoints import Backend, TargetPort, backends_for
+from swarmpy.model.weights import task_weights
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.edge.config import MAX_ROUTES, backend_names
 from swarmpy.worker.edge.maps import MAP_NAMES, PRESENT, Maps, RouteTable
@@ -47,10 +49,11 @@ class Server(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """The maps and servers in HAProxy. `servers` tells whether each is enabled."""
+    """The maps and servers in HAProxy. `servers` tells whether each is enabled; `weights` omits weights of 1."""
 
     maps: Maps = field(default_factory=lambda: {name: {} for name in MAP_NAMES})
     servers: dict[Server, bool] = field(default_factory=dict)
+    weights: dict[Server, int] = field(default_factory=dict)
 
     @property
     def is_loaded(self) -> bool:
@@ -71,20 +74,34 @@ def desired_contents(
     """
     slots = _assign_slots(table, current)
     servers = dict.fromkeys(current.servers, False)
-    waiting = {}
+    waiting, latency, weights = {}, {}, {}
     for route_id, slot in slots.items():
         route = table.routes[route_id]
         ready = backends_for(backends(route.service_id), TargetPort(route.spec.port))
-        targets = [(one.task_id, *address) for one in ready if (address := backend_address(one, route.spec.port))]
-        for grpc in (False, True):
-            servers.update((Server(slot, grpc, route_id, route.service_id, *target), True) for target in targets)
+        targets = [(one, address) for one in ready if (address := backend_address(one, route.spec.port))]
+        for (one, address), weight in zip(targets, _weights([one for one, _ in targets]), strict=True):
+            for grpc in (False, True):
+                server = Server(slot, grpc, route_id, route.service_id, one.task_id, *address)
+                servers[server] = True
+                if weight != 1:
+                    weights[server] = weight
+            if one.max_latency_s:
+                latency[route_id] = str(math.ceil(one.max_latency_s * 1000))
         if not targets:
             waiting[route_id] = route.service_id if route.service_id in scaling_to_zero else PRESENT
     # A request that is retrying a crashed task would fail at once in an empty backend. So a route's last servers stay
     # enabled until it has new ones; new requests wait in the frontend and do not reach them.
     servers.update((server, on) for server, on in current.servers.items() if server.route_id in waiting)
     slot_map = {route_id: str(slot) for route_id, slot in slots.items()}
-    return Contents({**table.maps, "slots": slot_map, "waiting": waiting}, servers)
+    return Contents({**table.maps, "slots": slot_map, "waiting": waiting, "latency": latency}, servers, weights)
+
+
+def _weights(backends: Sequence[Backend]) -> list[int]:
+    shares = [one.canary_weight for one in backends if one.canary_weight]
+    if len(shares) in (0, len(backends)):
+        return [1] * len(backends)
+    stable, canary = task_weights(len(backends) - len(shares), len(shares), shares[0])
+    return [canary if one.canary_weight else stable for one in backends]
 
 
 def _assign_slots(table: RouteTable, current: Contents) -> dict[str, int]:
@@ -102,18 +119,24 @@ def plan_commands(current: Contents, desired: Contents) -> Iterator[Command]:
     for route_id, slot in current.maps["slots"].items():
         if route_id not in desired.maps["slots"] and slot in slots_in_use:  # or it would reach the new owner's tasks
             yield ("del", "map", "slots.map", route_id)
-    for server, enabled in desired.servers.items():
+    yield from _put_entries("latency", current.maps["latency"], desired.maps["latency"])
+    for server in desired.servers:
         if server not in current.servers:
             protocol = ("proto", "h2") if server.grpc else ()
             yield ("add", "server", server.path, f"{server.address}:{server.port}", *_POOL_OPTIONS, *protocol)
+    # Raise weights before enabling and lower them after disabling, so that a canary never exceeds a small share.
+    weights = [(s, current.weights.get(s, 1), desired.weights.get(s, 1)) for s in current.weights | desired.weights]
+    yield from (("set", "weight", server.path, str(new)) for server, old, new in weights if new > old)
+    for server, enabled in desired.servers.items():
         if enabled and not current.servers.get(server):
             yield ("enable", "server", server.path)
     yield from _put_entries("waiting", current.maps["waiting"], desired.maps["waiting"])
     for server, enabled in current.servers.items():
         if enabled and not desired.servers[server]:
             yield ("disable", "server", server.path)
+    yield from (("set", "weight", server.path, str(new)) for server, old, new in weights if new < old)
     for name in MAP_NAMES:
-        if name != "waiting":
+        if name not in ("waiting", "latency"):
             yield from _put_entries(name, current.maps[name], desired.maps[name])
     for name in reversed(MAP_NAMES):
         for key in sorted(current.maps[name].keys() - desired.maps[name].keys(), key=len):

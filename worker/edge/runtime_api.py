@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.edge.config import CERTIFICATE_LIST
+from swarmpy.worker.edge.config import CERTIFICATE_LIST, FAST_TABLE
 from swarmpy.worker.edge.maps import MAP_NAMES
 from swarmpy.worker.edge.plan import Command, Contents, Server
 
@@ -17,6 +17,7 @@ TIMEOUT_S: Final = 10.0
 MAX_REQUEST_BYTES: Final = 15_000  # a request must fit in one of HAProxy's 16 kB buffers
 _WORD: Final = re.compile(r"[A-Za-z0-9._~/:*|-]+")
 _PEM_LINE: Final = re.compile(r"-----[A-Z ]+-----|[A-Za-z0-9+/=]+")
+_TABLE_ENTRY: Final = re.compile(r"key=(\S+) .*http_req_cnt=(\d+)")
 _CONFIRMATIONS: Final = frozenset({"", "New server registered."})
 _SERVERS_ONLY: Final = ("4", "-1")
 _DISABLED_BY_COMMAND: Final = 1  # a bit of `srv_admin_state`
@@ -27,6 +28,7 @@ class ServerStats(NamedTuple):
     """A server's counters since it was added.
 
     `responses` counts those with status 1xx to 5xx. `latency_s` is the mean response time of the last 1,024 requests.
+    `requests` counts those sent to the server, and `retries` those that were sent again because it failed.
     """
 
     active: int = 0
@@ -35,6 +37,8 @@ class ServerStats(NamedTuple):
     failures: int = 0
     responses: tuple[int, ...] = (0,) * len(_STATUS_CLASSES)
     latency_s: float = 0.0
+    requests: int = 0
+    retries: int = 0
 
 
 def format_command(command: Command) -> str:
@@ -76,13 +80,19 @@ class RuntimeApi:
     async def read_contents(self) -> Contents:
         maps = {name: await self.read_map(name) for name in MAP_NAMES}
         _version, _header, *lines = await self._query(("show", "servers", "state"))
-        rows = (line.split(" ") for line in lines)
-        return Contents(maps, {Server.parse(r[1], r[3]): not int(r[6]) & _DISABLED_BY_COMMAND for r in rows})
+        rows = {Server.parse(row[1], row[3]): row for row in (line.split(" ") for line in lines)}
+        servers = {server: not int(row[6]) & _DISABLED_BY_COMMAND for server, row in rows.items()}
+        return Contents(maps, servers, {server: int(row[7]) for server, row in rows.items() if row[7] != "1"})
 
     async def read_stats(self, backends: Iterable[str] = ("-1",)) -> dict[Server, ServerStats]:
         """Return the stats of the servers in these backends; by default, in all."""
         lines = await self._query(*(("show", "stat", backend, *_SERVERS_ONLY) for backend in backends))
         return await asyncio.to_thread(_parse_stats, lines) if lines else {}
+
+    async def read_fast_responses(self) -> dict[str, int]:
+        """Return the number of responses that started within their route's latency limit, by `Server.path`."""
+        lines = await self._query(("show", "table", FAST_TABLE))
+        return {entry[1]: int(entry[2]) for line in lines if (entry := _TABLE_ENTRY.search(line))}
 
     async def delete_servers(self, servers: Iterable[Server]) -> None:
         """Delete disabled servers. HAProxy keeps those that still have connections."""
@@ -148,5 +158,7 @@ def _parse_stats(lines: list[str]) -> dict[Server, ServerStats]:
                 failures=int(row["econ"]) + int(row["eresp"]),
                 responses=tuple(int(row[f"hrsp_{name}"] or 0) for name in _STATUS_CLASSES),
                 latency_s=int(row["rtime"]) / 1000,
+                requests=int(row["stot"]),
+                retries=max(int(row["wretr"]), int(row["wredis"])),  # a retry after an empty response is in both
             )
     return stats

@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import AddressValueError, IPv4Address
+from types import MappingProxyType
 from typing import Final, Protocol
 
 import structlog
@@ -22,6 +23,7 @@ import structlog
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import AppProtocol, EndpointsUpdate, PublishMode, ServicePort, TargetPort, backends_for
+from swarmpy.model.weights import weighted_cycle
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.network.task_liveness import BackendLivenessProber, PortAddress, ProbeFunction
@@ -88,6 +90,7 @@ class PortPublisher:
         self._record = record
         self._draining: dict[DnatRoute, float] = {}
         self._installed = record.read()
+        self._installed_shares: dict[str, float] = {}
         self._excluded: frozenset[PortAddress] = frozenset()
         self._needs_resync = True
         self._problem = ""
@@ -102,6 +105,7 @@ class PortPublisher:
         self._on_applied = on_applied
         self._table = EndpointTable()
         self._known: dict[str, frozenset[DnatRoute]] = {}  # per service, so one change does not recompute thousands
+        self._shares: dict[str, dict[str, float]] = {}  # `Backend.canary_weight`, by service and task
         self._is_known = False
         self._bound_revision = 0
         self._since: dict[PortAddress, int] = {}
@@ -115,6 +119,10 @@ class PortPublisher:
             self._known[service_id] = service_routes(self._table, service_id, self._published_on)
             if not self._known[service_id]:
                 del self._known[service_id]
+            backends = self._table.backends(service_id)
+            self._shares[service_id] = {one.task_id: one.canary_weight for one in backends if one.canary_weight}
+            if not self._shares[service_id]:
+                del self._shares[service_id]
         self._is_known = self._is_known or update.complete
         self._wake.set()
 
@@ -164,14 +172,15 @@ class PortPublisher:
         table, revision = self._table, self._table.revision
         known = frozenset[DnatRoute]().union(*self._known.values())
         desired = self._choose(known, revision)
+        shares = {task_id: share for by_task in self._shares.values() for task_id, share in by_task.items()}
         try:
-            if desired != self._installed or self._needs_resync:
+            if desired != self._installed or shares != self._installed_shares or self._needs_resync:
                 self._record.write(self._installed.union(desired, self._draining))
-                await kernel.set_ports(group_by_port(desired))
+                await kernel.set_ports(group_by_port(desired, shares))
                 self._needs_resync = False
                 now_s = self._clock.monotonic()
                 self._draining.update(dict.fromkeys(self._installed - desired, now_s))
-                self._installed = desired
+                self._installed, self._installed_shares = desired, shares
             for route in desired:
                 self._draining.pop(route, None)
             connected = await kernel.routes_in_use(self._draining) if self._draining else frozenset[DnatRoute]()
@@ -223,12 +232,14 @@ def service_routes(table: EndpointTable, service_id: str, published_on: Sequence
     return frozenset(found)
 
 
-def group_by_port(found: Iterable[DnatRoute]) -> dict[PortAddress, tuple[PortAddress, ...]]:
-    """Return the backends of each published port."""
-    ports: defaultdict[PortAddress, list[PortAddress]] = defaultdict(list)
+def group_by_port(
+    found: Iterable[DnatRoute], canary_shares: Mapping[str, float] = MappingProxyType({})
+) -> dict[PortAddress, tuple[PortAddress, ...]]:
+    """Return the cycle of backends of each published port. `canary_shares` has the weighted canaries, by task ID."""
+    ports: defaultdict[PortAddress, list[tuple[PortAddress, float]]] = defaultdict(list)
     for route in sorted(found):
-        ports[route.entry].append(route.target)
-    return {entry: tuple(targets) for entry, targets in ports.items()}
+        ports[route.entry].append((route.target, canary_shares.get(route.task_id, 0.0)))
+    return {entry: tuple(weighted_cycle(targets)) for entry, targets in ports.items()}
 
 
 def _is_plain(port: ServicePort) -> bool:

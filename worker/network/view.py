@@ -10,6 +10,7 @@ from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 
 from swarmpy.model.endpoints import Backend, EndpointsUpdate
+from swarmpy.model.weights import weighted_cycle
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.nft.vip import Vip, VipPort
@@ -168,8 +169,10 @@ class NetworkView:
         for port in dict.fromkeys(port for backend in default.values() for port in backend.closed_ports):
             listening = [at for at in reachable if port not in closed.get(at, ())]
             if listening:
-                ports.append(VipPort(port, tuple([at for at in listening if at in default] or listening)))
-        return Vip(address, tuple(default), tuple(ports))
+                chosen = [at for at in listening if at in default] or listening
+                ports.append(VipPort(port, tuple(weighted_cycle((at, reachable[at].canary_weight) for at in chosen))))
+        cycle = weighted_cycle((at, backend.canary_weight) for at, backend in default.items())
+        return Vip(address, tuple(cycle), tuple(ports))
 
     def _addresses(self, backends: Iterable[Backend], network_id: str) -> dict[IPv4Address, Backend]:
         """Return backends by their address on a network. On a node-local network, include only this node's."""
@@ -190,7 +193,8 @@ def _address(text: str) -> IPv4Address:
 
 
 def _only_grew(before: Vip, after: Vip) -> bool:
-    return bool(before.backends) and before.members <= after.members and before.ports == after.ports
+    is_weighted = len(before.members) < len(before.backends)
+    return bool(before.backends) and before.members <= after.members and before.ports == after.ports and not is_weighted
 
 
 @lru_cache(maxsize=8192)

@@ -15,6 +15,7 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.model.endpoints import Backend, ServiceEndpoint, ServicePort
 from swarmpy.model.stats_report import Traffic
+from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.dataplane.balancer_processes.child import LoadBalancerSubprocess
 from swarmpy.worker.dataplane.balancer_processes.counters import CounterTotals
 from swarmpy.worker.dataplane.balancer_processes.messages import ShutdownPhase
@@ -134,6 +135,10 @@ class LoadBalancerGroup:
     def take_traffic(self) -> list[Traffic]:
         from_children = (row for child in self._children for row in child.traffic.take())
         return merge_traffic((*self._local.take_traffic(), *from_children))
+
+    def take_version_counts(self) -> tuple[VersionCounts, ...]:
+        from_children = (row for child in self._children for row in child.take_version_counts())
+        return merge_counts((*self._local.take_version_counts(), *from_children))
 
     async def drain(self) -> None:
         await self._stop(ShutdownPhase.ANNOUNCE, self._local.announce_shutdown(), self._limits.announce_timeout_s)

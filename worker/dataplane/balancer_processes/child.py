@@ -11,6 +11,7 @@ import msgspec
 
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.endpoints import Backend
+from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.dataplane.balancer_processes import messages
 from swarmpy.worker.dataplane.balancer_processes.channel import Channel
 from swarmpy.worker.dataplane.balancer_processes.traffic import TrafficBuffer
@@ -45,6 +46,12 @@ class LoadBalancerSubprocess:
         self._missed = 0
         self.rows: tuple[TrafficCounterRow, ...] = ()
         self.traffic = TrafficBuffer()
+        self._versions: tuple[VersionCounts, ...] = ()
+
+    def take_version_counts(self) -> tuple[VersionCounts, ...]:
+        """Return the requests by version that the child has reported since the previous call."""
+        rows, self._versions = self._versions, ()
+        return rows
 
     async def watch(self) -> str:
         """Wait until the child exits or misses too many heartbeats, and return the reason."""
@@ -110,5 +117,7 @@ class LoadBalancerSubprocess:
                 self.rows = message.rows
                 self.traffic.add(message.traffic)
                 self._is_ready |= not self._is_stopping  # a child that starts during shutdown has nothing to stop
+            case messages.Versions():
+                self._versions = merge_counts(message.rows + self._versions)
             case messages.Stopped():
                 self._phase_done[message.phase].set()

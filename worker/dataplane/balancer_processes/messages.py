@@ -10,6 +10,7 @@ from typing import Final
 
 from swarmpy.model.endpoints import Backend
 from swarmpy.model.stats_report import Traffic
+from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane.protocol import Message
 from swarmpy.worker.dataplane.proxy.api import ConnectionRoute, TrafficCounterRow
 
@@ -72,6 +73,12 @@ class Counts(Message, frozen=True):
     traffic: tuple[Traffic, ...] = ()
 
 
+class Versions(Message, frozen=True):
+    """A child's requests by version since its previous such message. Sent only during a release analysis."""
+
+    rows: tuple[VersionCounts, ...]
+
+
 class Stopped(Message, frozen=True):
     """Reports that a child has completed a shutdown phase."""
 
@@ -79,4 +86,4 @@ class Stopped(Message, frozen=True):
 
 
 ToChild = Backends | Client | Stop
-FromChild = Busy | Counts | Stopped
+FromChild = Busy | Counts | Versions | Stopped

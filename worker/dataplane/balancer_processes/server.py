@@ -14,6 +14,7 @@ from swarmpy import log as logs
 from swarmpy.aio.workarounds import backport_timeout_fix
 from swarmpy.bootstrap import startup
 from swarmpy.clock import Clock, SystemClock
+from swarmpy.model.version_counts import REPORT_INTERVAL_S
 from swarmpy.worker.dataplane.balancer_processes import messages
 from swarmpy.worker.dataplane.balancer_processes.channel import Channel
 from swarmpy.worker.dataplane.protocol import FrameDecoder
@@ -58,7 +59,8 @@ class _LoadBalancerSubprocessServer:
     async def run(self) -> None:
         try:
             async with asyncio.TaskGroup() as group:
-                parts = (group.create_task(self._report_counters()), group.create_task(self._run_shutdown_phases()))
+                loops = (self._report_counters(), self._report_versions(), self._run_shutdown_phases())
+                parts = [group.create_task(loop) for loop in loops]
                 await self._channel.ended
                 for part in parts:
                     part.cancel()
@@ -105,6 +107,12 @@ class _LoadBalancerSubprocessServer:
                 )
                 self._lost = 0
             await self._clock.sleep(messages.HEARTBEAT_INTERVAL_S)
+
+    async def _report_versions(self) -> None:
+        while True:
+            await self._clock.sleep(REPORT_INTERVAL_S)
+            if rows := self._balancer.take_version_counts():
+                self._channel.send(messages.Versions(rows=rows))
 
     async def _run_shutdown_phases(self) -> None:
         steps = (self._balancer.announce_shutdown, self._balancer.finish_requests, self._balancer.close)

@@ -24,6 +24,7 @@ import msgspec
 from swarmpy.model.endpoints import Backend, HostPort, Neighbour, ServiceEndpoint, ServiceNetwork
 from swarmpy.model.place import SlotId
 from swarmpy.worker.dataplane.dns.view import (
+    CANARY,
     DnsMissReason,
     DnsView,
     HostDnsView,
@@ -75,7 +76,9 @@ class NetworkScopedDnsView(DnsView):
             return None
         tokens = _cache_tokens(labels)
         full_name, rest = ".".join(labels), ".".join(labels[1:])
-        found = self.service(full_name, tokens) or self.select_tasks(labels[0], rest, tokens)
+        found = self.service(full_name, tokens)
+        if labels[0] != CANARY or not self.zone.in_stack(f"{rest}_{CANARY}", rest):  # a stack's service named canary
+            found = found or self.select_tasks(labels[0], rest, tokens)
         if found is not None:
             return found
         if len(labels) in (2, 3) and self.zone.in_stack(f"{labels[-1]}_{labels[-2]}", labels[-1]):
@@ -133,7 +136,7 @@ class NetworkScopedDnsView(DnsView):
 
     def select_tasks(self, part: str, name: str, tokens: tuple[str, ...]) -> ResolvedName | None:
         members = {
-            service.name.lower(): self._reachable_backends(service, network_ids)
+            service.name.lower(): self._reachable_backends(service, network_ids, part)
             for service, network_ids in self._services(name)
         }
         chosen = {
@@ -159,12 +162,12 @@ class NetworkScopedDnsView(DnsView):
         ]
         return [pair for pair in found if pair[0].name.lower() == name] or found
 
-    def _reachable_backends(self, endpoint: ServiceEndpoint, network_ids: Scope) -> tuple[Backend, ...]:
+    def _reachable_backends(self, endpoint: ServiceEndpoint, network_ids: Scope, part: str = "") -> tuple[Backend, ...]:
         """Return a service's backends as the client reaches them: by network address and target port."""
         ports = dict.fromkeys(HostPort(target=p.target, port=p.target, transport=p.transport) for p in endpoint.ports)
         rows = self.zone.table.neighbours.rows
         members = []
-        for backend in self.zone.table.backends(endpoint.service_id):
+        for backend in self.candidates(part, endpoint):
             row = rows.get(backend.task_id)
             address = next(self._reachable_addresses(row, network_ids), "") if row else ""
             if address:

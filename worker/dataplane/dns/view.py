@@ -2,6 +2,7 @@
 
 <service>             the VIP for local clients, otherwise its nodes' addresses; with dnsrr, the tasks' addresses
 tasks.<service>       the addresses of all tasks that are backends
+canary.<service>      the addresses of the canaries, while there are any
 <slot>.<service>      the backend in that slot; <task id>.<service> also selects one task
 _<port>._tcp.<name>   SRV records for that port (by name or target number) of the name's tasks
 <short>.<stack>       the stack's service `<stack>_<short>`; can replace <service> anywhere above
@@ -15,12 +16,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from swarmpy.model.endpoints import Backend, Transport
+from swarmpy.model.endpoints import Backend, ServiceEndpoint, Transport
 from swarmpy.model.place import SlotId
 from swarmpy.worker.dataplane.dns.zone import APEX, ResolvedName, ServiceNameTarget, Zone, render_vip
 
 _TRANSPORTS: Final = {"_tcp": Transport.TCP, "_udp": Transport.UDP}
 _TASK_ID_LENGTH: Final = 25
+CANARY: Final = "canary"
 
 Labels = Sequence[str]
 
@@ -49,7 +51,16 @@ class DnsView(ABC):
 
     @abstractmethod
     def select_tasks(self, part: str, name: str, tokens: tuple[str, ...]) -> ResolvedName | None:
-        """Resolve `<part>.<service>`, where `part` is `tasks`, a slot or a task ID."""
+        """Resolve `<part>.<service>`, where `part` is `tasks`, `canary`, a slot or a task ID."""
+
+    def candidates(self, part: str, endpoint: ServiceEndpoint) -> tuple[Backend, ...]:
+        """Return the backends among which `<part>.<service>` selects."""
+        if part == CANARY:
+            return self.zone.table.canaries(endpoint.service_id)
+        backends = self.zone.table.backends(endpoint.service_id)
+        if is_task_id(part):  # the SRV records of canaries on standby point to these names
+            return backends + tuple(b for b in self.zone.table.canaries(endpoint.service_id) if b.standby)
+        return backends
 
     def find_in_zone(self, labels: Labels) -> ResolvedName | None:
         """Resolve a name in the `swarm.` zone, given without that suffix."""
@@ -89,8 +100,9 @@ class DnsView(ABC):
             case [selector, name]:
                 short = f"{name}_{selector}"
                 tokens = (name, short)
-                found = self.select_tasks(selector, name, tokens)
-                return found or (self.service(short, tokens) if self.zone.in_stack(short, name) else None)
+                is_in_stack = self.zone.in_stack(short, name)
+                found = None if is_in_stack and selector == CANARY else self.select_tasks(selector, name, tokens)
+                return found or (self.service(short, tokens) if is_in_stack else None)
             case [selector, short, stack]:
                 name = f"{stack}_{short}"
                 return self.select_tasks(selector, name, (name,)) if self.zone.in_stack(name, stack) else None
@@ -148,7 +160,7 @@ class HostDnsView(DnsView):
         endpoint = self.zone.endpoint(name)
         if endpoint is None:
             return None
-        backends = self.zone.table.backends(endpoint.service_id)
+        backends = self.candidates(selector, endpoint)
         chosen = select_backends(selector, backends)
         if chosen is None:
             return None
@@ -156,9 +168,11 @@ class HostDnsView(DnsView):
 
 
 def select_backends(selector: str, backends: tuple[Backend, ...]) -> tuple[Backend, ...] | None:
-    """Return the backends selected by `tasks`, a slot (node ID for a global service) or a task ID; else None."""
+    """Return the backends selected by `tasks`, `canary`, a slot (a global service's node ID) or a task ID, or None."""
     if selector == "tasks":
         return backends
+    if selector == CANARY:
+        return backends or None
     return tuple(b for b in backends if selector in (str(SlotId(b.slot, b.node_id)).lower(), b.task_id.lower())) or None
 
 
@@ -168,8 +182,8 @@ def addresses_of(backends: Iterable[Backend]) -> tuple[str, ...]:
 
 
 def is_task_selector(label: str) -> bool:
-    """Return whether a label has the form of a task selector: `tasks`, a slot number or a task ID."""
-    return label == "tasks" or label.isdecimal() or is_task_id(label)
+    """Return whether a label has the form of a task selector: `tasks`, `canary`, a slot number or a task ID."""
+    return label in ("tasks", CANARY) or label.isdecimal() or is_task_id(label)
 
 
 def is_task_id(label: str) -> bool:

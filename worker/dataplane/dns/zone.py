@@ -65,9 +65,12 @@ class ResolvedName:
         if len(self.service) > MAX_LABEL:
             return ()  # resolved by its short name in a stack; the full name is too long for a label
         slot_counts = Counter(b.slot for b in self.peers)
-        # Use the slot as the label only if it is unique. A slot has two tasks during a start-first update, and all
-        # tasks of a global service have slot 0.
-        labels = ((b, str(b.slot) if b.slot and slot_counts[b.slot] == 1 else b.task_id) for b in self.backends)
+        # Use the slot as the label only if it is unique. A slot has two tasks during a start-first update or next to
+        # a canary, and all tasks of a global service have slot 0.
+        labels = (
+            (b, str(b.slot) if b.slot and slot_counts[b.slot] == 1 and not b.canary else b.task_id)
+            for b in self.backends
+        )
         return tuple(
             SrvTarget((label.lower(), self.service), port.port, backend.address)
             for backend, label in labels

@@ -13,6 +13,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import WAKE_TIMEOUT_S, Backend, ServiceEndpoint, ServicePort, Transport
 from swarmpy.model.stats_report import Traffic
+from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.dataplane.proxy.admission import admit
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ConnectionRoute, ListenKey, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.connection import BalancerState, HandOver, ProxyConnection
@@ -89,7 +90,7 @@ class LoadBalancer:
         for service_id, endpoint in services.items():
             self._service(service_id).scales_to_zero = endpoint.scales_to_zero
         for service_id, ready in backends.items():
-            self._set_backends(self._service(service_id), ready)
+            self._service(service_id).set_backends(ready)
         for listener in self._listeners.values() if services else ():
             changed = services.get(listener.pool.service.service_id)
             if changed is not None:
@@ -101,7 +102,7 @@ class LoadBalancer:
         if service is None:
             return
         service.scales_to_zero = False
-        self._set_backends(service, ())
+        service.set_backends(())
         for pool in service.pools.values():
             pool.reject_waiting()
         self._forget_if_unused(service)
@@ -127,11 +128,6 @@ class LoadBalancer:
             pool = service.pools[target, transport] = BackendPool(service, target, self._busy, transport)
             pool.set_backends(service.backends)
         return pool
-
-    def _set_backends(self, service: ServiceProxyState, backends: tuple[Backend, ...]) -> None:
-        service.backends = backends
-        for pool in service.pools.values():
-            pool.set_backends(backends)
 
     def _forget_if_unused(self, service: ServiceProxyState) -> None:
         """Drop pools without listeners, and then the service if unused. Pools with connections are rechecked later."""
@@ -191,6 +187,15 @@ class LoadBalancer:
         """Return the counts since the previous call, for each port and backend that was used."""
         pools = itertools.chain.from_iterable(service.pools.values() for service in self._services.values())
         return list(itertools.chain.from_iterable(pool.take_traffic() for pool in pools))
+
+    def take_version_counts(self) -> tuple[VersionCounts, ...]:
+        """Return the HTTP requests since the previous call, for the services that are under analysis."""
+        now_s = self._shared.clock.monotonic()
+        return merge_counts(
+            tally.take(service.service_id, version, now_s)
+            for service in self._services.values()
+            for version, tally in service.tallies.items()
+        )
 
     # -- graceful shutdown, in three phases
 

@@ -6,9 +6,10 @@ from typing import Final
 
 from swarmpy.worker.dataplane.proxy.connection import BalancerState
 from swarmpy.worker.dataplane.proxy.http_tracker import HttpTracker, announce_close, error_response
-from swarmpy.worker.dataplane.proxy.pool import BackendPool
+from swarmpy.worker.dataplane.proxy.pool import BackendPool, PooledBackend
 from swarmpy.worker.dataplane.proxy.proxy_socket import COMMON_EVENTS, ProxySocket
 from swarmpy.worker.dataplane.proxy.reactor import EpollReactor, Socket
+from swarmpy.worker.dataplane.proxy.release import SwitchPacer, VersionTally
 from swarmpy.worker.dataplane.proxy.tcp import TcpConnection
 
 _BAD_GATEWAY: Final = error_response("502 Bad Gateway", "The task closed the connection without sending a response.")
@@ -60,7 +61,7 @@ class HttpProxySocket(ProxySocket):
 
 class HttpConnection(TcpConnection):
     """A proxied HTTP connection. It picks a backend on the first request, and keeps it until that closes or is
-    withdrawn.
+    withdrawn, or a release gives another version its turn.
 
     If the backend goes away between requests, the client does not notice: its next request goes to another one. After
     an upgrade, CONNECT or HTTP/2 preface it behaves like a plain TCP connection.
@@ -71,9 +72,10 @@ class HttpConnection(TcpConnection):
         replay: the unanswered request, kept while it may need a retry on another backend.
         reused: the backend connection has served a response before, so it may be stale.
         finishing: pending data is being flushed to the client, and its input is ignored.
+        timer: the tally that is timing the wait for the next response, if any.
     """
 
-    __slots__ = ("announced", "exchange", "finishing", "replay", "reused")
+    __slots__ = ("announced", "exchange", "finishing", "replay", "reused", "timer")
 
     def __init__(self, shared: BalancerState, pool: BackendPool, sock: Socket, preamble: bytes = b"") -> None:
         super().__init__(shared, pool, sock, preamble)
@@ -82,6 +84,7 @@ class HttpConnection(TcpConnection):
         self.replay = b""
         self.reused = False
         self.finishing = False
+        self.timer: VersionTally | None = None
 
     def _make_socket(self, sock: Socket) -> ProxySocket:
         return HttpProxySocket(self.shared.reactor, sock, self)
@@ -103,6 +106,10 @@ class HttpConnection(TcpConnection):
         if fresh and self.shared.closing:
             self.shared.lingering.discard(self)
         exchange.request(data)
+        pacer = self.pool.pacer
+        if pacer is not None and fresh and not exchange.idle and self._should_switch(pacer):
+            self.drop_upstream()
+            upstream = None
         if upstream is None:
             if not exchange.idle:  # otherwise these were just blank lines between requests
                 self.replay = bytes(data)
@@ -114,8 +121,45 @@ class HttpConnection(TcpConnection):
         elif self.replay:
             small = len(self.replay) + len(data) <= self.shared.limits.replay_bytes
             self.replay = self.replay + bytes(data) if small else b""
+        if self.pool.service.tallies:
+            self._start_timer()
         if not upstream.write(data) and self.upstream is upstream:
             self.client.blocked = True
+
+    def _should_switch(self, pacer: SwitchPacer) -> bool:
+        """Return whether a new request belongs to another version than that of the connected backend.
+
+        Otherwise persistent connections would never reach a canary, or give it far more than its weight.
+        """
+        member, rotation = self.member, self.pool.rotation
+        if member is None or not pacer.is_due(self.exchange.started, self.shared.clock.monotonic()):
+            return False
+        upcoming = rotation.next()
+        if upcoming is not None and upcoming.group != member.group:
+            return True
+        rotation.skip()
+        return False
+
+    def _start_timer(self) -> None:
+        """Time the response from the end of its request, so that a slow upload does not count against the task."""
+        tally = self.member.tally if self.member is not None else None
+        if tally is not None and self.timer is None and self.awaits_response() and not self.exchange.answering:
+            self.timer = tally
+            tally.start_timer(self, self.shared.clock.monotonic())
+
+    def _stop_timer(self, *, is_answered: bool) -> None:
+        if self.timer is not None:
+            self.timer.stop_timer(self, self.shared.clock.monotonic(), is_answered=is_answered)
+            self.timer = None
+
+    def _mark_failed(self, member: PooledBackend, now_s: float) -> None:
+        if member.tally is not None:
+            member.tally.count(1, 1)
+        super()._mark_failed(member, now_s)
+
+    def drop_upstream(self, *, reset: bool = False) -> None:
+        self._stop_timer(is_answered=False)
+        super().drop_upstream(reset=reset)
 
     def _has_bytes(self) -> bool:
         return bool(self.preamble or self.replay)
@@ -123,6 +167,7 @@ class HttpConnection(TcpConnection):
     def _start_transfer(self, upstream: ProxySocket) -> None:
         self.reused = False
         upstream.blocked = False
+        self._start_timer()
         if upstream.write(self.preamble + self.replay):
             self.client.unblock()
 
@@ -131,6 +176,8 @@ class HttpConnection(TcpConnection):
             # An unsolicited response, such as a 408 before the backend closes an idle connection.
             self._detach()
             return
+        if self.timer is not None:
+            self._stop_timer(is_answered=True)
         exchange = self.exchange
         answered = exchange.answered
         # Announce the close only on the last outstanding response, or the client would give up on later ones.
@@ -163,6 +210,8 @@ class HttpConnection(TcpConnection):
         assert member is not None, "a response requires an attached backend"
         self.pool.requests += count
         member.requests += count
+        if member.tally is not None:
+            member.tally.count(count, self.exchange.server_errors)
         if self.exchange.server_errors:
             member.server_errors += self.exchange.server_errors
             self.exchange.server_errors = 0
@@ -306,6 +355,8 @@ class HttpConnection(TcpConnection):
         member = self.member
         if member is None:
             return
+        if member.tally is not None:
+            member.tally.count(1, 0 if succeeded else 1)
         if succeeded:
             self.pool.requests += 1
             member.requests += 1

@@ -13,9 +13,11 @@ from typing import Final, Protocol
 
 from swarmpy.model.endpoints import Backend, TargetPort, Transport, backends_for
 from swarmpy.model.stats_report import Traffic
+from swarmpy.model.weights import weighted_cycle
 from swarmpy.worker.dataplane.proxy.api import TRANSPORT_NAMES, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.fair_share import IdleConnectionTracker, TrackedConnection
 from swarmpy.worker.dataplane.proxy.reactor import Socket
+from swarmpy.worker.dataplane.proxy.release import SwitchPacer, VersionTally
 from swarmpy.worker.dataplane.proxy.rotation import RoundRobin
 
 _STREAM: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
@@ -89,6 +91,8 @@ class PooledBackend:
         failed: connects that were refused or timed out.
         requests: completed HTTP requests, of which `server_errors` had a 5xx status.
         failed_requests: HTTP requests during which the backend closed the connection; not included in `requests`.
+        group: equal for backends of the same version, if a release needs them to be distinguished.
+        tally: the counts of its version, while a release is under analysis.
     """
 
     __slots__ = (
@@ -101,10 +105,12 @@ class PooledBackend:
         "failed",
         "failed_requests",
         "family",
+        "group",
         "loopback",
         "requests",
         "server_errors",
         "source",
+        "tally",
         "task_id",
         "withdrawn",
     )
@@ -122,6 +128,8 @@ class PooledBackend:
         self.source = "" if source == address[0] else source
         self.attached: set[BackendConnection] = set()
         self.withdrawn = False
+        self.group = (False, 0)
+        self.tally: VersionTally | None = None
         self.connections = 0
         self.failed = 0
         self.requests = 0
@@ -224,7 +232,10 @@ class DrainingTaskSet:
 
 
 class ServiceProxyState:
-    """State shared by all target ports of a service: backends, TCP connections and UDP flows."""
+    """State shared by all target ports of a service: backends, TCP connections and UDP flows.
+
+    `tallies` has the request counts of each version while a release is under analysis.
+    """
 
     __slots__ = (
         "backends",
@@ -235,6 +246,7 @@ class ServiceProxyState:
         "scales_to_zero",
         "service_id",
         "source",
+        "tallies",
     )
 
     def __init__(self, service_id: str, source: str = "") -> None:
@@ -246,6 +258,17 @@ class ServiceProxyState:
         self.pools: dict[tuple[int, Transport], BackendPool] = {}
         self.clients: IdleConnectionTracker[StreamClient] = IdleConnectionTracker()
         self.flows: IdleConnectionTracker[DatagramClient] = IdleConnectionTracker()
+        self.tallies: dict[int, VersionTally] = {}
+
+    def set_backends(self, backends: tuple[Backend, ...]) -> None:
+        """Replace the backends of all pools."""
+        self.backends = backends
+        limits_s = {backend.analyzed_version: backend.max_latency_s for backend in backends if backend.analyzed_version}
+        self.tallies = {version: self.tallies.get(version) or VersionTally() for version in limits_s}
+        for version, tally in self.tallies.items():
+            tally.max_latency_s = limits_s[version]
+        for pool in self.pools.values():
+            pool.set_backends(backends)
 
 
 class BackendPool:
@@ -255,6 +278,7 @@ class BackendPool:
         members: the ready backends, by task ID.
         leaving: withdrawn backends that still have connections.
         waiting: clients waiting for a backend, in arrival order.
+        pacer: set while the members are of several groups, between which persistent HTTP connections then switch.
     """
 
     __slots__ = (
@@ -269,6 +293,7 @@ class BackendPool:
         "held",
         "leaving",
         "members",
+        "pacer",
         "port",
         "reclaimed",
         "refused",
@@ -290,6 +315,7 @@ class BackendPool:
         self.members: dict[str, PooledBackend] = {}
         self.leaving: set[PooledBackend] = set()
         self.waiting: dict[StreamClient, None] = {}
+        self.pacer: SwitchPacer | None = None
         self.active = 0
         self.connections = 0
         self.failed = 0
@@ -309,6 +335,7 @@ class BackendPool:
         """
         known = {member.address: member for member in (*self.leaving, *self.members.values())}
         desired: dict[str, PooledBackend] = {}
+        shares: list[tuple[PooledBackend, float]] = []
         for backend in backends_for(backends, TargetPort(self.port, self.transport)):
             address = backend_address(backend, self.port, self.transport)
             if address is None:
@@ -316,10 +343,18 @@ class BackendPool:
             member = known.get(address)
             if member is None or member.task_id != backend.task_id:
                 member = PooledBackend(backend.task_id, address, self.service.source)
+            member.group = (backend.canary, backend.analyzed_version)
+            member.tally = self.service.tallies.get(backend.analyzed_version)
             desired[backend.task_id] = member
+            shares.append((member, backend.canary_weight))
         removed = [member for member in self.members.values() if desired.get(member.task_id) is not member]
         self.members = desired
-        self.rotation.replace(desired.values())
+        if any(share for _, share in shares):
+            self.rotation.replace_cycle(weighted_cycle(shares))
+        else:
+            self.rotation.replace(desired.values())
+        is_mixed = len({member.group for member in desired.values()}) > 1
+        self.pacer = (self.pacer or SwitchPacer()) if is_mixed else None
         for member in self.leaving.intersection(desired.values()):
             self.leaving.remove(member)
             self.busy.remove(member.task_id)

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Hashable, Iterable
+from collections.abc import Collection, Hashable, Iterable, Sequence
 from typing import Generic, TypeVar
 
 T = TypeVar("T", bound=Hashable)
 
 
 class RoundRobin(Generic[T]):
-    """A round-robin ring. While its n members are unchanged and none is in cooldown, n picks return each one once."""
+    """A round-robin ring. While its n members are unchanged and none is in cooldown, n picks return each one once.
+
+    A member that is in the ring several times has that weight.
+    """
 
     __slots__ = ("_cooldowns", "_ring")
 
@@ -26,10 +29,15 @@ class RoundRobin(Generic[T]):
         order.
         """
         wanted = dict.fromkeys(members)
-        kept = [member for member in self._ring if member in wanted]
+        kept = [member for member in dict.fromkeys(self._ring) if member in wanted]
         known = set(kept)
         self._ring = deque(kept + [member for member in wanted if member not in known])
         self._cooldowns = {member: until_s for member, until_s in self._cooldowns.items() if member in wanted}
+
+    def replace_cycle(self, cycle: Sequence[T]) -> None:
+        """Set the exact order of a rotation in which members may repeat."""
+        self.replace(cycle)
+        self._ring = deque(cycle)
 
     def cool_down(self, member: T, until_s: float) -> None:
         """Skip `member` until monotonic time `until_s`, unless there is no alternative."""

@@ -23,7 +23,7 @@ class VipPort:
 @dataclass(frozen=True)
 class Vip:
     """A service's virtual IP on a network, and the tasks that get new connections. With none,
-    connections are refused.
+    connections are refused. During a weighted canary, `backends` is a cycle in which tasks repeat.
     """
 
     address: IPv4Address

@@ -156,7 +156,13 @@ class VipTable:
         return frozenset((address, gone) for address in wanted for gone in before[address] - self.destinations(address))
 
     def _ordered(self, vip: Vip) -> list[IPv4Address]:
-        current = self._vips.get(vip.address, ())
+        current = self._vips.get(vip.address, [])
+        if len(vip.members) < len(vip.backends):  # a weighted cycle, whose spacing must stay
+            if sorted(current) == sorted(vip.backends):
+                return current
+            start = self._rng.randrange(len(vip.backends))
+            return [*vip.backends[start:], *vip.backends[:start]]
+        current = list(dict.fromkeys(current))
         new = sorted(vip.members.difference(current))
         self._rng.shuffle(new)
         return renumber(current, vip.members, new)

@@ -69,7 +69,7 @@ def test_a_new_task_is_enabled_before_the_old_one_is_disabled():
     table = table_of(SHOP)
     old = contents(table, "a")
     new = contents(table, "b", current=old)
-    assert [command[0] for command in plan_commands(old, new)] == ["add", "enable"] * 2 + ["disable"] * 2
+    assert [command[0] for command in plan_commands(old, new)] == ["add"] * 2 + ["enable"] * 2 + ["disable"] * 2
     assert list(plan_commands(new, contents(table, "b", current=new))) == []
 
 

@@ -156,3 +156,12 @@ def test_nothing_is_kept_of_removed_networks() -> None:
         view.pop_changes()
         sizes.add(len(pickle.dumps(view)))
     assert len(sizes) == 1
+
+
+def test_a_vip_repeats_its_tasks_for_a_weighted_canary_and_leaves_out_one_on_standby():
+    canary = msgspec.structs.replace(backend(2, THERE), canary=True, canary_weight=0.25)
+    view = seen(first(), EndpointsUpdate(revision=6, canary_backends=(canary,)))
+    assert [str(address) for address in view.vip("front", VIP).backends] == [*["10.0.1.11"] * 3, "10.0.1.12"]
+
+    view.apply(EndpointsUpdate(revision=7, canary_backends=(msgspec.structs.replace(canary, standby=True),)))
+    assert view.vip("front", VIP).backends == (IPv4Address("10.0.1.11"),)

@@ -1,0 +1,53 @@
+"""HTTP request counts by service version, which nodes report every second while a release is under analysis."""
+
+from collections.abc import Iterable
+from typing import Annotated, Final
+
+import msgspec
+
+from swarmpy.model.base import Model
+from swarmpy.model.stats_report import MAX_ROWS, Count
+
+REPORT_INTERVAL_S: Final = 1.0
+
+
+class VersionCounts(Model, frozen=True, array_like=True):
+    """What a load balancer has counted for one version since its previous report. Only ever append fields.
+
+    Attributes:
+        requests: the requests that ended. One that is retried on another task counts for both.
+        errors: those among them that got a 5xx status, or no complete response.
+        timed: the requests that were compared with the latency limit, which a hanging one is before it ends.
+        slow: those among them whose response did not start within the limit.
+    """
+
+    service_id: str
+    spec_version: Count
+    requests: Count = 0
+    errors: Count = 0
+    timed: Count = 0
+    slow: Count = 0
+
+
+VersionReport = Annotated[tuple[VersionCounts, ...], msgspec.Meta(max_length=MAX_ROWS)]
+
+
+def add_counts(earlier: VersionCounts, row: VersionCounts) -> VersionCounts:
+    """Return `row` plus the counts of `earlier`."""
+    return VersionCounts(
+        row.service_id,
+        row.spec_version,
+        earlier.requests + row.requests,
+        earlier.errors + row.errors,
+        earlier.timed + row.timed,
+        earlier.slow + row.slow,
+    )
+
+
+def merge_counts(rows: Iterable[VersionCounts]) -> tuple[VersionCounts, ...]:
+    """Return the sum of the rows for each version that has counts; at most `MAX_ROWS`."""
+    sums: dict[tuple[str, int], VersionCounts] = {}
+    for row in rows:
+        key = (row.service_id, row.spec_version)
+        sums[key] = add_counts(sums[key], row) if key in sums else row
+    return tuple(row for row in sums.values() if row.requests or row.timed)[:MAX_ROWS]

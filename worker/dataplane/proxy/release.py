@@ -1,0 +1,70 @@
+"""A pool's state during a release: request counts by version, and the pace at which clients switch versions."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarmpy.model.version_counts import VersionCounts
+
+MAX_SWITCHES_PER_S: Final = 100
+"""Each switch closes a backend connection, whose local port then stays in TIME_WAIT for a minute."""
+
+
+class VersionTally:
+    """The HTTP requests to one version of a service that is under analysis; see `VersionCounts`."""
+
+    __slots__ = ("_deadlines_s", "errors", "max_latency_s", "requests", "slow", "timed")
+
+    def __init__(self) -> None:
+        self.max_latency_s = 0.0
+        self.requests = 0
+        self.errors = 0
+        self.timed = 0
+        self.slow = 0
+        self._deadlines_s: dict[object, float] = {}
+
+    def count(self, requests: int, errors: int) -> None:
+        self.requests += requests
+        self.errors += errors
+
+    def start_timer(self, connection: object, now_s: float) -> None:
+        """Start or restart the wait for a connection's next response."""
+        if self.max_latency_s:
+            self._deadlines_s[connection] = now_s + self.max_latency_s
+
+    def stop_timer(self, connection: object, now_s: float, *, is_answered: bool) -> None:
+        """End the wait. A request that was abandoned within the limit says nothing about latency."""
+        deadline_s = self._deadlines_s.pop(connection, None)
+        if deadline_s is not None and (is_answered or now_s > deadline_s):
+            self.timed += 1
+            self.slow += now_s > deadline_s
+
+    def take(self, service_id: str, spec_version: int, now_s: float) -> VersionCounts:
+        """Return the counts since the previous call, including requests that are overdue but still waiting."""
+        for connection in [key for key, deadline_s in self._deadlines_s.items() if now_s > deadline_s]:
+            self.stop_timer(connection, now_s, is_answered=False)
+        row = VersionCounts(service_id, spec_version, self.requests, self.errors, self.timed, self.slow)
+        self.requests = self.errors = self.timed = self.slow = 0
+        return row
+
+
+class SwitchPacer:
+    """Decides which requests of persistent connections choose a version again: all, or under load every n-th.
+
+    It counts each connection's requests. A timer would give a version that fails fast more than its share.
+    """
+
+    __slots__ = ("_requests", "_since_s", "_stride")
+
+    def __init__(self) -> None:
+        self._requests = 0
+        self._since_s = 0.0
+        self._stride = 1
+
+    def is_due(self, request_number: int, now_s: float) -> bool:
+        """Return whether a connection's request with this number may go to another version."""
+        self._requests += 1
+        if now_s - self._since_s >= 1:
+            self._stride = 1 + int(self._requests / (now_s - self._since_s) / MAX_SWITCHES_PER_S)
+            self._requests, self._since_s = 0, now_s
+        return request_number % self._stride == 0
