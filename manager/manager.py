@@ -41,6 +41,7 @@ from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.keys import NetworkKeyRotator
+from swarmpy.manager.analysis.loop import ReleaseAnalyzer
 from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.api.authorization import Authorizer, caller_node_id, peer_name
 from swarmpy.manager.api.cluster_reads import RedactionInterceptor
@@ -197,6 +198,7 @@ class Manager:
         self._leader_tracker = LeaderTracker(self._store, self._raft.read_barrier, self._raft.status, self._address)
         self._events = EventHistory(self._store, clock, self._leader_tracker.read_barrier)
         self._stats = ClusterStats(self._store, clock)
+        self._analyzer = ReleaseAnalyzer(self._store, clock)
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
@@ -351,6 +353,7 @@ class Manager:
             "schedules": CronScheduler(store, clock),
             "enforcer": ConstraintEnforcer(store, throttle),
             "stats": self._stats,
+            "release analysis": self._analyzer,
             "reaper": TaskReaper(store),
             "payload reaper": SecretAndConfigDataReaper(store, clock),
             "rotations": KeyRotationReconciler(store, clock, self._random_bytes),
@@ -406,6 +409,7 @@ class Manager:
             random_bytes=self._random_bytes,
             peer=peer_name,
             stats=self._stats,
+            on_version_sample=self._analyzer.receive,
         )
         dispatcher_pb2_grpc.add_DispatcherServicer_to_server(dispatcher, server)
         images = ServiceImagesServicer(self._store, self._dispatcher.connected_nodes, peer_name)

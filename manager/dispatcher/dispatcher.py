@@ -16,7 +16,7 @@ from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed
 from swarmpy.manager.certificates.routes import ROUTE_TABLES, affects_routes, serves_routes
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
-from swarmpy.manager.dispatcher.endpoints import EndpointSet
+from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases
 from swarmpy.manager.dispatcher.heartbeats import (
     MAX_MISSED_AFTER_FAILOVER,
     MAX_MISSED_HEARTBEATS,
@@ -287,6 +287,7 @@ class Dispatcher:
             c.id for c in commit.changes_to(NODES) if c.before and c.after and c.before.data_addr != c.after.data_addr
         ]
         tasks = [task for node_id in moved for task in self._store.view().find(TASKS, "node_id", node_id)]
+        tasks += (task for key in changed_releases(commit) for task in self.view.find(TASKS, "service_id", key))
         self.endpoints.apply(commit, tasks)
         if self.endpoints.has_pending:
             self._publish_due.set()

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from itertools import dropwhile
 from typing import Final
 
+import msgspec
+
 from swarmpy.manager.dispatcher.containers import container_backend, container_neighbor, container_service
 from swarmpy.manager.dispatcher.tracked_rows import EndpointRowChangeTracker
+from swarmpy.manager.policy.release_traffic import is_under_analysis, release_backend, traffic_settings
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
@@ -89,6 +92,22 @@ def node_address(node: Node | None) -> NodeAddress | None:
     return NodeAddress(node_id=node.id, address=node.data_addr) if node is not None and node.data_addr else None
 
 
+def changed_releases(commit: Commit) -> list[str]:
+    """Return the IDs of the services whose release changes the backends of existing tasks in this commit."""
+    changes = commit.changes_to(SERVICES)
+    return [one.id for one in changes if one.after and traffic_settings(one.before) != traffic_settings(one.after)]
+
+
+def _with_backends(update: EndpointsUpdate, backends: Collection[Backend]) -> EndpointsUpdate:
+    """Return `update` with these backends, each in the list that only nodes that can handle it will read."""
+    return msgspec.structs.replace(
+        update,
+        backends=tuple(row for row in backends if not row.starting and not row.canary),
+        starting_backends=tuple(row for row in backends if row.starting and not row.canary),
+        canary_backends=tuple(row for row in backends if row.canary),
+    )
+
+
 @dataclass(frozen=True)
 class EncodedEndpointsUpdate:
     """An encoded update that brings a data plane from any revision >= `updates_since` to `revision`."""
@@ -113,6 +132,8 @@ class EndpointSet:
         services = {s.id: service_endpoint(s) for s in view.all(SERVICES)}
         self._services_with_hostname = {s.id: s for s in view.all(SERVICES) if s.spec.task.container.hostname}
         self._networks = EndpointRowChangeTracker({n.id: to_network_row(n) for n in view.all(NETWORKS) if n.subnet})
+        self._releasing = {s.id: s for s in view.all(SERVICES) if traffic_settings(s) is not None}
+        self._analyzed = {s.id for s in self._releasing.values() if is_under_analysis(s)}
         backends: dict[str, Backend] = {}
         neighbours: dict[str, Neighbour] = {}
         for task in view.all(TASKS):
@@ -141,12 +162,21 @@ class EndpointSet:
         return any(entry.has_pending for entry in tables)
 
     @property
+    def has_analysis(self) -> bool:
+        """Whether a release is under analysis, for which nodes must report requests by version."""
+        return bool(self._analyzed)
+
+    @property
     def published_revision(self) -> int:
         """The latest revision that has been published to sessions."""
         return self._published_revision
 
     def apply(self, commit: Commit, moved_tasks: Iterable[Task] = ()) -> None:
-        """Apply one commit. `moved_tasks` are the tasks on nodes whose data address changed in it."""
+        """Apply one commit.
+
+        Args:
+            moved_tasks: the tasks on nodes whose data address changed in it, and those of its `changed_releases`.
+        """
         changed = False
         for node_change in commit.changes_to(NODES):
             if node_change.after is not None:
@@ -163,6 +193,7 @@ class EndpointSet:
             self._services_with_hostname.pop(service_change.id, None)
             if service is not None and service.spec.task.container.hostname:
                 self._services_with_hostname[service.id] = service
+            self._track_release(service_change.id, service)
             endpoint = service_endpoint(service) if service is not None else None
             changed |= self._services.put(service_change.id, endpoint)
         for container_id, container in self._affected_containers(commit).items():
@@ -179,6 +210,14 @@ class EndpointSet:
         if changed:
             self.revision = commit.revision
 
+    def _track_release(self, service_id: str, service: Service | None) -> None:
+        self._releasing.pop(service_id, None)
+        self._analyzed.discard(service_id)
+        if service is not None and traffic_settings(service) is not None:
+            self._releasing[service_id] = service
+            if is_under_analysis(service):
+                self._analyzed.add(service_id)
+
     def publish(self) -> None:
         """Encode the pending changes as one update, for `updates_since` to hand out."""
         if not self.has_pending:
@@ -192,8 +231,6 @@ class EndpointSet:
             revision=self.revision,
             services=services,
             removed_services=removed_services,
-            backends=tuple(row for row in backends if not row.starting),
-            starting_backends=tuple(row for row in backends if row.starting),
             removed_backends=removed_backends,
             networks=networks,
             removed_networks=removed_networks,
@@ -202,6 +239,7 @@ class EndpointSet:
             nodes=nodes,
             removed_nodes=removed_nodes,
         )
+        update = _with_backends(update, backends)
         self._published.append(EncodedEndpointsUpdate(self._published_revision, self.revision, ENCODER.encode(update)))
         while (
             len(self._published) > MAX_HISTORY_UPDATES
@@ -232,12 +270,11 @@ class EndpointSet:
             revision=self._published_revision,
             complete=True,
             services=tuple(self._services.rows),
-            backends=tuple(row for row in self._backends.rows if not row.starting),
-            starting_backends=tuple(row for row in self._backends.rows if row.starting),
             networks=tuple(self._networks.rows),
             neighbours=tuple(self._neighbours.rows),
             nodes=tuple(self._node_addresses.rows),
         )
+        update = _with_backends(update, self._backends.rows)
         return EncodedEndpointsUpdate(0, self._published_revision, ENCODER.encode(update))
 
     def _affected_containers(self, commit: Commit) -> dict[str, ContainerAttachment | None]:
@@ -273,7 +310,10 @@ class EndpointSet:
         if task is None or not task.is_discoverable:
             return None
         node = self._nodes.get(task.node_id)
-        return task_backend(task, node) if node is not None else None
+        if node is None:
+            return None
+        backend, service = task_backend(task, node), self._releasing.get(task.service_id)
+        return backend if service is None else release_backend(service, task, backend)
 
     def _neighbour_of(self, task: Task | None) -> Neighbour | None:
         """Return a task's neighbour row.

@@ -55,7 +55,8 @@ class StatsReceiver(Protocol):
 class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     """Serves `Session` and `Beat`. `peer` identifies the caller by its certificate.
 
-    Without `stats`, workers are not asked for stats reports. `wake` gets the services for which clients are waiting.
+    Without `stats`, workers are not asked for stats reports. `wake` gets the services for which clients are waiting,
+    and `on_version_sample` the encoded requests by version.
     """
 
     def __init__(
@@ -68,6 +69,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         random_bytes: RandomBytes,
         peer: Callable[[Context], CertificateSubject],
         stats: StatsReceiver | None = None,
+        on_version_sample: Callable[[bytes], None] | None = None,
         wake: Callable[[Iterable[str]], None] | None = None,
     ) -> None:
         self._dispatcher = dispatcher
@@ -77,6 +79,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         self._random_bytes = random_bytes
         self._peer = peer
         self._stats = stats
+        self._on_version_sample = on_version_sample
         self._wake = wake
         self._large_updates = asyncio.Semaphore(MAX_CONCURRENT_LARGE_UPDATES)
 
@@ -212,6 +215,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             session.request_stats(self._stats.period_s)
         elif kind == "wake_services" and self._wake is not None:
             self._wake(message.wake_services.service_ids)
+        elif kind == "version_sample" and self._on_version_sample is not None:
+            self._on_version_sample(message.version_sample.report)
         elif kind == "edge_status":
             session.edge.record_status(message.edge_status.revision, message.edge_status.problems)
             session.wake()

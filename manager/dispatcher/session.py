@@ -81,6 +81,7 @@ class WorkerSession:
         self._acknowledged = 0
         self._ack_sent = 0
         self._stats_period_s = self._stats_period_sent_s = 0.0
+        self._sampling_sent = False
         self._subscriptions: deque[pb.LogSubscription] = deque()
         self._dns_queries: dict[str, tuple[pb.NameQuestion, asyncio.Future[pb.NameAnswer]]] = {}
         self._unsent_queries: deque[str] = deque()
@@ -249,6 +250,9 @@ class WorkerSession:
             for update in endpoints.updates_since(self._endpoints_sent):
                 self._endpoints_sent = update.revision
                 yield pb.ManagerMessage(endpoints=pb.EndpointsBatch(update=update.data))
+            if endpoints.has_analysis != self._sampling_sent:
+                self._sampling_sent = endpoints.has_analysis
+                yield pb.ManagerMessage(version_sampling=pb.VersionSampling(enabled=self._sampling_sent))
         if self._assignments.stopping:
             busy = tuple(sorted(t for t in self._assignments.stopping if watermark.is_busy(t)))
             state = (watermark.min_revision(endpoints.revision), busy)

@@ -157,6 +157,7 @@ class ClusterComponents:
             ),
             dial_blocking=self._dial_blocking,
             sampler=StatsSampler(reader.read, self.edge.take_traffic, self._clock, self.edge.take_route_sample),
+            take_version_counts=self.edge.take_version_counts,
         )
 
     async def run(self) -> None:

@@ -17,6 +17,7 @@ from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.stats_report import RouteSample, Traffic
+from swarmpy.model.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
@@ -76,6 +77,11 @@ class RouteUpdateForwarder:
         if traffic is None or self.controller is None:
             return traffic
         return traffic + await self.controller.take_traffic()
+
+    async def take_version_counts(self) -> tuple[VersionCounts, ...]:
+        """Return the requests by version through the load balancer and HAProxy since the previous call."""
+        rows = await self._endpoints.take_version_counts()
+        return rows if self.controller is None else merge_counts(rows + await self.controller.take_version_counts())
 
     async def take_route_sample(self) -> RouteSample | None:
         return None if self.controller is None else await self.controller.take_route_sample()

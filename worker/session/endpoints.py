@@ -22,6 +22,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate, Transport, decoder
 from swarmpy.model.node import UnservedPort
 from swarmpy.model.stats_report import Traffic
+from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.concurrency.backoff import full_jitter_s
 from swarmpy.worker.dataplane.protocol import Applied, ClientWaiting, Counters, Hello, PortCleared, PortProblem
 from swarmpy.worker.network.task_liveness import PortAddress
@@ -44,6 +45,7 @@ class DataPlaneConnection(Protocol):
     async def send_endpoints(self, payload: bytes) -> None: ...
     async def counters(self) -> Counters: ...
     async def take_traffic(self) -> tuple[Traffic, ...]: ...
+    async def take_version_counts(self) -> tuple[VersionCounts, ...]: ...
     def events(self) -> AsyncIterator[Event]: ...
     async def close(self) -> None: ...
 
@@ -188,6 +190,16 @@ class EndpointUpdateForwarder:
         except SwarmError as error:
             _log.warning("dataplane_traffic_unavailable", error=error.message)
             return None
+
+    async def take_version_counts(self) -> tuple[VersionCounts, ...]:
+        """Return the load balancer's requests by version since the previous call, if the data plane can count them."""
+        if self._plane is None or self.hello is None or not self.hello.counts_versions:
+            return ()
+        try:
+            return await self._plane.take_version_counts()
+        except SwarmError as error:
+            _log.warning("dataplane_traffic_unavailable", error=error.message)
+            return ()
 
     async def run(self) -> None:
         """Stay connected to the data plane, reconnecting with backoff, until cancelled."""

@@ -41,7 +41,7 @@ class Outbox:
         self._services_to_wake: set[str] = set()
         self._chunks: asyncio.Queue[LogChunk] = asyncio.Queue(MAX_QUEUED_CHUNKS)
         self._responses: deque[pb.WorkerMessage] = deque()
-        self._stats: asyncio.Queue[bytes] = asyncio.Queue(1)
+        self._stats: asyncio.Queue[pb.WorkerMessage] = asyncio.Queue(1)
         self._timer: Timer | None = None
 
     def open(self) -> None:
@@ -109,7 +109,12 @@ class Outbox:
 
     async def put_stats(self, report: bytes) -> None:
         """Send a stats report. Waits for the previous one instead of replacing it, because reports hold increments."""
-        await self._stats.put(report)
+        await self._stats.put(pb.WorkerMessage(stats=pb.StatsSample(report=report)))
+        self._wake.set()
+
+    async def put_version_counts(self, report: bytes) -> None:
+        """Send a report of requests by version, in the same way as `put_stats`."""
+        await self._stats.put(pb.WorkerMessage(version_sample=pb.VersionSample(report=report)))
         self._wake.set()
 
     async def put_chunk(self, chunk: LogChunk) -> None:
@@ -157,7 +162,7 @@ class Outbox:
         if self._responses:
             return self._responses.popleft()
         if not self._stats.empty():
-            return pb.WorkerMessage(stats=pb.StatsSample(report=self._stats.get_nowait()))
+            return self._stats.get_nowait()
         if not self._chunks.empty():
             return messages.log_chunk(self._chunks.get_nowait())
         if self._goodbye:

@@ -41,6 +41,7 @@ from swarmpy.worker.session.outbox import Outbox
 from swarmpy.worker.session.role import NodeRemovalDetector
 from swarmpy.worker.session.stats.reporter import SessionStatsReporter
 from swarmpy.worker.session.stats.sampler import StatsSampler
+from swarmpy.worker.session.stats.version_reporter import TakeVersionCounts, VersionCountsReporter
 from swarmpy.worker.task.runner import TaskRunner
 
 RETRY_BASE_S: Final = 0.1
@@ -92,6 +93,7 @@ class Session:
         callbacks: SessionCallbacks,
         dial_blocking: Callable[[str], grpc.Channel] | None = None,
         sampler: StatsSampler | None = None,
+        take_version_counts: TakeVersionCounts | None = None,
     ) -> None:
         """
         Args:
@@ -99,6 +101,7 @@ class Session:
             dial_blocking: returns a channel for the thread that sends heartbeats while the event loop is blocked; None
                 disables that thread.
             sampler: produces stats reports for the leader; None sends none.
+            take_version_counts: returns the requests for release analyses since its last call; None sends none.
         """
         self._runner, self._endpoints = runner, endpoints
         self._logs, self._timers = logs, timers
@@ -106,7 +109,7 @@ class Session:
         self._hello_info = introduction
         self._callbacks = callbacks
         self._dial_blocking = dial_blocking
-        self._sampler = sampler
+        self._sampler, self._take_version_counts = sampler, take_version_counts
         self._known = AssignmentReferences(node_id=introduction.node_id)
         self._reported_applied: tuple[int, tuple[str, ...]] = (0, ())
         self._outbox: Outbox | None = None
@@ -117,6 +120,7 @@ class Session:
         self._subscriptions: LogSubscriptions | None = None
         self._dns_queries: SessionDnsQueries | None = None
         self._stats: SessionStatsReporter | None = None
+        self._versions: VersionCountsReporter | None = None
         self.managers = tuple(managers)
         self.connected_to = ""
         self.channel: grpc.aio.Channel | None = None
@@ -273,15 +277,18 @@ class Session:
                 self._subscriptions = subscriptions
                 self._dns_queries = SessionDnsQueries(self._callbacks.name_server, outbox.put_dns_response, group)
                 self._stats = SessionStatsReporter(self._sampler, outbox.put_stats, group)
+                take, send = self._take_version_counts, outbox.put_version_counts
+                self._versions = VersionCountsReporter(take, send, self._clock, group)
                 writer = group.create_task(_write(call, outbox))
                 ended = await self._read_all(call)
                 writer.cancel()
                 subscriptions.close()
                 self._dns_queries.close()
                 self._stats.close()
+                self._versions.close()
             return ended
         finally:
-            self._outbox = self._subscriptions = self._dns_queries = self._stats = None
+            self._outbox = self._subscriptions = self._dns_queries = self._stats = self._versions = None
             outbox.close()
 
     def _backup_heartbeats(self, period_s: float) -> contextlib.AbstractAsyncContextManager[object]:
@@ -326,6 +333,9 @@ class Session:
             case "stats_period":
                 assert self._stats is not None, "messages are handled only during a session"
                 self._stats.set_period(message.stats_period.period_s)
+            case "version_sampling":
+                assert self._versions is not None, "messages are handled only during a session"
+                self._versions.set_enabled(message.version_sampling.enabled)
             case "network_keys":
                 self._callbacks.network_keys(messages.ring_from_proto(message.network_keys))
             case "edge":

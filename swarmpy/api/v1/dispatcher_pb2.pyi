@@ -67,6 +67,7 @@ class WorkerMessage(_message.Message):
     TUNNEL_RESULT_FIELD_NUMBER: _builtins.int
     STATS_FIELD_NUMBER: _builtins.int
     EDGE_STATUS_FIELD_NUMBER: _builtins.int
+    VERSION_SAMPLE_FIELD_NUMBER: _builtins.int
     WAKE_SERVICES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello:
@@ -103,6 +104,10 @@ class WorkerMessage(_message.Message):
     @_builtins.property
     def edge_status(self) -> _edge_pb2.EdgeStatus: ...
     @_builtins.property
+    def version_sample(self) -> Global___VersionSample:
+        """only while a `VersionSampling` is enabled"""
+
+    @_builtins.property
     def wake_services(self) -> Global___WakeServices: ...
     def __init__(
         self,
@@ -120,13 +125,14 @@ class WorkerMessage(_message.Message):
         tunnel_result: Global___TunnelResult | None = ...,
         stats: Global___StatsSample | None = ...,
         edge_status: _edge_pb2.EdgeStatus | None = ...,
+        version_sample: Global___VersionSample | None = ...,
         wake_services: Global___WakeServices | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "wake_services", b"wake_services"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "wake_services", b"wake_services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer", "local_volumes", "tunnel_result", "stats", "edge_status", "wake_services"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer", "local_volumes", "tunnel_result", "stats", "edge_status", "version_sample", "wake_services"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -150,6 +156,7 @@ class ManagerMessage(_message.Message):
     TUNNEL_REQUEST_FIELD_NUMBER: _builtins.int
     STATS_PERIOD_FIELD_NUMBER: _builtins.int
     EDGE_FIELD_NUMBER: _builtins.int
+    VERSION_SAMPLING_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """first, once"""
@@ -182,6 +189,8 @@ class ManagerMessage(_message.Message):
     def edge(self) -> _edge_pb2.EdgeUpdate:
         """only to nodes that serve routes, or have to stop serving them"""
 
+    @_builtins.property
+    def version_sampling(self) -> Global___VersionSampling: ...
     def __init__(
         self,
         *,
@@ -199,12 +208,13 @@ class ManagerMessage(_message.Message):
         tunnel_request: Global___TunnelRequest | None = ...,
         stats_period: Global___StatsPeriod | None = ...,
         edge: _edge_pb2.EdgeUpdate | None = ...,
+        version_sampling: Global___VersionSampling | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "assignments", "endpoints", "drain", "status_ack", "log_subscription", "managers", "node", "network_keys", "security", "name_question", "tunnel_request", "stats_period", "edge"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "assignments", "endpoints", "drain", "status_ack", "log_subscription", "managers", "node", "network_keys", "security", "name_question", "tunnel_request", "stats_period", "edge", "version_sampling"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -465,6 +475,48 @@ class StatsSample(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatsSample: _TypeAlias = StatsSample  # noqa: Y015
+
+@_typing.final
+class VersionSampling(_message.Message):
+    """Whether any release is under analysis, so that the worker should send a `VersionSample` every second."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENABLED_FIELD_NUMBER: _builtins.int
+    enabled: _builtins.bool
+    def __init__(
+        self,
+        *,
+        enabled: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["enabled", b"enabled"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VersionSampling: _TypeAlias = VersionSampling  # noqa: Y015
+
+@_typing.final
+class VersionSample(_message.Message):
+    """MessagePack of swarmpy.model.version_counts.VersionReport."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REPORT_FIELD_NUMBER: _builtins.int
+    report: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        report: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VersionSample: _TypeAlias = VersionSample  # noqa: Y015
 
 @_typing.final
 class WakeServices(_message.Message):

@@ -1,0 +1,141 @@
+"""A sequential test of whether a new version has too many bad requests, and more than the old version. Pure.
+
+Requests are grouped into strata: short periods in which both versions had traffic. If the versions are equally good, a
+bad request of a stratum belongs to the new one with a probability equal to its share of that stratum's requests. That
+holds however the error rate and the shares change over time, so an outage that hits both versions is not evidence.
+
+Evidence is measured as the exponent of the Chernoff bound: a value of e occurs by chance with a probability below
+exp(-e). The thresholds are high because the test is repeated every second, on many windows.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import reduce
+from typing import Final
+
+MIN_WINDOW_S: Final = 30.0
+"""A limit applies to this long a period or longer ones, so that a brief glitch of one task does not exceed it."""
+MIN_FACTOR: Final = 1.25
+"""How much worse than the old version the new one must be. With enough traffic, any difference is significant."""
+_ABOVE_LIMIT_EVIDENCE: Final = math.log(1e2)
+_WORSE_EVIDENCE: Final = math.log(1e7)
+_OUTAGE_RATIO: Final = 0.5
+_STRATUM_REQUESTS: Final = 5
+_MAX_STRATA: Final = 300
+_BASELINE_SAMPLES: Final = 30
+
+
+@dataclass(frozen=True, slots=True)
+class Proportion:
+    """A number of requests, of which `bad` failed or were slow."""
+
+    total: int = 0
+    bad: int = 0
+
+    def __add__(self, other: Proportion) -> Proportion:
+        return Proportion(self.total + other.total, self.bad + other.bad)
+
+    @property
+    def ratio(self) -> float:
+        return self.bad / self.total if self.total else 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Window:
+    """The requests since `start_s`. With equally good versions, about `expected` of the bad ones are the new one's."""
+
+    start_s: float = 0.0
+    new: Proportion = Proportion()
+    old: Proportion = Proportion()
+    expected: float = 0.0
+
+    def extend_back(self, earlier: Window) -> Window:
+        return Window(earlier.start_s, self.new + earlier.new, self.old + earlier.old, self.expected + earlier.expected)
+
+    @property
+    def is_worse(self) -> bool:
+        """Whether the new version has `MIN_FACTOR` times the old one's bad requests, relative to their shares."""
+        expected_of_old = self.new.bad + self.old.bad - self.expected
+        return self.new.bad * expected_of_old >= MIN_FACTOR * self.old.bad * self.expected
+
+
+def evidence_above(observed: Proportion, probability: float) -> float:
+    """Return the evidence that each request is bad with more than this probability."""
+    ratio = observed.ratio
+    if ratio <= probability:
+        return 0.0
+    divergence = ratio * math.log(ratio / probability)
+    if ratio < 1:
+        divergence += (1 - ratio) * math.log((1 - ratio) / (1 - probability))
+    return observed.total * divergence
+
+
+class Comparison:
+    """The test for one kind of bad request. `total` has all requests of both versions since the new one's first."""
+
+    def __init__(self) -> None:
+        self.total = Window()
+        self._strata: deque[Window] = deque(maxlen=_MAX_STRATA)
+        self._is_open = False
+        self._is_alone = False
+        self._baseline: deque[Proportion] = deque(maxlen=_BASELINE_SAMPLES)
+
+    def add(self, now_s: float, new: Proportion, old: Proportion, *, is_alone: bool) -> None:
+        """Record the requests since the previous call.
+
+        Args:
+            is_alone: no old task gets traffic, so the new version is compared with the old one's last requests.
+        """
+        if is_alone != self._is_alone:
+            self._strata.clear()
+            self._is_alone, self._is_open = is_alone, False
+        if old.total:
+            self._baseline.append(old)
+        if not new.total and not self._is_open:
+            return
+        self.total = self.total.extend_back(Window(now_s, new, old))
+        stratum = self._strata.pop() if self._is_open else Window(now_s)
+        new, old = stratum.new + new, stratum.old + old
+        expected = (new.bad + old.bad) * new.total / (new.total + old.total)
+        self._strata.append(Window(stratum.start_s, new, old, expected))
+        self._is_open = not is_alone and min(new.total, old.total) < _STRATUM_REQUESTS
+
+    @property
+    def baseline(self) -> Proportion:
+        """The old version's latest requests."""
+        return sum(self._baseline, Proportion())
+
+    def find_regression(self, limit: float, now_s: float, min_requests: int) -> Window | None:
+        """Return the longest window that proves the new version to be above `limit` and worse than the old one."""
+        baseline, found = self.baseline, None
+        for window in self._windows(now_s):
+            if window.new.total >= min_requests and self._is_regression(window, limit, baseline):
+                found = window
+        return Window(found.start_s, found.new, baseline) if found is not None and self._is_alone else found
+
+    def is_doubtful(self, limit: float) -> bool:
+        """Return whether the requests suggest a regression, or an outage would hide one."""
+        window = reduce(Window.extend_back, self._strata, Window())
+        is_worse = window.new.ratio >= MIN_FACTOR * self.baseline.ratio if self._is_alone else window.is_worse
+        return window.new.ratio > limit and (is_worse or window.new.ratio > _OUTAGE_RATIO)
+
+    def _windows(self, now_s: float) -> Iterator[Window]:
+        """Yield the windows that end now and are long enough, shortest first. The whole history always qualifies."""
+        window = Window()
+        for count, stratum in enumerate(reversed(self._strata), 1):
+            window = window.extend_back(stratum)
+            if now_s - window.start_s >= MIN_WINDOW_S or count == len(self._strata):
+                yield window
+
+    def _is_regression(self, window: Window, limit: float, baseline: Proportion) -> bool:
+        new, old = window.new, window.old
+        if self._is_alone:
+            return evidence_above(new, max(limit, MIN_FACTOR * baseline.ratio)) >= _WORSE_EVIDENCE
+        if evidence_above(new, limit) < _ABOVE_LIMIT_EVIDENCE or not window.is_worse:
+            return False
+        all_bad = Proportion(new.bad + old.bad, new.bad)
+        return evidence_above(all_bad, window.expected / all_bad.total) >= _WORSE_EVIDENCE

@@ -1,0 +1,133 @@
+"""The verdict on one release, from its requests by version. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from swarmpy.manager.analysis.comparison import Comparison, Proportion, Window
+from swarmpy.model.analysis import AnalysisVerdict
+from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.version_counts import VersionCounts
+from swarmpy.units import format_duration
+
+MAX_SLOW_RATIO: Final = 0.05
+"""The latency limit applies to the 95th percentile."""
+MIN_REQUESTS_TO_FAIL: Final = 20
+MIN_REQUESTS_TO_PASS: Final = 100
+PASS_AFTER_S: Final = 30.0
+TOO_LITTLE_AFTER_S: Final = 60.0
+MAX_WAIT_S: Final = 300.0
+"""How long a doubtful version delays the update."""
+WARM_UP_S: Final = 10.0
+"""Latency is ignored for this long after a version's first request, while it fills caches and opens connections."""
+
+
+@dataclass(frozen=True, slots=True)
+class Contenders:
+    """The versions that are being compared.
+
+    Attributes:
+        new_name: the subject of messages, such as "canary shop.1".
+        is_ready: a task of the new version is ready.
+        is_alone: no task of an old version gets traffic.
+    """
+
+    new_name: str
+    old_version: int
+    is_ready: bool = True
+    is_alone: bool = False
+
+
+class Judgement(NamedTuple):
+    verdict: AnalysisVerdict
+    message: str = ""
+
+
+class _Metric(NamedTuple):
+    comparison: Comparison
+    limit: float
+    noun: str
+
+
+class ReleaseJudge:
+    """Accumulates the requests of one release. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._errors, self._latency = Comparison(), Comparison()
+        self._ready_s: float | None = None
+        self._first_request_s: float | None = None
+
+    def step(
+        self, policy: ReleasePolicy, contenders: Contenders, new: VersionCounts, old: VersionCounts, now_s: float
+    ) -> Judgement:
+        """Record the requests since the previous step, and return the verdict on everything so far."""
+        if self._ready_s is None and contenders.is_ready:
+            self._ready_s = now_s
+        if self._first_request_s is None and (new.requests or new.timed):
+            self._first_request_s = now_s
+        warm_up_s = min(WARM_UP_S, _shortened(PASS_AFTER_S, policy) / 3)
+        is_warm = self._first_request_s is not None and now_s - self._first_request_s >= warm_up_s
+        is_alone = contenders.is_alone
+        self._errors.add(now_s, _errors(new), _errors(old), is_alone=is_alone)
+        self._latency.add(now_s, _slow(new) if is_warm else Proportion(), _slow(old), is_alone=is_alone)
+        return self._judge(policy, contenders, now_s)
+
+    def _metrics(self, policy: ReleasePolicy) -> Iterator[_Metric]:
+        if policy.max_error_ratio:
+            yield _Metric(self._errors, policy.max_error_ratio, "errors")
+        if policy.max_latency_s:
+            yield _Metric(self._latency, MAX_SLOW_RATIO, f"slower than {format_duration(policy.max_latency_s)}")
+
+    def _judge(self, policy: ReleasePolicy, contenders: Contenders, now_s: float) -> Judgement:
+        metrics = list(self._metrics(policy))
+        waited_s = 0.0 if self._ready_s is None else now_s - self._ready_s
+        min_requests = MIN_REQUESTS_TO_FAIL if waited_s < MAX_WAIT_S else 1
+        for metric in metrics:
+            if (window := metric.comparison.find_regression(metric.limit, now_s, min_requests)) is not None:
+                return Judgement(AnalysisVerdict.FAILED, f"{contenders.new_name}: {_quote(metric, window, contenders)}")
+        is_doubtful = any(metric.comparison.is_doubtful(metric.limit) for metric in metrics)
+        requests = min(metric.comparison.total.new.total for metric in metrics)
+        is_enough = requests >= MIN_REQUESTS_TO_PASS and not is_doubtful
+        wait_s = MAX_WAIT_S if is_doubtful else _shortened(PASS_AFTER_S if is_enough else TOO_LITTLE_AFTER_S, policy)
+        if waited_s < wait_s:
+            return Judgement(AnalysisVerdict.PENDING)
+        numbers = "; ".join(_quote(metric, metric.comparison.total, contenders) for metric in metrics)
+        if is_enough:
+            return Judgement(AnalysisVerdict.PASSED, f"{contenders.new_name}: {numbers}")
+        too_few = f"too little traffic to judge ({_requests(requests)} in {format_duration(round(waited_s))})"
+        reason = f"the requests are inconclusive ({numbers})" if is_doubtful else too_few
+        message = f"{contenders.new_name}: {reason}; going by health checks"
+        return Judgement(AnalysisVerdict.TOO_LITTLE_TRAFFIC, message)
+
+
+def _shortened(wait_s: float, policy: ReleasePolicy) -> float:
+    """Return a wait for a verdict that does not delay a timed promotion."""
+    return min(wait_s, policy.promote_after_s or wait_s)
+
+
+def _errors(counts: VersionCounts) -> Proportion:
+    return Proportion(counts.requests, min(counts.errors, counts.requests))
+
+
+def _slow(counts: VersionCounts) -> Proportion:
+    return Proportion(counts.timed, min(counts.slow, counts.timed))
+
+
+def _quote(metric: _Metric, window: Window, contenders: Contenders) -> str:
+    """Return the numbers of both versions: "31% errors in 412 requests; version 7 has 0.1%"."""
+    old = window.old if window.old.total else metric.comparison.baseline
+    verb = "had" if contenders.is_alone else "has"
+    of_old = f"{verb} {_percentage(old.ratio)}" if old.total else "had no requests to compare with"
+    of_new = f"{_percentage(window.new.ratio)} {metric.noun} in {_requests(window.new.total)}"
+    return f"{of_new}; version {contenders.old_version} {of_old}"
+
+
+def _requests(count: int) -> str:
+    return "1 request" if count == 1 else f"{count:,} requests"
+
+
+def _percentage(ratio: float) -> str:
+    """Return a ratio with two significant digits: `31%`, `0.12%`."""
+    return f"{float(f'{ratio * 100:.2g}'):f}".rstrip("0").removesuffix(".") + "%"

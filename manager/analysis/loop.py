@@ -1,0 +1,136 @@
+"""The leader's analysis loop: collects the nodes' requests by version, and writes `Service.analysis`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+import msgspec
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.manager.analysis.judge import Contenders, ReleaseJudge
+from swarmpy.manager.policy.release_traffic import is_under_analysis
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import SERVICES, TASKS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
+from swarmpy.model.analysis import Analysis, AnalysisVerdict
+from swarmpy.model.release_progress import is_canary, is_withheld, stable_version
+from swarmpy.model.service import Service
+from swarmpy.model.stats_report import MAX_REPORT_BYTES
+from swarmpy.model.version_counts import REPORT_INTERVAL_S, VersionCounts, VersionReport, add_counts
+
+log = structlog.get_logger()
+
+_DECODER: Final = msgspec.msgpack.Decoder(VersionReport)
+_NO_COUNTS: Final = VersionCounts("", 0)
+# A stored verdict gives way only to a stronger one, so that it neither flaps nor goes back under a new leader.
+_STRENGTH: Final = (
+    AnalysisVerdict.PENDING,
+    AnalysisVerdict.TOO_LITTLE_TRAFFIC,
+    AnalysisVerdict.PASSED,
+    AnalysisVerdict.FAILED,
+)
+
+
+@dataclass(slots=True)
+class _Release:
+    """A release under analysis. `new` and `old` are the counts that the judge has not seen yet."""
+
+    service: Service
+    judge: ReleaseJudge = field(default_factory=ReleaseJudge)
+    new: VersionCounts = _NO_COUNTS
+    old: VersionCounts = _NO_COUNTS
+
+
+class ReleaseAnalyzer:
+    """Judges the releases that have limits, once a second. Counts are not stored, so a new leader starts over."""
+
+    def __init__(self, store: Store, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+        self._releases: dict[str, _Release] = {}
+
+    def receive(self, data: bytes) -> None:
+        """Record a node's encoded `VersionReport`. Raises ValueError if it is invalid."""
+        if len(data) > MAX_REPORT_BYTES:
+            raise ValueError(f"the request counts have {len(data)} bytes, and the limit is {MAX_REPORT_BYTES}")
+        for row in _DECODER.decode(data):
+            release = self._releases.get(row.service_id)
+            if release is None:
+                continue
+            if row.spec_version == release.service.spec_version:
+                release.new = add_counts(release.new, row)
+            elif row.spec_version not in release.service.release.unpromoted_versions:
+                release.old = add_counts(release.old, row)
+
+    async def run(self) -> None:
+        """Judge releases until cancelled."""
+        while True:
+            try:
+                with self._store.watch(SERVICES) as watch:
+                    for service in self._store.view().all(SERVICES):
+                        self._track(service.id, service)
+                    await self._follow(watch)
+            except CompactedError as error:
+                log.warning("analysis_fell_behind", reason=error.message)
+            finally:
+                self._releases.clear()
+
+    async def _follow(self, watch: Watch) -> None:
+        due_s = self._clock.monotonic() + REPORT_INTERVAL_S
+        while True:
+            commit = await next_or_deadline(watch, self._clock, due_s if self._releases else None)
+            if commit is not None:
+                for change in commit.changes_to(SERVICES):
+                    self._track(change.id, change.after)
+                continue
+            due_s = self._clock.monotonic() + REPORT_INTERVAL_S
+            for release in list(self._releases.values()):
+                await self._step(release)
+
+    def _track(self, service_id: str, service: Service | None) -> None:
+        known = self._releases.get(service_id)
+        if service is None or not is_under_analysis(service):
+            self._releases.pop(service_id, None)
+        elif known is not None and known.service.spec_version == service.spec_version:
+            known.service = service
+        else:
+            self._releases[service_id] = _Release(service)
+
+    async def _step(self, release: _Release) -> None:
+        service, new, old = release.service, release.new, release.old
+        release.new = release.old = _NO_COUNTS
+        contenders = find_contenders(self._store.view(), service)
+        verdict, message = release.judge.step(service.spec.release, contenders, new, old, self._clock.monotonic())
+        if _is_stronger(verdict, service):
+            log.info("release_judged", service=service.name, verdict=verdict.name.lower(), reason=message)
+            analysis = Analysis(service.spec_version, verdict, message, self._clock.now())
+            await self._store.update(partial(_store_verdict, service.id, analysis))
+
+
+def find_contenders(view: StoreView, service: Service) -> Contenders:
+    """Return which versions of a service are serving."""
+    ready = [task for task in view.find(TASKS, "service_id", service.id) if task.is_endpoint]
+    new = [task for task in ready if task.spec_version == service.spec_version]
+    is_one_canary = len(new) == 1 and is_canary(service, new[0]) and new[0].slot
+    return Contenders(
+        new_name=f"canary {service.name}.{new[0].slot}" if is_one_canary else f"version {service.spec_version}",
+        old_version=stable_version(service),
+        is_ready=bool(new),
+        is_alone=all(task.spec_version == service.spec_version or is_withheld(service, task) for task in ready),
+    )
+
+
+def _is_stronger(verdict: AnalysisVerdict, service: Service) -> bool:
+    return _STRENGTH.index(verdict) > _STRENGTH.index(service.analysis_verdict)
+
+
+def _store_verdict(service_id: str, analysis: Analysis, tx: Transaction) -> None:
+    service = tx.get(SERVICES, service_id)
+    is_current = service is not None and service.spec_version == analysis.spec_version
+    if service is not None and is_current and is_under_analysis(service) and _is_stronger(analysis.verdict, service):
+        tx.update(SERVICES, msgspec.structs.replace(service, analysis=analysis))

@@ -1,0 +1,43 @@
+"""The part that each task plays in the traffic of a release. Pure."""
+
+from __future__ import annotations
+
+import msgspec
+
+from swarmpy.model.endpoints import Backend
+from swarmpy.model.release_progress import is_canary, is_retired, is_withheld, release_stage
+from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.service import Service
+from swarmpy.model.task import Task
+
+
+def is_under_analysis(service: Service) -> bool:
+    """Return whether the requests to a service are counted by version."""
+    return service.spec.release.has_limits and release_stage(service) not in (ReleaseStage.NONE, ReleaseStage.HOOK)
+
+
+def traffic_settings(service: Service | None) -> tuple[object, ...] | None:
+    """Return everything that `release_backend` depends on, or None if it would change none of the backends."""
+    if service is None:
+        return None
+    release, is_analyzed = service.release, is_under_analysis(service)
+    if not (release.unpromoted_versions or release.min_serving_version or is_analyzed):
+        return None
+    versions = (service.spec_version, release.unpromoted_versions, release.min_serving_version)
+    return versions, is_analyzed, service.spec.release
+
+
+def release_backend(service: Service, task: Task, backend: Backend) -> Backend | None:
+    """Return a task's backend with its part in the service's release, or None if the release has retired the task."""
+    if is_retired(service, task):
+        return None
+    policy = service.spec.release
+    if is_canary(service, task):
+        backend = msgspec.structs.replace(
+            backend, canary=True, canary_weight=policy.canary_weight, standby=is_withheld(service, task)
+        )
+    if is_under_analysis(service):
+        backend = msgspec.structs.replace(
+            backend, analyzed_version=task.spec_version, max_latency_s=policy.max_latency_s
+        )
+    return backend

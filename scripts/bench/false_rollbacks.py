@@ -1,0 +1,83 @@
+"""False and correct rollbacks of the release analysis, on simulated traffic with an error limit of 2 %.
+
+    python -m scripts.bench false_rollbacks [--releases 100]
+
+Each release lasts five minutes, at 100 requests a second. Each request picks a version and fails at random.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+from dataclasses import dataclass
+from typing import Final
+
+from scripts.bench.report import Row, median, print_table, report
+from swarmpy.manager.analysis.judge import Contenders, ReleaseJudge
+from swarmpy.model.analysis import AnalysisVerdict
+from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.version_counts import VersionCounts
+
+POLICY: Final = ReleasePolicy(max_error_ratio=0.02)
+REQUESTS_PER_S: Final = 100
+
+
+@dataclass(frozen=True)
+class SimulatedRelease:
+    """The error ratios of both versions, and the new one's share of the traffic, which grows to `final_share`.
+
+    With `has_outage`, all requests fail for 30 s from a random time.
+    """
+
+    new_errors: float
+    old_errors: float
+    share: float = 0.05
+    final_share: float = 0.0
+    has_outage: bool = False
+    duration_s: int = 300
+
+
+HEALTHY: Final = {
+    "background_1": ("1 % errors in both versions", SimulatedRelease(0.01, 0.01)),
+    "background_5": ("5 % errors in both, half the traffic", SimulatedRelease(0.05, 0.05, share=0.5)),
+    "outage": ("an outage during a rolling update", SimulatedRelease(0.01, 0.01, final_share=0.9, has_outage=True)),
+}
+BAD: Final = {
+    f"errors_{percent}": (f"{percent} % errors against 1 %", SimulatedRelease(percent / 100, 0.01))
+    for percent in (100, 30, 10, 5)
+}
+
+
+def seconds_until_failed(release: SimulatedRelease, rng: random.Random) -> int | None:
+    """Return when the analysis fails the release, or None if it never does."""
+    judge, contenders = ReleaseJudge(), Contenders("version 2", 1)
+    outage_s = rng.randrange(release.duration_s)
+    for now_s in range(1, release.duration_s + 1):
+        share = release.share + max(0.0, release.final_share - release.share) * now_s / release.duration_s
+        is_down = release.has_outage and outage_s <= now_s < outage_s + 30
+        to_new = sum(rng.random() < share for _ in range(REQUESTS_PER_S))
+        new, old = (
+            VersionCounts("web", 0, requests, sum(is_down or rng.random() < ratio for _ in range(requests)))
+            for requests, ratio in ((to_new, release.new_errors), (REQUESTS_PER_S - to_new, release.old_errors))
+        )
+        if judge.step(POLICY, contenders, new, old, now_s).verdict is AnalysisVerdict.FAILED:
+            return now_s
+    return None
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--releases", type=int, default=100, help="releases of each kind")
+    count = parser.parse_args().releases
+    rows: list[Row] = []
+    for name, (description, release) in (HEALTHY | BAD).items():
+        outcomes = (seconds_until_failed(release, random.Random(seed)) for seed in range(count))
+        times_s = [time_s for time_s in outcomes if time_s is not None]
+        rows.append((description, f"{len(times_s)} of {count}", median(times_s) if times_s else None))
+        report(f"rollbacks_{name}", len(times_s), None, "releases", of=count, median_s=rows[-1][-1])
+    print_table(("release", "rolled back", "median s"), rows)
+    print("target: no rollback of a healthy release")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,112 @@
+"""The analysis loop and the endpoints of a release, on a store."""
+
+import asyncio
+import contextlib
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.manager.analysis.loop import ReleaseAnalyzer
+from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.model.analysis import AnalysisVerdict
+from swarmpy.model.endpoints import decoder
+from swarmpy.model.node import Node
+from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.release_status import ReleaseStage, ReleaseStatus
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec, TaskSpec
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+from swarmpy.model.version_counts import VersionCounts
+from tests.support.clock import FakeClock, settle
+from tests.support.store import put, running_store
+
+POLICY = ReleasePolicy(canary_tasks=1, canary_weight=0.05, max_error_ratio=0.02)
+WAITING = ReleaseStatus(8, ReleaseStage.AWAITING_PROMOTION, stable_version=7, unpromoted_versions=(8,))
+SHOP = Service("s", ServiceSpec(name="shop", task=TaskSpec(), release=POLICY), spec_version=8, release=WAITING)
+
+
+@contextlib.asynccontextmanager
+async def store_with(service):
+    async with running_store() as store:
+        await put(store, NODES, Node(id="n", data_addr="10.0.0.1"))
+        await put(store, SERVICES, service)
+        await put(store, TASKS, *(Task(f"v{n}", "s", n, 1, "n", state=TaskState.RUNNING, ready=True) for n in (7, 8)))
+        yield store
+
+
+@contextlib.asynccontextmanager
+async def leader(store):
+    """Yield a function that reports the same rows each second, and returns the service afterwards."""
+    clock = FakeClock()
+    analyzer = ReleaseAnalyzer(store, clock)
+
+    async def report(seconds, *rows):
+        for _ in range(seconds):
+            analyzer.receive(msgspec.msgpack.encode([VersionCounts("s", *row) for row in rows]))
+            await clock.advance(1)
+        return store.view().get(SERVICES, "s")
+
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(analyzer.run())
+        await settle()
+        yield report
+        running.cancel()
+
+
+async def test_a_failed_verdict_is_written_once_and_only_holds_for_its_version():
+    async with store_with(SHOP) as store, leader(store) as report:
+        assert (await report(3, (8, 5, 5), (7, 95, 0))).analysis is None
+        failed = await report(1, (8, 5, 5), (7, 95, 0))
+        assert failed.analysis.message == "canary shop.1: 100% errors in 20 requests; version 7 has 0%"
+        assert await report(40, (8, 500, 0), (7, 95, 0)) == failed
+
+        newer = replace(WAITING, spec_version=9, unpromoted_versions=(8, 9))
+        await put(store, SERVICES, replace(failed, spec_version=9, release=newer))
+        await settle()
+        assert (await report(3, (9, 5, 5), (8, 500, 500), (7, 95, 0))).analysis_verdict is AnalysisVerdict.PENDING
+        assert (await report(1, (9, 5, 5), (7, 95, 0))).analysis_verdict is AnalysisVerdict.FAILED
+
+
+async def test_a_new_leader_keeps_a_passed_verdict_until_the_version_fails():
+    async with store_with(SHOP) as store:
+        async with leader(store) as report:
+            passed = await report(31, (8, 5, 0), (7, 95, 0))
+            assert passed.analysis_verdict is AnalysisVerdict.PASSED
+        async with leader(store) as report:
+            assert await report(70) == passed
+            assert (await report(4, (8, 5, 5), (7, 95, 0))).analysis_verdict is AnalysisVerdict.FAILED
+
+
+async def test_a_service_without_a_release_in_progress_gets_no_verdict():
+    async with store_with(replace(SHOP, release=ReleaseStatus())) as store, leader(store) as report:
+        assert (await report(10, (8, 50, 50), (7, 95, 0))).analysis is None
+
+
+@pytest.mark.parametrize("data", [b"\xc1", msgspec.msgpack.encode([("s", 8, -1)])])
+async def test_an_invalid_report_is_rejected(data):
+    async with running_store() as store:
+        with pytest.raises(ValueError, match=r"MessagePack|>= 0"):
+            ReleaseAnalyzer(store, FakeClock()).receive(data)
+
+
+async def test_blue_green_hides_its_tasks_from_earlier_releases_and_switches_in_one_update():
+    blue_green = replace(SHOP, spec=replace(SHOP.spec, release=ReleasePolicy(canary_ratio=1, max_error_ratio=0.02)))
+    async with store_with(blue_green) as store:
+        endpoints = EndpointSet(store.view())
+        first = decoder().decode(endpoints.updates_since(0)[0].data)
+        assert [(row.task_id, row.analyzed_version) for row in first.backends] == [("v7", 7)]
+        assert [(row.task_id, row.standby) for row in first.canary_backends] == [("v8", True)]
+        assert endpoints.has_analysis
+
+        with store.watch(SERVICES) as watch:
+            await put(store, SERVICES, replace(blue_green, release=ReleaseStatus(8, min_serving_version=8)))
+            commit = await watch.next()
+        assert changed_releases(commit) == ["s"]
+        endpoints.apply(commit, store.view().all(TASKS))
+        endpoints.publish()
+        (switch,) = (decoder().decode(update.data) for update in endpoints.updates_since(first.revision))
+        assert ([row.task_id for row in switch.backends], switch.removed_backends) == (["v8"], ("v7",))
+        assert not endpoints.has_analysis
