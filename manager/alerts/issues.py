@@ -12,6 +12,7 @@ from swarmpy.manager.certificates.routes import edge_settings, serves_routes
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.hook import is_hook_job
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import awaited_action
@@ -82,6 +83,8 @@ def find_issues(
             if serves_routes(node, settings):
                 _record(findings, "node", node, _check_serving_node(node, (route_problems or {}).get(node.id)))
     for service in view.all(SERVICES):
+        if is_hook_job(service.name):  # its failure is that of its service's update
+            continue
         if service.spec.routes:
             _record(findings, "service", service, _check_routes(view, service, has_edge, now))
         if service.spec.mode.kind.is_job:

@@ -6,11 +6,12 @@ import msgspec
 
 from swarmpy.errors import invalid
 from swarmpy.manager.api.attachments import check_feature_level
-from swarmpy.manager.store.tables import SERVICE_VERSIONS
+from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.history import HistoryEntry
+from swarmpy.model.service import RegistryAuth, ServiceVersion
 from swarmpy.model.spec import ServiceSpec, TaskSpec
 from swarmpy.registry.reference import parse_reference
 
@@ -36,7 +37,10 @@ def check_credentials(view: StoreView, spec: ServiceSpec, auth: RegistryAuth | N
 def inherited_credentials(view: StoreView, service_id: str, spec: ServiceSpec) -> RegistryAuth | None:
     """Return the service's latest credentials for its image's registry, for an update that supplies none."""
     registry = _registry_of(spec.task)
-    versions = view.find(SERVICE_VERSIONS, "service_id", service_id)
+    versions: list[ServiceVersion | HistoryEntry] = [
+        *view.find(SERVICE_VERSIONS, "service_id", service_id),
+        *view.find(SERVICE_HISTORY, "service_id", service_id),
+    ]
     for version in sorted(versions, key=lambda v: v.number, reverse=True):
         if version.pull_auth is not None and version.pull_auth.registry == registry:
             return version.pull_auth

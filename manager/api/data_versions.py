@@ -29,6 +29,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
 from swarmpy.model.config import Config, ConfigSpec
+from swarmpy.model.hook import is_hook_job
 from swarmpy.model.payloads import Payload
 from swarmpy.model.secret import Secret, SecretSpec
 from swarmpy.model.service import Service
@@ -129,7 +130,7 @@ class ConfigOrSecretUpdater(Generic[T]):
         users = [s for s in self._store.view().all(SERVICES) if uses_object(s.spec.task, row.id)]
         updated_ids, warnings = [], []
         for service in sorted(users, key=lambda one: one.name):
-            if service.name in excluded:
+            if service.name in excluded or is_hook_job(service.name):
                 continue
             # An update would run a job at once, unless it has a schedule.
             if service.spec.mode.kind.is_job and service.spec.mode.schedule is None:

@@ -8,6 +8,7 @@ from typing import Final
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.hook import is_hook_job
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import FailureAction, TaskState, UpdateState
@@ -21,7 +22,7 @@ def dependent_services(view: StoreView, uses: Callable[[TaskSpec], bool]) -> lis
     Args:
         uses: returns whether a task template uses the object.
     """
-    names = {s.name for s in view.all(SERVICES) if uses(s.spec.task)}
+    names = {s.name for s in view.all(SERVICES) if uses(s.spec.task) and not is_hook_job(s.name)}
     leaving: set[str] = set()
     for version in view.all(SERVICE_VERSIONS):
         service = view.get(SERVICES, version.service_id)

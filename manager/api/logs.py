@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, ExitStack
+from collections import defaultdict, deque
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, ExitStack, aclosing, suppress
 from functools import partial
-from typing import Protocol, Self
+from typing import Final, Protocol, Self
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2
@@ -18,7 +18,11 @@ from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import CompactedError, Watch
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.task import Task, sanitize_text
+
+LAST_LINES: Final = 20
+LAST_LINE_BYTES: Final = 300
+LAST_LINES_TIMEOUT_S: Final = 3.0
 
 
 class LogReader(Protocol):
@@ -42,7 +46,7 @@ class LogSubscriptionBroker(Protocol):
 
 async def read_logs(
     store: ApiStore, broker: LogSubscriptionBroker, request: pb.LogsRequest
-) -> AsyncIterator[pb.LogsResponse]:
+) -> AsyncGenerator[pb.LogsResponse, None]:
     """Yield the log lines of a service or task. With `follow`, include the service's new tasks."""
     service_id, tasks = _resolve_tasks(store, request.ref)
     # Start the watch with no await after reading the tasks, so that none is missed.
@@ -59,6 +63,18 @@ async def read_logs(
                     return
                 if response.lines or response.warnings:
                     yield response
+
+
+async def read_last_lines(store: ApiStore, broker: LogSubscriptionBroker, task_id: str) -> tuple[str, ...]:
+    """Return the end of a task's output as printable text, or as much of it as its node sends in time."""
+    request, lines = pb.LogsRequest(ref=task_id, tail=LAST_LINES), deque[str](maxlen=LAST_LINES)
+    if _has_log(store, task_id):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LAST_LINES_TIMEOUT_S), aclosing(read_logs(store, broker, request)) as responses:
+                async for response in responses:
+                    texts = (line.data[:LAST_LINE_BYTES].decode(errors="replace") for line in response.lines)
+                    lines.extend(map(sanitize_text, texts))
+    return tuple(lines)
 
 
 class _NewTaskWatcher:

@@ -24,6 +24,7 @@ from swarmpy.manager.api.nodes import DemotionCheck, NodesApi
 from swarmpy.manager.api.paging import fill_page
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.request_ids import checked_request_id
+from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.api.snapshots import save_snapshot
 from swarmpy.manager.api.tasks import TasksApi
@@ -94,6 +95,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         self._broker = broker
         self._join_addr = join_addr
         self._services = ServicesApi(store, clock, random_bytes)
+        self._rollbacks = RollbacksApi(store, clock)
         self._nodes = NodesApi(store, clock, demotion_blocker)
         self._tasks = TasksApi(store)
         self._cluster = ClusterSettingsApi(store, clock, random_bytes)
@@ -166,7 +168,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
 
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> pb.CreateServiceResponse:
         spec = from_proto(request.spec, ServiceSpec)
-        service, warnings = await self._services.create(spec, checked_request_id(request), _auth(request))
+        service, warnings = await self._services.create(
+            spec, checked_request_id(request), _auth(request), request.deploy_id
+        )
         return pb.CreateServiceResponse(service=_service_to_proto(service), warnings=warnings)
 
     async def GetService(self, request: pb.GetServiceRequest, context: Any) -> pb.GetServiceResponse:
@@ -208,12 +212,32 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> pb.UpdateServiceResponse:
         spec = None if request.rollback else from_proto(request.spec, ServiceSpec)
         service, warnings = await self._services.update(
-            request.service_id, request.version, spec, checked_request_id(request), _auth(request)
+            request.service_id, request.version, spec, checked_request_id(request), _auth(request), request.deploy_id
         )
         return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
 
+    async def GetServiceHistory(
+        self, request: pb.GetServiceHistoryRequest, context: Any
+    ) -> pb.GetServiceHistoryResponse:
+        entries = self._rollbacks.history(request.ref)
+        return pb.GetServiceHistoryResponse(entries=[cast(types.HistoryEntry, to_proto(entry)) for entry in entries])
+
+    async def RollbackService(self, request: pb.RollbackServiceRequest, context: Any) -> pb.UpdateServiceResponse:
+        service, warnings = await self._rollbacks.restore_version(
+            request.service_id, request.version, request.to_spec_version, checked_request_id(request)
+        )
+        return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
+
+    async def RestartService(self, request: pb.RestartServiceRequest, context: Any) -> pb.UpdateServiceResponse:
+        service, warnings = await self._services.restart(request.ref, checked_request_id(request))
+        return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
+
+    async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.RollbackStackResponse:
+        steps = await self._rollbacks.undo_deploy(request.stack, checked_request_id(request), force=request.force)
+        return pb.RollbackStackResponse(steps=[cast(types.StackRollbackStep, to_proto(step)) for step in steps])
+
     async def RemoveService(self, request: pb.RemoveServiceRequest, context: Any) -> pb.RemoveServiceResponse:
-        service_id = await self._services.remove(request.ref, checked_request_id(request))
+        service_id = await self._services.remove(request.ref, checked_request_id(request), request.deploy_id)
         return pb.RemoveServiceResponse(service_id=service_id)
 
     async def CreateConfig(self, request: pb.CreateConfigRequest, context: Any) -> pb.CreateConfigResponse:

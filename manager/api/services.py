@@ -11,9 +11,11 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_spec, confine_spec
+from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.attachments import check_feature_level, resolve_networks
 from swarmpy.manager.api.cluster import get_cluster, require_spec_features
 from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
+from swarmpy.manager.api.deploy_records import forget_service, record_deploy
 from swarmpy.manager.api.jobs import update_job_runs
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
@@ -24,12 +26,15 @@ from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.status import service_status
 from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.api.warnings import service_warnings
+from swarmpy.manager.policy.history import archive_version, earlier_versions, version_origin
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
+from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import is_rollback_target
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
+from swarmpy.model.hook import HookState, hook_job_name, is_hook_job, owner_name
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, UpdateStatus, version_id
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import UpdateState
@@ -52,7 +57,7 @@ class ServicesApi:
         return found
 
     async def create(
-        self, spec: ServiceSpec, request_id: str, auth: RegistryAuth | None = None
+        self, spec: ServiceSpec, request_id: str, auth: RegistryAuth | None = None, deploy_id: str = ""
     ) -> tuple[Service, list[str]]:
         """Store a new service; return it with any warnings.
 
@@ -77,6 +82,8 @@ class ServicesApi:
             wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, spec)), None)
             tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, wanted, auth, now_s))
             service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
+            service = msgspec.structs.replace(service, origin=version_origin(tx, current_caller().user))
+            record_deploy(tx, deploy_id, None, service, now_s)
             return tx.create(SERVICES, update_job_runs(tx, service))
 
         service = await self._store.update(change, request_id=request_id)
@@ -89,6 +96,7 @@ class ServicesApi:
         spec: ServiceSpec | None,
         request_id: str,
         auth: RegistryAuth | None = None,
+        deploy_id: str = "",
     ) -> tuple[Service, list[str]]:
         """Replace a service's spec, or roll back to the previous one if `spec` is None.
 
@@ -107,21 +115,33 @@ class ServicesApi:
         def change(tx: Transaction) -> Service:
             service = find_service(tx, service_id)
             check_version(f"service {service.name}", version, service.spec_revision)
-            wanted = spec if spec is not None else _previous_spec(service)
-            if spec is not None and spec.mode.kind.is_job:
-                wanted = unpin_payloads(spec)  # a job may have been left out of a rotation
+            if spec is None:
+                return restore_spec(tx, service, _previous_spec(service), now_s, auth=auth)
+            # A job may have been left out of a rotation.
+            wanted = unpin_payloads(spec) if spec.mode.kind.is_job else spec
             check_spec(tx, wanted, service)
             check_credentials(tx, wanted, auth)
             require_spec_features(get_cluster(tx), wanted)
             resolved = pin_payloads(tx, resolve_networks(tx, wanted))
-            if spec is not None:
-                resolved = confine_spec(tx, resolved, service)
+            resolved = confine_spec(tx, resolved, service)
             replaced = _replace_spec(tx, service, resolved, auth, now_s)
+            record_deploy(tx, deploy_id, service, replaced, now_s)
             if wanted.mode.kind.is_job:
                 return replaced
-            return tx.update(
-                SERVICES, _mark_rolling_back(replaced) if spec is None else resume_update(tx, replaced, service.spec)
-            )
+            return tx.update(SERVICES, resume_update(tx, replaced, service.spec))
+
+        service = await self._store.update(change, request_id=request_id)
+        return service, service_warnings(self._store.view(), service.spec)
+
+    async def restart(self, ref: str, request_id: str) -> tuple[Service, list[str]]:
+        """Replace all tasks of a service, or run a job again, as a forced update does."""
+        now_s = self._clock.now()
+
+        def change(tx: Transaction) -> Service:
+            service = find_service(tx, ref)
+            spec = pin_payloads(tx, unpin_payloads(service.spec)) if service.spec.mode.kind.is_job else service.spec
+            task = msgspec.structs.replace(spec.task, force_update=spec.task.force_update + 1)
+            return _replace_spec(tx, service, msgspec.structs.replace(spec, task=task), None, now_s)
 
         service = await self._store.update(change, request_id=request_id)
         return service, service_warnings(self._store.view(), service.spec)
@@ -166,12 +186,21 @@ class ServicesApi:
 
         return await self._store.update(change, request_id=request_id)
 
-    async def remove(self, ref: str, request_id: str) -> str:
+    async def remove(self, ref: str, request_id: str, deploy_id: str = "") -> str:
         """Remove a service, which stops its tasks, and return its id. Raises NOT_FOUND if there is none."""
+        now_s = self._clock.now()
 
         def change(tx: Transaction) -> str:
             service = find_service(tx, ref)
             tx.delete(SERVICES, service.id)
+            for job in list(tx.find(SERVICES, "name", hook_job_name(service.name))):
+                tx.delete(SERVICES, job.id)
+            for entry in earlier_versions(tx, service.id):
+                tx.delete(SERVICE_HISTORY, entry.id)
+            if deploy_id:
+                record_deploy(tx, deploy_id, service, None, now_s)
+            elif not is_hook_job(service.name):
+                forget_service(tx, service)
             return service.id
 
         return await self._store.update(change, request_id=request_id)
@@ -180,17 +209,43 @@ class ServicesApi:
         return find_service(self._store.view(), ref)
 
     def list(self, wanted: pb.ServiceFilter, page: pb.Page) -> ResultPage[Service]:
-        """Return one page of the services that pass the filter."""
+        """Return one page of the services that pass the filter, without the jobs of hooks."""
         matches_names, modes = name_filter(wanted), set(wanted.modes)
 
         def matches(service: Service) -> bool:
-            return matches_names(service) and (not modes or int(service.spec.mode.kind) in modes)
+            has_mode = not modes or int(service.spec.mode.kind) in modes
+            return has_mode and matches_names(service) and not is_hook_job(service.name)
 
         return read_page(self._store.view(), SERVICES, page, matches)
 
     def status(self, service: Service) -> pb.ServiceStatus:
         """Count the service's tasks."""
         return service_status(self._store.view(), service)
+
+
+def restore_spec(
+    tx: Transaction,
+    service: Service,
+    spec: ServiceSpec,
+    now_s: float,
+    *,
+    auth: RegistryAuth | None = None,
+    restored_from: int = 0,
+) -> Service:
+    """Roll a service back to a spec that it had before. Nothing is written if this raises.
+
+    Args:
+        restored_from: the version that had the spec; 0 to find it.
+    """
+    check_spec(tx, spec, service)
+    check_credentials(tx, spec, auth)
+    require_spec_features(get_cluster(tx), spec)
+    versions = tx.find(SERVICE_VERSIONS, "service_id", service.id)
+    if not restored_from and (found := find_matching_version(spec, versions)):
+        restored_from = found.number
+    resolved = pin_payloads(tx, resolve_networks(tx, spec))
+    replaced = _replace_spec(tx, service, resolved, auth, now_s, restored_from)
+    return replaced if spec.mode.kind.is_job else tx.update(SERVICES, _mark_rolling_back(replaced))
 
 
 def _validate(spec: ServiceSpec) -> None:
@@ -219,8 +274,17 @@ def _previous_spec(service: Service) -> ServiceSpec:
 
 
 def _replace_spec(
-    tx: Transaction, service: Service, spec: ServiceSpec, auth: RegistryAuth | None, now_s: float
+    tx: Transaction,
+    service: Service,
+    spec: ServiceSpec,
+    auth: RegistryAuth | None,
+    now_s: float,
+    restored_from: int = 0,
 ) -> Service:
+    if is_hook_job(service.name):
+        raise precondition(
+            f"{service.name} runs a hook and cannot be changed: update service {owner_name(service.name)}"
+        )
     if spec.name != service.name:
         raise invalid(f"service {service.name} cannot be renamed to {spec.name!r}: create a new service instead")
     if spec.mode.kind is not service.spec.mode.kind:
@@ -233,9 +297,13 @@ def _replace_spec(
     )
     if auth is not None:
         update_credentials(tx, service.id, auth)
-    if task_template(spec) != task_template(service.spec):
+    # A hook runs only once per version, so retrying a failed one takes a new version. Scaling is not a retry.
+    is_retry = service.hook_state is HookState.FAILED and spec.mode == service.spec.mode
+    if is_retry or task_template(spec) != task_template(service.spec):
+        changed = msgspec.structs.replace(changed, origin=version_origin(tx, current_caller().user, restored_from))
         number = service.spec_version + 1
         pull_auth = auth or inherited_credentials(tx, service.id, spec)
+        archive_version(tx, service)
         tx.create(SERVICE_VERSIONS, _new_version(service.id, number, spec, pull_auth, now_s))
         # The previous update's status and moves do not apply to this one, which reschedules all tasks.
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())

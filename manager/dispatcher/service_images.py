@@ -8,6 +8,7 @@ from typing import Any
 from swarmpy.api.v1 import service_images_pb2 as pb
 from swarmpy.api.v1 import service_images_pb2_grpc
 from swarmpy.errors import precondition
+from swarmpy.manager.policy.history import kept_specs
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.view import StoreView
@@ -37,8 +38,11 @@ class ServiceImagesServicer(service_images_pb2_grpc.ServiceImagesServicer):
 
 
 def service_images(view: StoreView) -> set[str]:
-    """Return the short names of the images of all services, of their rollback targets and of their stored versions."""
+    """Return the short names of the images of all services, of their stored versions and of their history."""
     specs = (spec for service in view.all(SERVICES) for spec in (service.spec, service.previous_spec) if spec)
-    tasks = (*(spec.task for spec in specs), *(version.task for version in view.all(SERVICE_VERSIONS)))
+    tasks = (
+        *(spec.task for spec in (*specs, *kept_specs(view))),
+        *(version.task for version in view.all(SERVICE_VERSIONS)),
+    )
     images = {task.container.image for task in tasks}
     return {parse_reference(image).canonical().familiar() for image in images if image}

@@ -7,6 +7,7 @@ from typing import Final
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.manager.policy.history import kept_specs
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, SERVICES
@@ -59,6 +60,8 @@ def unused_payloads(view: StoreView) -> list[str]:
     for service in view.all(SERVICES):
         needed |= _referenced_payloads(service.spec.task)
         needed |= _referenced_payloads(service.previous_spec.task) if service.previous_spec is not None else set()
+    for spec in kept_specs(view):
+        needed |= _referenced_payloads(spec.task)
     for version in view.all(SERVICE_VERSIONS):
         needed |= _referenced_payloads(version.task)
     return sorted(

@@ -14,6 +14,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
+from swarmpy.model.hook import hook_job_name, owner_name
 from swarmpy.model.mounts import is_per_slot, local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.placeholders import expand, placeholder_values
@@ -111,7 +112,7 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
     node = view.get(NODES, task.node_id)
     if version is None or node is None:
         return
-    service = version.name.casefold()
+    service = owner_name(version.name).casefold()
     for source in _mounts_by_source(version, task, node):
         yield VolumeClaim(
             id=f"{slot_key(service, task.slot)}/{node.id}/{source}",
@@ -141,9 +142,9 @@ def _relevant_claims(view: StoreView, task: Task, version: ServiceVersion, as_of
     A slot without a claim on a volume inherits those of removed services, so a renamed service finds its data. A
     single replica also inherits those of its service's other slots, as it may have had another number.
     """
-    service = version.name.casefold()
+    service = owner_name(version.name).casefold()
     own = {claim.id: claim for claim in view.find(VOLUME_CLAIMS, "slot", slot_key(service, task.slot))}
-    for earlier in view.find(TASKS, "place", task.place_key):
+    for earlier in _slot_tasks(view, task, service):
         for claim in implied_claims(view, earlier) if earlier.created_at < as_of else ():
             if claim.id not in own or own[claim.id].used_at < claim.used_at:
                 own[claim.id] = claim
@@ -162,6 +163,13 @@ def _relevant_claims(view: StoreView, task: Task, version: ServiceVersion, as_of
                 inherited = [c for c in view.find(VOLUME_CLAIMS, "service", service) if c.source == source]
             found.update((claim, mount) for claim in inherited if not claim.is_void)
     return found
+
+
+def _slot_tasks(view: StoreView, task: Task, service: str) -> Iterator[Task]:
+    """Yield the tasks that share a task's slot. A service's hook counts as a task of its first slot."""
+    related = (*view.find(SERVICES, "name", service), *view.find(SERVICES, "name", hook_job_name(service)))
+    for service_id in dict.fromkeys((task.service_id, *(one.id for one in related))):
+        yield from view.find(TASKS, "place", f"{service_id}/{task.slot}")
 
 
 def _mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:

@@ -178,7 +178,9 @@ ISSUER_KEYS: Final[Table[IssuerKey]] = Table(15, "issuer_keys", "issuer key", Is
 SERVICE_HISTORY: Final[Table[HistoryEntry]] = Table(
     16, "service_history", "earlier version", HistoryEntry, (IndexDefinition("service_id", attrgetter("service_id")),)
 )
-DEPLOY_RECORDS: Final[Table[DeployRecord]] = Table(17, "deploy_records", "deploy record", DeployRecord)
+DEPLOY_RECORDS: Final[Table[DeployRecord]] = Table(
+    17, "deploy_records", "deploy record", DeployRecord, (IndexDefinition("stack", attrgetter("stack")),)
+)
 USERS: Final[Table[User]] = Table(
     18,
     "users",

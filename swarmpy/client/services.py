@@ -56,7 +56,7 @@ class Services:
 
         Args:
             auth: registry credentials for pulling the image.
-            deploy_id: a unique text for all changes of one stack deploy, which `rollback_stack` undoes together.
+            deploy_id: a name for all changes of one stack deploy, which `rollback_stack` undoes together.
 
         Raises:
             SwarmError: ALREADY_EXISTS, or INVALID_ARGUMENT listing all problems of the spec.
@@ -128,12 +128,11 @@ class Services:
         return _to_write_result(await self._call(self._stub.RestartService, request, timeout_s))
 
     async def rollback_stack(
-        self, stack: str, *, prune: bool = False, force: bool = False, timeout_s: float | None = None
+        self, stack: str, *, force: bool = False, timeout_s: float | None = None
     ) -> tuple[StackRollbackStep, ...]:
         """Undo the latest deploy that changed a stack's services; return what was done with each of them.
 
         Args:
-            prune: remove the services that the deploy created.
             force: also restore services that were changed after the deploy.
 
         Raises:
@@ -141,7 +140,7 @@ class Services:
         """
         from swarmpy.model.history import StackRollbackStep
 
-        request = pb.RollbackStackRequest(request_id=self._call.request_id(), stack=stack, prune=prune, force=force)
+        request = pb.RollbackStackRequest(request_id=self._call.request_id(), stack=stack, force=force)
         response = await self._call(self._stub.RollbackStack, request, timeout_s)
         return tuple(from_proto(step, StackRollbackStep) for step in response.steps)
 
@@ -295,9 +294,9 @@ class Services:
                         service=from_proto(listed.service, Service), status=_to_service_status(listed.status)
                     )
 
-    async def remove(self, ref: str, *, timeout_s: float | None = None) -> str:
+    async def remove(self, ref: str, *, timeout_s: float | None = None, deploy_id: str = "") -> str:
         """Remove a service and return its id; its tasks stop afterwards."""
-        request = pb.RemoveServiceRequest(request_id=self._call.request_id(), ref=ref)
+        request = pb.RemoveServiceRequest(request_id=self._call.request_id(), ref=ref, deploy_id=deploy_id)
         return (await self._call(self._stub.RemoveService, request, timeout_s)).service_id
 
 

@@ -74,6 +74,10 @@ def service_events(before: Service, after: Service, at: float) -> Iterator[NodeE
     if status.state not in (before.update_status.state, UpdateState.NONE):
         action = f"rollout: {enum_name(status.state)}"
         yield _event("service", action, after.id, at, {"name": after.name}, status.message)
+    hook = after.hook_run
+    if hook is not None and hook != before.hook_run:
+        attributes = {"name": after.name, "version": str(hook.spec_version), "task": hook.task_id}
+        yield _event("service", f"hook: {enum_name(hook.state)}", after.id, at, attributes, hook.message)
     active = {run.iteration for run in before.runs if run.is_active}
     for run in after.runs:
         if run.iteration in active and not run.is_active:

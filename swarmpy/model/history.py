@@ -53,36 +53,40 @@ class HistoryEntry(Model, frozen=True):
     version: int = 0
 
 
-class DeployRecord(Model, frozen=True):
-    """The latest change that a stack deploy made to the service `id`.
+class DeployChange(enum.IntEnum):
+    UPDATED = 0
+    CREATED = 1
+    REMOVED = 2
 
-    `deploy_id` is shared by the services of one deploy, and `revision` orders deploys. `before` is the replaced spec,
-    or None if the deploy created the service, the spec was too large to keep, or the change `is_undone`. `digest` and
-    `replicas` identify the deployed spec, so that later changes are noticed.
+
+class DeployRecord(Model, frozen=True):
+    """What a stack's latest deploy did to the service `id`. The API writes it with that change.
+
+    Attributes:
+        deploy_id: the client's name for the deploy, which a retry of it shares.
+        revision: the store revision of the deploy's first change, which groups and orders records.
+        before: the spec to restore. It is None unless the service was updated, and if it was too large to keep.
+        digest, replicas: identify the deployed spec, so that later changes are noticed.
     """
 
     id: str
+    name: str
+    stack: str
     deploy_id: str
     revision: int = 0
+    started_at: float = 0.0
+    change: DeployChange = DeployChange.UPDATED
     before: ServiceSpec | None = None
-    is_creation: bool = False
-    is_undone: bool = False
     digest: bytes = b""
     replicas: int = 0
+    is_undone: bool = False
     version: int = 0
 
 
-class StackRollbackAction(enum.IntEnum):
-    RESTORED = 0
-    REMOVED = 1
-    KEPT = 2
-
-
 class StackRollbackStep(Model, frozen=True):
-    """What a stack rollback did with a service that the deploy had changed. `reason` explains KEPT."""
+    """The result of a stack rollback for one service. It was restored, unless there is a `skip_reason`."""
 
     service_id: str
     name: str
-    action: StackRollbackAction = StackRollbackAction.RESTORED
-    reason: str = ""
+    skip_reason: str = ""
     warnings: tuple[str, ...] = ()

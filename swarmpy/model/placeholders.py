@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.hook import owner_name
 from swarmpy.model.node import Platform
 from swarmpy.model.place import SlotId
 from swarmpy.template import TemplateStepBudget, TooManyStepsError, parse
@@ -97,9 +98,10 @@ def placeholder_values(
     task_name: str,
     place: SlotId,
 ) -> dict[str, str]:
-    """Return a task's value for each placeholder in `NAMES`."""
+    """Return a task's value for each placeholder in `NAMES`. A hook gets the name of its service, and its volumes."""
+    service = (service_id, owner_name(service_name))
     node = (node_id, hostname, platform.os, platform.arch)
-    return dict(zip(NAMES, (service_id, service_name, *node, task_id, task_name, str(place)), strict=True))
+    return dict(zip(NAMES, (*service, *node, task_id, task_name, str(place)), strict=True))
 
 
 def expand(

@@ -57,9 +57,9 @@ class TaskStatus(Model, frozen=True):
             return self
         return msgspec.structs.replace(
             self,
-            message=_sanitize_text(self.message),
-            error=_sanitize_text(self.error),
-            not_ready_reason=_sanitize_text(self.not_ready_reason),
+            message=sanitize_text(self.message),
+            error=sanitize_text(self.error),
+            not_ready_reason=sanitize_text(self.not_ready_reason),
         )
 
     @property
@@ -68,7 +68,7 @@ class TaskStatus(Model, frozen=True):
         return _ROW_BYTES + len(self.message) + len(self.error) + len(self.not_ready_reason)
 
 
-def _sanitize_text(text: str) -> str:
+def sanitize_text(text: str) -> str:
     """Strip escape sequences and control characters from program output, and truncate it."""
     if not text.isprintable():
         stripped = _ESCAPE_SEQUENCE.sub("", text)

@@ -1311,12 +1311,9 @@ class RollbackStackRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     STACK_FIELD_NUMBER: _builtins.int
-    PRUNE_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     stack: _builtins.str
-    prune: _builtins.bool
-    """remove the services that the deploy created"""
     force: _builtins.bool
     """also restore services that were changed after the deploy"""
     def __init__(
@@ -1324,12 +1321,11 @@ class RollbackStackRequest(_message.Message):
         *,
         request_id: _builtins.str = ...,
         stack: _builtins.str = ...,
-        prune: _builtins.bool = ...,
         force: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "prune", b"prune", "request_id", b"request_id", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "request_id", b"request_id", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1361,17 +1357,21 @@ class RemoveServiceRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     REF_FIELD_NUMBER: _builtins.int
+    DEPLOY_ID_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
+    deploy_id: _builtins.str
+    """as in CreateServiceRequest"""
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         ref: _builtins.str = ...,
+        deploy_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deploy_id", b"deploy_id", "ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -568,23 +568,6 @@ VERSION_OUTCOME_SUPERSEDED: VersionOutcome.ValueType  # 4
 VERSION_OUTCOME_FAILED: VersionOutcome.ValueType  # 5
 Global___VersionOutcome: _TypeAlias = VersionOutcome  # noqa: Y015
 
-class _StackRollbackAction:
-    ValueType = _typing.NewType("ValueType", _builtins.int)
-    V: _TypeAlias = ValueType  # noqa: Y015
-
-class _StackRollbackActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_StackRollbackAction.ValueType], _builtins.type):
-    DESCRIPTOR: _descriptor.EnumDescriptor
-    STACK_ROLLBACK_ACTION_RESTORED: _StackRollbackAction.ValueType  # 0
-    STACK_ROLLBACK_ACTION_REMOVED: _StackRollbackAction.ValueType  # 1
-    STACK_ROLLBACK_ACTION_KEPT: _StackRollbackAction.ValueType  # 2
-
-class StackRollbackAction(_StackRollbackAction, metaclass=_StackRollbackActionEnumTypeWrapper): ...
-
-STACK_ROLLBACK_ACTION_RESTORED: StackRollbackAction.ValueType  # 0
-STACK_ROLLBACK_ACTION_REMOVED: StackRollbackAction.ValueType  # 1
-STACK_ROLLBACK_ACTION_KEPT: StackRollbackAction.ValueType  # 2
-Global___StackRollbackAction: _TypeAlias = StackRollbackAction  # noqa: Y015
-
 @_typing.final
 class ServicePort(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -2567,13 +2550,11 @@ class StackRollbackStep(_message.Message):
 
     SERVICE_ID_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
-    ACTION_FIELD_NUMBER: _builtins.int
-    REASON_FIELD_NUMBER: _builtins.int
+    SKIP_REASON_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     name: _builtins.str
-    action: Global___StackRollbackAction.ValueType
-    reason: _builtins.str
+    skip_reason: _builtins.str
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -2581,13 +2562,12 @@ class StackRollbackStep(_message.Message):
         *,
         service_id: _builtins.str = ...,
         name: _builtins.str = ...,
-        action: Global___StackRollbackAction.ValueType = ...,
-        reason: _builtins.str = ...,
+        skip_reason: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "name", b"name", "reason", b"reason", "service_id", b"service_id", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "service_id", b"service_id", "skip_reason", b"skip_reason", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,10 +11,12 @@ from swarmpy.cli.lazy import LazyCommandEntry, LazyGroup
 COMMANDS: Final = {
     "cp": LazyCommandEntry("swarmpy.cli.service.exec:cp", "Copy files to or from a task on any node"),
     "create": LazyCommandEntry("swarmpy.cli.service.create:create", "Create a service"),
+    "diff": LazyCommandEntry("swarmpy.cli.service.history:diff", "Show what changed between two versions of a service"),
     "exec": LazyCommandEntry("swarmpy.cli.service.exec:exec_", "Execute a command in a task on any node"),
     "explain": LazyCommandEntry(
         "swarmpy.cli.service.explain:explain", "Explain where tasks are scheduled, or why they are pending"
     ),
+    "history": LazyCommandEntry("swarmpy.cli.service.history:history", "List the last ten versions of a service"),
     "inspect": LazyCommandEntry("swarmpy.cli.service.inspect:inspect", "Show services in detail"),
     "logs": LazyCommandEntry("swarmpy.cli.service.logs:logs", "Fetch the logs of a service or task"),
     "ls": LazyCommandEntry("swarmpy.cli.service.ls:ls", "List services"),
@@ -28,8 +30,9 @@ COMMANDS: Final = {
     "release": LazyCommandEntry(
         "swarmpy.cli.service.release:release", "Let pending tasks start on another node, without their volume's data"
     ),
+    "restart": LazyCommandEntry("swarmpy.cli.service.manage:restart", "Replace all tasks of a service"),
     "rm": LazyCommandEntry("swarmpy.cli.service.manage:rm", "Remove services"),
-    "rollback": LazyCommandEntry("swarmpy.cli.service.manage:rollback", "Revert a service to its previous spec"),
+    "rollback": LazyCommandEntry("swarmpy.cli.service.manage:rollback", "Revert a service to an earlier spec"),
     "scale": LazyCommandEntry("swarmpy.cli.service.manage:scale", "Set the number of replicas of services"),
     "stats": LazyCommandEntry("swarmpy.cli.service.stats:stats", "Show the resource usage and traffic of services"),
     "update": LazyCommandEntry("swarmpy.cli.service.update:update", "Update a service"),

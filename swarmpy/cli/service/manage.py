@@ -1,4 +1,4 @@
-"""`swarmpy service rm`, `rollback` and `scale`."""
+"""`swarmpy service rm`, `restart`, `rollback` and `scale`."""
 
 from __future__ import annotations
 
@@ -29,15 +29,43 @@ def rm(session: Session, refs: Sequence[str]) -> int:
 @click.command()
 @click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge.")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
+@click.option(
+    "--to",
+    type=click.IntRange(min=1),
+    metavar="VERSION",
+    help="Restore this version from `service history`, and keep the number of replicas.",
+)
 @click.argument("ref", metavar="SERVICE")
 @click.pass_obj
-def rollback(session: Session, ref: str, detach: bool, quiet: bool) -> None:
-    """Revert a service to its previous spec."""
+def rollback(session: Session, ref: str, detach: bool, quiet: bool, to: int | None) -> None:
+    """Revert a service to an earlier spec.
+
+    The default is the previous one. A rollback has no canary and runs no before-update command.
+    """
 
     async def call(client: Client) -> ServiceWriteResult:
-        return await client.services.rollback((await client.services.get(ref)).service)
+        return await client.services.rollback((await client.services.get(ref)).service, to=to)
 
     submit_change(session, call, accepted_line=lambda service: ref, detach=detach, quiet=quiet, rollback=True)
+
+
+@click.command()
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge.")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
+@click.argument("ref", metavar="SERVICE")
+@click.pass_obj
+def restart(session: Session, ref: str, detach: bool, quiet: bool) -> None:
+    """Replace all tasks of a service.
+
+    This is an update that changes nothing, so the service's update policy, canary and before-update command apply.
+    """
+    submit_change(
+        session,
+        lambda client: client.services.restart(ref),
+        accepted_line=lambda service: ref,
+        detach=detach,
+        quiet=quiet,
+    )
 
 
 @click.command()

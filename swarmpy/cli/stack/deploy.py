@@ -6,9 +6,11 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 import click
+import msgspec
 
 from swarmpy.cli.service.wait import print_next_step, print_warnings
 from swarmpy.cli.stack.data import (
@@ -82,6 +84,7 @@ def deploy_stack(
             replace(service, spec=await resolver.resolve(service.spec, before.get(service.spec.name)))
             for service in (with_payloads(one, payloads) for one in joined)
         ]
+        deploy_id = _deploy_id(services)
         with _collect_warnings(session) as warnings:
             waiter = _DependencyWaiter(session, client, services, warnings, detach=detach, quiet=quiet)
             for step in plan_deploy(services, existing, prune=prune, tasks=tasks):
@@ -89,7 +92,9 @@ def deploy_stack(
                     await waiter.wait_for_dependencies(step.name)
                 # a RELEASE step may have updated it
                 current = replace(step, service=waiter.submitted.get(step.name, step.service))
-                waiter.submitted[step.name] = await _execute_step(session, client, current, resolver, warnings)
+                waiter.submitted[step.name] = await _execute_step(
+                    session, client, current, resolver, warnings, deploy_id
+                )
                 sent.append(step)
         if prune:
             await _remove_unused(session, client, name, desired, data)
@@ -97,7 +102,7 @@ def deploy_stack(
             session.out.flush()
             changed = [waiter.submitted[step.name] for step in sent if step.action in _CHANGING_ACTIONS]
             kept = [waiter.submitted[step.name] for step in sent if step.action is DeployAction.KEEP]
-            await _wait_for_all(session, client, changed, kept, quiet=quiet)
+            await wait_for_services(session, client, changed, kept, quiet=quiet)
             await print_warnings(session, client, changed)
 
     try:
@@ -106,6 +111,11 @@ def deploy_stack(
         if not sent:
             raise
         raise click.Abort(_INTERRUPTED_MESSAGE.format(name)) from None
+
+
+def _deploy_id(services: Sequence[StackService]) -> str:
+    """Return a digest of the specs, so that a deploy that is repeated after a failure is rolled back as one."""
+    return sha256(msgspec.msgpack.encode([service.spec for service in services], order="deterministic")).hexdigest()
 
 
 async def _remove_unused(
@@ -161,27 +171,34 @@ def _collect_warnings(session: Session) -> Iterator[_WarningCollector]:
 
 
 async def _execute_step(
-    session: Session, client: Client, step: DeployStep, resolver: ServiceImageResolver, warnings: _WarningCollector
+    session: Session,
+    client: Client,
+    step: DeployStep,
+    resolver: ServiceImageResolver,
+    warnings: _WarningCollector,
+    deploy_id: str,
 ) -> Service:
     """Execute one plan step and return the resulting service or, for a removal, the removed one."""
     match step:
         case DeployStep(DeployAction.CREATE, name, _, spec) if spec is not None:
             session.echo(f"Creating service {name}")
             with _errors_with_compose_keys(name, spec):
-                written = await client.services.create(spec, auth=await resolver.credentials(spec))
+                written = await client.services.create(spec, auth=await resolver.credentials(spec), deploy_id=deploy_id)
         case DeployStep(
             DeployAction.UPDATE | DeployAction.RETRY | DeployAction.RELEASE, name, service, spec, reason
         ) if service and spec:
             session.echo(f"Updating service {name} (id: {service.id}){reason and ': '}{reason}")
             with _errors_with_compose_keys(name, spec):
-                written = await client.services.update(service, spec, auth=await resolver.credentials(spec))
+                written = await client.services.update(
+                    service, spec, auth=await resolver.credentials(spec), deploy_id=deploy_id
+                )
         case DeployStep(DeployAction.KEEP, name, service) if service is not None:
             session.echo(f"Service {name} is up to date")
             auth = await resolver.credentials(service.spec)
             return (await client.services.update(service, service.spec, auth=auth)).service if auth else service
         case DeployStep(DeployAction.REMOVE, name, service) if service is not None:
             session.echo(f"Removing service {name}")
-            await client.services.remove(service.id)
+            await client.services.remove(service.id, deploy_id=deploy_id)
             return service
         case _:
             raise AssertionError(f"incomplete step {step}")
@@ -239,8 +256,14 @@ class _DependencyWaiter:
             await converge(self._client, self.submitted[before], monitor_s=0.0, show=lines.show)
 
 
-async def _wait_for_all(
-    session: Session, client: Client, changed: Sequence[Service], kept: Sequence[Service], *, quiet: bool
+async def wait_for_services(
+    session: Session,
+    client: Client,
+    changed: Sequence[Service],
+    kept: Sequence[Service],
+    *,
+    quiet: bool,
+    rollback: bool = False,
 ) -> None:
     """Wait for all services to converge. Unchanged services skip the monitor period."""
     failures = []
@@ -248,7 +271,7 @@ async def _wait_for_all(
     async def one(service: Service, monitor_s: float) -> None:
         lines = _StackProgressPrinter(session, quiet=quiet)
         try:
-            progress = await converge(client, service, monitor_s=monitor_s, show=lines.show)
+            progress = await converge(client, service, monitor_s=monitor_s, show=lines.show, rollback=rollback)
         except SwarmError as error:
             failures.append(error.message)
         else:
@@ -256,7 +279,7 @@ async def _wait_for_all(
 
     async with asyncio.TaskGroup() as group:
         for service in changed:
-            group.create_task(one(service, service.spec.update.monitor_s))
+            group.create_task(one(service, (service.spec.rollback if rollback else service.spec.update).monitor_s))
         for service in kept:
             group.create_task(one(service, 0.0))
     if failures:

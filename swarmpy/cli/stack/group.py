@@ -166,6 +166,22 @@ def config(
 
 
 @stack.command()
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge.")
+@click.option("-f", "--force", is_flag=True, help="Also discard changes that were made to services after the deploy.")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
+@click.argument("name", metavar="STACK")
+@click.pass_obj
+def rollback(session: Session, detach: bool, force: bool, quiet: bool, name: str) -> None:
+    """Undo the latest deploy of a stack.
+
+    Services that it changed get their earlier specs back. Nothing is created or removed.
+    """
+    from swarmpy.cli.stack.rollback import roll_back_stack
+
+    roll_back_stack(session, name, force=force, detach=detach, quiet=quiet)
+
+
+@stack.command()
 @_orchestrator_option
 @list_options
 @click.pass_obj

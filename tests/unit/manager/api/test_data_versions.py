@@ -11,7 +11,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.payloads import SecretAndConfigDataProvider, read_plaintext
 from swarmpy.manager.orchestrator.payloads import unused_payloads
-from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model.config import Config
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import ContainerSpec, FileReference, Schedule, ServiceMode, ServiceSpec, TaskSpec
@@ -173,6 +173,8 @@ async def test_unused_payloads_are_found() -> None:
         assert unused_payloads(view) == [], "tasks of each version of the service may still run"
         for number in (1, 2):
             await made.store.update(lambda tx, number=number: tx.delete(SERVICE_VERSIONS, f"{web.id}.{number}"))  # type: ignore[misc]  # a default binds it
+        assert unused_payloads(made.store.view()) == [], "the history has each version"
+        await made.store.update_each((1, 2, 3), lambda tx, number: tx.delete(SERVICE_HISTORY, f"{web.id}.{number}"))
         assert unused_payloads(made.store.view()) == [f"{config}.1", f"{config}.2"], "the third may be gone back to"
         await made.remove("web")
         await remove_config(made, "a")

@@ -1,0 +1,96 @@
+"""Records of what a stack's latest deploy did to each service, for `stack rollback`. Pure."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.errors import invalid
+from swarmpy.manager.policy.history import keeps_history, spec_size_bytes
+from swarmpy.manager.store.tables import DEPLOY_RECORDS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.history import MAX_KEPT_SPEC_BYTES, DeployChange, DeployRecord
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+
+MAX_DEPLOY_ID_LENGTH: Final = 64
+RESUME_WINDOW_S: Final = 3600.0
+"""How long a deploy with the same id counts as a retry of the latest one, which may have stopped halfway."""
+
+_MAX_DELETIONS: Final = 100
+"""Obsolete records to delete in one transaction. Later changes delete the rest."""
+
+_ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
+
+
+def spec_digest(spec: ServiceSpec) -> bytes:
+    """Return a digest of a spec that scaling and restarts do not change."""
+    comparable = replace(spec, mode=replace(spec.mode, replicas=0), task=replace(spec.task, force_update=0))
+    return sha256(_ENCODER.encode(comparable)).digest()
+
+
+def latest_deploy(view: StoreView, stack: str) -> list[DeployRecord]:
+    """Return the records of the stack's latest deploy, by service name."""
+    records = view.find(DEPLOY_RECORDS, "stack", stack)
+    revision = max((record.revision for record in records), default=0)
+    return sorted((record for record in records if record.revision == revision), key=lambda record: record.name)
+
+
+def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Service | None, now_s: float) -> None:
+    """Record that a deploy created, updated or removed a service. Other changes, without an id, are not recorded."""
+    if len(deploy_id) > MAX_DEPLOY_ID_LENGTH:
+        raise invalid(f"the deploy id has {len(deploy_id)} characters: the maximum is {MAX_DEPLOY_ID_LENGTH}")
+    service = new or old
+    if not deploy_id or service is None or not service.stack or not keeps_history(tx):
+        return
+    if old is not None and new is not None and old.spec == new.spec:
+        return
+    revision, started_at = _join_deploy(tx, service.stack, deploy_id, now_s)
+    change = DeployChange.CREATED if old is None else DeployChange.REMOVED if new is None else DeployChange.UPDATED
+    # Unlike the replaced spec, the rollback target is never one whose update failed.
+    before = new.previous_spec if new is not None else None
+    if (earlier := tx.get(DEPLOY_RECORDS, service.id)) is not None:
+        if earlier.revision == revision and new is not None:  # a deploy may update a service twice
+            change, before = earlier.change, earlier.before
+        tx.delete(DEPLOY_RECORDS, earlier.id)
+    record = DeployRecord(
+        id=service.id,
+        name=service.name,
+        stack=service.stack,
+        deploy_id=deploy_id,
+        revision=revision,
+        started_at=started_at,
+        change=change,
+        before=before if before is not None and spec_size_bytes(before) <= MAX_KEPT_SPEC_BYTES else None,
+        digest=spec_digest(service.spec),
+        replicas=service.spec.mode.replicas,
+    )
+    tx.create(DEPLOY_RECORDS, record)
+
+
+def forget_service(tx: Transaction, service: Service) -> None:
+    """Delete the record of a service that a user removes, and those of its stack's removed services.
+
+    Nothing is therefore left once the stack is gone.
+    """
+    removed = [one.id for one in tx.find(DEPLOY_RECORDS, "stack", service.stack) if one.change is DeployChange.REMOVED]
+    for record_id in (service.id, *removed[:_MAX_DELETIONS]):
+        if tx.get(DEPLOY_RECORDS, record_id) is not None:
+            tx.delete(DEPLOY_RECORDS, record_id)
+
+
+def _join_deploy(tx: Transaction, stack: str, deploy_id: str, now_s: float) -> tuple[int, float]:
+    """Return the revision and start time of the deploy that a change belongs to, and delete earlier deploys."""
+    latest = latest_deploy(tx, stack)
+    revision, started_at = tx.revision, now_s
+    is_same = latest and latest[0].deploy_id == deploy_id and abs(now_s - latest[0].started_at) < RESUME_WINDOW_S
+    if is_same and not any(record.is_undone for record in latest):
+        revision, started_at = latest[0].revision, latest[0].started_at
+    obsolete = [record.id for record in tx.find(DEPLOY_RECORDS, "stack", stack) if record.revision != revision]
+    for record_id in obsolete[:_MAX_DELETIONS]:
+        tx.delete(DEPLOY_RECORDS, record_id)
+    return revision, started_at

@@ -1,0 +1,256 @@
+"""API operations on history: list a service's versions, restore one of them, and undo a stack's latest deploy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import count
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, not_found, precondition
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.api.attachments import check_feature_level
+from swarmpy.manager.api.dependents import format_names
+from swarmpy.manager.api.deploy_records import latest_deploy, spec_digest
+from swarmpy.manager.api.resolve import find_service
+from swarmpy.manager.api.services import restore_spec
+from swarmpy.manager.api.version_check import check_version
+from swarmpy.manager.api.warnings import service_warnings
+from swarmpy.manager.policy.history import current_entry, earlier_versions
+from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import CONFIGS, DEPLOY_RECORDS, NETWORKS, SECRETS, SERVICES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model import features
+from swarmpy.model.access import Role
+from swarmpy.model.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome
+from swarmpy.model.service import Service
+from swarmpy.model.spec import FileReference, ServiceSpec, cluster_network_ids
+
+MAX_SERVICES_PER_TRANSACTION: Final = 12
+"""Restoring a service writes up to 14 rows, counting the versions that leave its history."""
+
+
+class RollbacksApi:
+    """Lists and restores earlier versions."""
+
+    def __init__(self, store: ApiStore, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+
+    def history(self, ref: str) -> list[HistoryEntry]:
+        """Return the kept versions of a service, newest first and without registry credentials."""
+        view = self._store.view()
+        service = find_service(view, ref)
+        entries = (current_entry(view, service), *earlier_versions(view, service.id))
+        return [replace(entry, pull_auth=None) for entry in entries]
+
+    async def restore_version(
+        self, service_id: str, version: int, number: int, request_id: str
+    ) -> tuple[Service, list[str]]:
+        """Roll a service back to version `number`, keeping its scale. Return it with any warnings.
+
+        Args:
+            version: the row version that the decision is based on.
+
+        Raises:
+            SwarmError: NOT_FOUND if the version is not kept; FAILED_PRECONDITION if it needs a removed object.
+        """
+        now_s = self._clock.now()
+        warnings: list[str] = []
+
+        def change(tx: Transaction) -> Service:
+            service = find_service(tx, service_id)
+            check_version(f"service {service.name}", version, service.spec_revision)
+            check_feature_level(tx, "service history", features.RELEASES)
+            entry = _find_entry(tx, service, number)
+            spec = _with_current_scale(entry.spec, service)
+            if spec == service.spec:
+                raise precondition(f"service {service.name} already has the spec of version {number}")
+            _check_restorable(tx, spec, f"version {number} of service {service.name}")
+            if entry.outcome is not VersionOutcome.COMPLETED:
+                warnings.append(f"version {number} never completed its rollout: {entry.message or 'it was superseded'}")
+            warnings.extend(_outdated_data(tx, spec))
+            return restore_spec(tx, service, spec, now_s, restored_from=number)
+
+        service = await self._store.update(change, request_id=request_id)
+        return service, [*warnings, *service_warnings(self._store.view(), service.spec)]
+
+    async def undo_deploy(self, stack: str, request_id: str, *, force: bool) -> list[StackRollbackStep]:
+        """Restore the specs that the stack's latest deploy replaced. No service is created or removed.
+
+        A large stack takes several transactions. Each first checks all remaining services, and marks those that it
+        handled, so that a repeated call continues.
+
+        Args:
+            force: also restore services that were changed after the deploy.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if there is nothing to undo, or a service cannot be restored.
+        """
+        if not (caller := current_caller()).may(Role.OPERATOR, stack):  # before any error can reveal the stack's state
+            raise caller.denied(f"roll back stack {stack}", Role.OPERATOR, stack)
+        steps: list[StackRollbackStep] = []
+        revision = 0
+        for part in count():
+            change = partial(_undo_some, stack=stack, revision=revision, force=force, now_s=self._clock.now())
+            revision, done = await self._store.update(change, request_id=f"{request_id}/{part}")
+            steps += msgspec.convert(done, list[StackRollbackStep])
+            if not revision:
+                break
+        return sorted(steps, key=lambda step: step.name)
+
+
+def _find_entry(view: StoreView, service: Service, number: int) -> HistoryEntry:
+    if number == service.spec_version:
+        raise precondition(f"version {number} is the current version of service {service.name}: choose an earlier one")
+    entries = earlier_versions(view, service.id)
+    for entry in entries:
+        if entry.number == number:
+            return entry
+    problem = "is no longer kept" if 0 < number < service.spec_version else "does not exist"
+    numbers = ", ".join(str(entry.number) for entry in reversed(entries))
+    advice = f"choose one of {numbers}" if entries else "no earlier version is kept; use `swarmpy service update`"
+    raise not_found(f"version {number} of service {service.name} {problem}: {advice}")
+
+
+def _with_current_scale(spec: ServiceSpec, service: Service) -> ServiceSpec:
+    """Return an earlier spec with the service's present replica count and autoscaling, which follow today's load."""
+    current = service.spec
+    if current.mode.kind.is_job:  # a different counter would start a scheduled job at once
+        return replace(spec, task=replace(spec.task, force_update=current.task.force_update))
+    return replace(spec, mode=current.mode, autoscaling=current.autoscaling)
+
+
+def _files(spec: ServiceSpec) -> list[tuple[str, FileReference]]:
+    container = spec.task.container
+    return [*(("secret", one) for one in container.secrets), *(("config", one) for one in container.configs)]
+
+
+def _newest_payload(view: StoreView, reference: FileReference) -> str:
+    """Return the latest data version of a referenced secret or config; empty if it was removed."""
+    object_id = reference.payload.rpartition(".")[0]
+    row = view.get(SECRETS, object_id) or view.get(CONFIGS, object_id)
+    return "" if row is None else row.payload
+
+
+def _check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> None:
+    """Reject a spec that refers to a removed object. History does not prevent the removal, as Docker would not."""
+    missing = [f"{noun} {reference.source}" for noun, reference in _files(spec) if not _newest_payload(view, reference)]
+    missing += [f"network {one}" for one in cluster_network_ids(spec.task.networks) if view.get(NETWORKS, one) is None]
+    if missing:
+        raise precondition(
+            f"{description} cannot be restored because {missing[0]} was removed: deploy the earlier Compose file, or "
+            "use `swarmpy service update`"
+        )
+
+
+def _outdated_data(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning for each secret or config whose earlier data a restored spec uses, such as a revoked password."""
+    for noun, reference in _files(spec):
+        if reference.payload != _newest_payload(view, reference):
+            number = reference.payload.rpartition(".")[2]
+            yield f"the tasks get version {number} of {noun} {reference.source}, which is not its latest"
+
+
+def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s: float) -> tuple[int, Any]:
+    """Undo a part of a deploy. Return its revision if more remains, or else 0, and the steps as plain data.
+
+    Args:
+        revision: the deploy that an earlier transaction started to undo; 0 for the latest.
+    """
+    records = _records_to_undo(tx, stack, revision)
+    _check_all(tx, records, force=force)
+    steps: list[StackRollbackStep] = []
+    while records and len(steps) < MAX_SERVICES_PER_TRANSACTION and not tx.is_full:
+        record, step = _undo_next(tx, records, now_s)
+        tx.update(DEPLOY_RECORDS, replace(record, before=None, is_undone=True))
+        records.remove(record)
+        steps.append(step)
+    return records[0].revision if records else 0, msgspec.to_builtins(steps)
+
+
+def _records_to_undo(view: StoreView, stack: str, revision: int) -> list[DeployRecord]:
+    check_feature_level(view, "the history of deploys", features.RELEASES)
+    records = latest_deploy(view, stack)
+    advice = "deploy the earlier Compose file, or use `swarmpy service rollback --to`"
+    if not records:
+        if not any(service.stack == stack for service in view.all(SERVICES)):
+            raise not_found(f"nothing found in stack: {stack}")
+        raise precondition(f"no `swarmpy stack deploy` is recorded for stack {stack}: {advice}")
+    if revision and records[0].revision != revision:
+        raise precondition(f"stack {stack} was deployed again during its rollback: see `swarmpy stack services`")
+    if all(record.is_undone for record in records):
+        raise precondition(f"the latest deploy of stack {stack} was already rolled back: {advice}")
+    if all(record.change is DeployChange.CREATED for record in records):
+        raise precondition(
+            f"the latest deploy of stack {stack} only created {format_names('service', [r.name for r in records])}, "
+            "and a rollback removes nothing: use `swarmpy service rm`"
+        )
+    return [record for record in records if not record.is_undone]
+
+
+def _check_all(view: StoreView, records: Sequence[DeployRecord], *, force: bool) -> None:
+    changed = []
+    for record in records:
+        service = view.get(SERVICES, record.id)
+        if service is None or record.before is None or _reason_to_skip(record, service):
+            continue
+        _check_restorable(view, record.before, f"service {record.name}")
+        if spec_digest(service.spec) != record.digest:
+            changed.append(record.name)
+    if changed and not force:
+        raise precondition(
+            f"{format_names('service', changed)} changed after the latest deploy: see `swarmpy service history`, and "
+            "add --force to discard those changes too"
+        )
+
+
+def _undo_next(
+    tx: Transaction, records: Sequence[DeployRecord], now_s: float
+) -> tuple[DeployRecord, StackRollbackStep]:
+    """Undo the first record whose ports and routes are free. The deploy may have moved them to another service."""
+    conflicts = []
+    for record in records:
+        try:
+            return record, _undo(tx, record, now_s)
+        except SwarmError as error:
+            if error.code is not Code.ALREADY_EXISTS:
+                raise
+            conflicts.append(f"service {record.name} cannot be restored: {error.message}")
+    raise precondition(conflicts[0])
+
+
+def _undo(tx: Transaction, record: DeployRecord, now_s: float) -> StackRollbackStep:
+    service = tx.get(SERVICES, record.id)
+    if reason := _reason_to_skip(record, service):
+        return StackRollbackStep(service_id=record.id, name=record.name, skip_reason=reason)
+    assert service is not None and record.before is not None
+    spec = _spec_to_restore(record, record.before, service)
+    restore_spec(tx, service, spec, now_s)
+    return StackRollbackStep(service_id=record.id, name=record.name, warnings=tuple(_outdated_data(tx, spec)))
+
+
+def _spec_to_restore(record: DeployRecord, before: ServiceSpec, service: Service) -> ServiceSpec:
+    """Return the spec before a deploy. Its replica count is restored only if no one has scaled the service since."""
+    if service.spec.mode.kind.is_job:
+        return _with_current_scale(before, service)
+    return before if service.spec.mode.replicas == record.replicas else replace(before, mode=service.spec.mode)
+
+
+def _reason_to_skip(record: DeployRecord, service: Service | None) -> str:
+    if service is None:
+        return "the deploy removed it; deploy the earlier Compose file to create it again"
+    if record.change is DeployChange.CREATED:
+        return f"the deploy created it; remove it with `swarmpy service rm {record.name}`"
+    if record.before is None:
+        return "its earlier spec was too large to keep; use `swarmpy service rollback`"
+    if service.spec.mode.kind.is_job and record.before.mode.schedule is None:
+        return "it is a job, which would run again; use `swarmpy service rollback` for that"
+    if _spec_to_restore(record, record.before, service) == service.spec:
+        return "it already has its earlier spec"
+    return ""

@@ -1,0 +1,112 @@
+"""A service's version history. A version is archived in the transaction that replaces it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from swarmpy.manager.policy.update_policy import PAUSED
+from swarmpy.manager.store.tables import CLUSTERS, DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model import features
+from swarmpy.model.history import MAX_HISTORY_BYTES, MAX_KEPT_SPEC_BYTES, MAX_VERSIONS, HistoryEntry, VersionOutcome
+from swarmpy.model.hook import HookState
+from swarmpy.model.release_progress import describe_release
+from swarmpy.model.service import Service, VersionOrigin, version_id
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.states import RunState, UpdateState
+
+_MAX_MESSAGE_LENGTH: Final = 500
+_RUN_OUTCOMES: Final = {
+    RunState.ACTIVE: VersionOutcome.IN_PROGRESS,
+    RunState.COMPLETE: VersionOutcome.COMPLETED,
+    RunState.FAILED: VersionOutcome.FAILED,
+    RunState.REPLACED: VersionOutcome.SUPERSEDED,
+}
+
+
+def keeps_history(view: StoreView) -> bool:
+    """Return whether all managers can store history."""
+    return any(cluster.feature_level >= features.RELEASES for cluster in view.all(CLUSTERS))
+
+
+def spec_size_bytes(spec: ServiceSpec) -> int:
+    return len(msgspec.msgpack.encode(spec))
+
+
+def earlier_versions(view: StoreView, service_id: str) -> list[HistoryEntry]:
+    """Return a service's archived versions, newest first."""
+    return sorted(view.find(SERVICE_HISTORY, "service_id", service_id), key=lambda entry: entry.number, reverse=True)
+
+
+def kept_specs(view: StoreView) -> Iterator[ServiceSpec]:
+    """Yield the specs in all services' history and in deploy records, whose images and data must be kept."""
+    yield from (entry.spec for entry in view.all(SERVICE_HISTORY))
+    yield from (record.before for record in view.all(DEPLOY_RECORDS) if record.before is not None)
+
+
+def current_entry(view: StoreView, service: Service) -> HistoryEntry:
+    """Return the history entry of a service's current version."""
+    entry_id = version_id(service.id, service.spec_version)
+    template, origin = view.get(SERVICE_VERSIONS, entry_id), service.origin or VersionOrigin()
+    assert template is not None, "each service has its version"
+    outcome, message = _outcome(service)
+    return HistoryEntry(
+        id=entry_id,
+        service_id=service.id,
+        number=service.spec_version,
+        spec=service.spec,
+        created_at=template.created_at,
+        user=origin.user,
+        restored_from=origin.restored_from,
+        outcome=outcome,
+        message=message[:_MAX_MESSAGE_LENGTH],
+        pull_auth=template.pull_auth,
+    )
+
+
+def archive_version(tx: Transaction, service: Service, rollback_reason: str | None = None) -> None:
+    """Add a service's current version to its history, and delete the versions beyond the limits.
+
+    Args:
+        rollback_reason: why the managers are rolling the version back, if they are.
+    """
+    if not keeps_history(tx) or spec_size_bytes(service.spec) > MAX_KEPT_SPEC_BYTES:
+        return
+    entry = current_entry(tx, service)
+    if rollback_reason is not None:
+        message = rollback_reason[:_MAX_MESSAGE_LENGTH]
+        entry = msgspec.structs.replace(entry, outcome=VersionOutcome.ROLLED_BACK, message=message)
+    elif entry.outcome is VersionOutcome.IN_PROGRESS:
+        entry = msgspec.structs.replace(entry, outcome=VersionOutcome.SUPERSEDED, message="")
+    tx.create(SERVICE_HISTORY, entry)
+    size_bytes = 0
+    for count, kept in enumerate(earlier_versions(tx, service.id), 1):
+        size_bytes += spec_size_bytes(kept.spec)
+        if count >= MAX_VERSIONS or size_bytes > MAX_HISTORY_BYTES:
+            tx.delete(SERVICE_HISTORY, kept.id)
+
+
+def version_origin(view: StoreView, user: str = "", restored_from: int = 0) -> VersionOrigin | None:
+    """Return the origin to store with a new version; None while some manager cannot store it."""
+    return VersionOrigin(user=user, restored_from=restored_from) if keeps_history(view) else None
+
+
+def _outcome(service: Service) -> tuple[VersionOutcome, str]:
+    if service.spec.mode.kind.is_job:
+        run = next((run for run in reversed(service.runs) if run.spec_version == service.spec_version), None)
+        return (VersionOutcome.COMPLETED, "") if run is None else (_RUN_OUTCOMES[run.state], run.message)
+    status = service.update_status
+    if service.hook_run is not None and service.hook_state is HookState.FAILED:
+        return VersionOutcome.FAILED, service.hook_run.message
+    if status.completed_at or service.moves:  # a rebalance reuses the status of a completed update
+        return VersionOutcome.COMPLETED, ""
+    if status.state in PAUSED:
+        return VersionOutcome.PAUSED, status.message
+    is_unseen = status.state is UpdateState.NONE and service.spec_version > 1
+    if is_unseen or status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+        return VersionOutcome.IN_PROGRESS, describe_release(service)
+    return VersionOutcome.COMPLETED, ""

@@ -1,0 +1,97 @@
+"""`swarmpy service history` and `diff`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from swarmpy.cli.output.formats import list_options, show_list
+from swarmpy.cli.output.summaries import image_or_command, image_or_command_header
+from swarmpy.cli.session import Session
+from swarmpy.docker_json.timestamps import format_timestamp
+from swarmpy.errors import not_found
+from swarmpy.model.history import HistoryEntry, VersionOutcome
+from swarmpy.model.states import enum_name
+from swarmpy.units import human_duration
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+_VERSION: Final = click.IntRange(min=1)
+
+
+@click.command()
+@list_options
+@click.option("--no-trunc", is_flag=True, help="Do not truncate images and commands.")
+@click.argument("ref", metavar="SERVICE")
+@click.pass_obj
+def history(session: Session, ref: str, format_: str, quiet: bool, no_trunc: bool) -> None:
+    """List the last ten versions of a service."""
+    entries = session.run(lambda client: client.services.history(ref))
+    columns = {
+        "VERSION": "Version",
+        "CREATED": "CreatedSince",
+        "USER": "User",
+        image_or_command_header(entry.spec.task for entry in entries): "Image",
+        "OUTCOME": "Outcome",
+        "DETAILS": "Details",
+    }
+    now_s = session.now()
+    rows = [_row(entry, now_s, no_trunc=no_trunc) for entry in entries]
+    show_list(session, columns, rows, format_=format_, quiet=quiet, key="Version")
+
+
+def _row(entry: HistoryEntry, now_s: float, *, no_trunc: bool) -> dict[str, Any]:
+    is_creation = entry.number == 1 and entry.outcome is VersionOutcome.COMPLETED and not entry.spec.mode.kind.is_job
+    restored = f"rollback to version {entry.restored_from}" if entry.restored_from else ""
+    return {
+        "Version": entry.number,
+        "CreatedAt": format_timestamp(entry.created_at),
+        "CreatedSince": f"{human_duration(now_s - entry.created_at)} ago",
+        "User": entry.user,
+        "Image": image_or_command(entry.spec.task, no_trunc=no_trunc),
+        # The first version has no rollout, so nothing is known about its health.
+        "Outcome": "created" if is_creation else enum_name(entry.outcome).replace("-", " "),
+        "Details": "; ".join(filter(None, (restored, entry.message))),
+    }
+
+
+@click.command()
+@click.argument("ref", metavar="SERVICE")
+@click.argument("old", metavar="[OLD]", type=_VERSION, required=False)
+@click.argument("new", metavar="[NEW]", type=_VERSION, required=False)
+@click.pass_obj
+def diff(session: Session, ref: str, old: int | None, new: int | None) -> None:
+    """Show what changed between two versions of a service.
+
+    NEW defaults to the current version, and OLD to the one before it.
+    """
+    from swarmpy.stack.diff import diff_specs
+
+    async def work(client: Client) -> tuple[Sequence[HistoryEntry], dict[str, str]]:
+        entries = await client.services.history(ref)
+        return entries, {network.id: network.name for network in await client.networks.list()}
+
+    entries, networks = session.run(work)
+    after = _find(entries, new or entries[0].number)
+    if after.number == 1 and old is None:
+        raise not_found(f"service {after.spec.name} has only one version: there is nothing to compare it with")
+    before = _find(entries, old or after.number - 1)
+    changes = diff_specs(before.spec, after.spec, networks)
+    summary = ":" if changes else ": no differences"
+    if not changes and before.spec.task.force_update != after.spec.task.force_update:
+        summary = ": only a restart"
+    session.echo(f"{after.spec.name}, version {before.number} -> {after.number}{summary}")
+    for change in changes:
+        session.echo(f"  {change}")
+
+
+def _find(entries: Sequence[HistoryEntry], number: int) -> HistoryEntry:
+    for entry in entries:
+        if entry.number == number:
+            return entry
+    problem = "is no longer kept" if number < entries[0].number else "does not exist"
+    numbers = ", ".join(str(entry.number) for entry in reversed(entries))
+    raise not_found(f"version {number} of service {entries[0].spec.name} {problem}: choose one of {numbers}")

@@ -1,0 +1,275 @@
+"""Tests of service history, rollbacks to a version, restarts and stack rollbacks."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import control_pb2 as pb
+from swarmpy.api.v1 import types_pb2 as types
+from swarmpy.errors import Code
+from swarmpy.manager.dispatcher.service_images import service_images
+from swarmpy.manager.orchestrator.payloads import unused_payloads
+from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
+from swarmpy.model import features
+from swarmpy.model.history import HistoryEntry, VersionOutcome
+from swarmpy.model.service import RegistryAuth, UpdateStatus
+from swarmpy.model.spec import (
+    STACK_LABEL,
+    ContainerSpec,
+    EndpointSpec,
+    FileReference,
+    PortSpec,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+)
+from swarmpy.model.states import ModeKind, UpdateState
+from swarmpy.rpc.convert import from_proto, to_proto
+from tests.support.api import api, expect_error, set_feature_level
+from tests.support.store import put
+
+COMPLETED = UpdateStatus(state=UpdateState.COMPLETED, completed_at=1.0)
+
+
+def spec(image, name="web", *, replicas=2, port=0, **container):
+    return ServiceSpec(
+        name=name,
+        labels={STACK_LABEL: "shop"},
+        task=TaskSpec(container=ContainerSpec(image=image, **container)),
+        mode=ServiceMode(replicas=replicas),
+        endpoint=EndpointSpec(ports=(PortSpec(target=80, published=port),) if port else ()),
+    )
+
+
+class Cluster:
+    """The API of a cluster in which every rollout ends at once, with `status`."""
+
+    def __init__(self, harness):
+        self.api, self.view = harness, harness.store.view
+
+    def get(self, name="web"):
+        (service,) = self.view().find(SERVICES, "name", name)
+        return service
+
+    async def call(self, method, **fields):
+        request = getattr(pb, f"{method}Request")(request_id=self.api.new_id(), **fields)
+        return await getattr(self.api.servicer, method)(request, None)
+
+    async def apply(self, *specs, deploy_id="", status=COMPLETED, auth=None):
+        for one in specs:
+            fields = {"spec": to_proto(one), "deploy_id": deploy_id, "auth": auth and to_proto(auth)}
+            if self.view().count(SERVICES, "name", one.name):
+                old = self.get(one.name)
+                await self.call("UpdateService", service_id=old.id, version=old.version, **fields)
+            else:
+                await self.call("CreateService", **fields)
+            await put(self.api.store, SERVICES, replace(self.get(one.name), update_status=status))
+
+    async def history(self):
+        response = await self.api.servicer.GetServiceHistory(pb.GetServiceHistoryRequest(ref="web"), None)
+        return [from_proto(entry, HistoryEntry) for entry in response.entries]
+
+    async def roll_back(self, number):
+        service = self.get()
+        return await self.call(
+            "RollbackService", service_id=service.id, version=service.version, to_spec_version=number
+        )
+
+    async def undo(self, *, force=False):
+        response = await self.call("RollbackStack", stack="shop", force=force)
+        return {step.name: step.skip_reason.partition(";")[0] for step in response.steps}
+
+    async def reap_versions(self):
+        current = f"{self.get().id}.{self.get().spec_version}"
+        old = [version.id for version in self.view().all(SERVICE_VERSIONS) if version.id != current]
+        await self.api.store.update_each(old, lambda tx, one: tx.delete(SERVICE_VERSIONS, one))
+
+
+@asynccontextmanager
+async def cluster(level=features.LEVEL):
+    async with api() as harness:
+        await set_feature_level(harness, level)
+        yield Cluster(harness)
+
+
+async def test_history_keeps_ten_versions_and_scaling_adds_none():
+    async with cluster() as c:
+        await c.apply(*(spec(f"app:{n}") for n in range(1, 13)), *(spec("app:12", replicas=n) for n in range(20)))
+        entries = await c.history()
+        assert [(e.number, e.spec.task.container.image) for e in entries] == [(n, f"app:{n}") for n in range(12, 2, -1)]
+        assert {entry.user for entry in entries} == {"local"}
+        before = c.get()
+        for number, words in [
+            (2, "no longer kept: choose one of 3, 4"),
+            (13, "does not exist"),
+            (12, "is the current"),
+        ]:
+            assert words in (await expect_error(c.roll_back(number))).message
+        assert c.get() == before
+        await c.api.remove("web")
+        assert not c.view().all(SERVICE_HISTORY)
+
+
+async def test_history_is_bounded_in_bytes_and_the_largest_specs_can_still_be_updated():
+    def large(number, kilobytes):
+        return spec(f"app:{number}", env=tuple(f"V{n}={'x' * 990}" for n in range(kilobytes)))
+
+    async with cluster() as c:
+        await c.apply(*(large(n, 95) for n in range(1, 6)), deploy_id="a")
+        assert [entry.number for entry in await c.history()] == [5, 4, 3]
+        await c.apply(large(6, 395), large(7, 395), deploy_id="b")
+        assert [entry.number for entry in await c.history()] == [7, 5, 4]
+
+
+async def test_outcomes():
+    async with cluster() as c:
+        await c.apply(spec("app:1"))
+        await c.apply(spec("app:2"), status=UpdateStatus(state=UpdateState.PAUSED, message="task 1 failed"))
+        await c.apply(spec("app:3"), spec("app:4"), status=UpdateStatus(state=UpdateState.UPDATING))
+        assert [(entry.outcome, entry.message) for entry in await c.history()] == [
+            (VersionOutcome.IN_PROGRESS, ""),
+            (VersionOutcome.SUPERSEDED, ""),
+            (VersionOutcome.PAUSED, "task 1 failed"),
+            (VersionOutcome.COMPLETED, ""),
+        ]
+        assert "version 2 never completed its rollout: task 1 failed" in (await c.roll_back(2)).warnings
+
+
+async def test_a_rollback_restores_the_whole_spec_except_the_replica_count():
+    async with cluster() as c:
+        await c.apply(spec("app:1", port=8080), spec("app:2", port=8081), spec("app:3", replicas=7))
+        await c.roll_back(1)
+        assert c.get().spec == spec("app:1", port=8080, replicas=7)
+        assert c.get().update_status.state is UpdateState.ROLLBACK_STARTED
+        assert [(entry.number, entry.restored_from) for entry in await c.history()] == [(4, 1), (3, 0), (2, 0), (1, 0)]
+        assert "already has the spec of version 1" in (await expect_error(c.roll_back(1))).message
+        await c.apply(spec("other", "api", port=8081))
+        assert (await expect_error(c.roll_back(2))).code is Code.ALREADY_EXISTS
+
+
+async def test_history_keeps_images_and_credentials_but_never_returns_credentials():
+    auth = RegistryAuth(registry="old.example", username="ci", password="secret")
+    async with cluster() as c:
+        await c.apply(spec("old.example/app:1"), auth=auth)
+        await c.apply(spec("app:2"), spec("app:3"))
+        await c.reap_versions()
+        assert "old.example/app:1" in service_images(c.view())
+        assert [entry.pull_auth for entry in await c.history()] == [None] * 3
+        await c.roll_back(1)
+        assert c.view().get(SERVICE_VERSIONS, f"{c.get().id}.4").pull_auth == auth
+
+
+async def test_history_keeps_old_secret_data_without_preventing_the_secrets_removal():
+    async with cluster() as c:
+        await c.call("CreateSecret", spec=types.SecretSpec(name="key", data=b"one"))
+        await c.apply(spec("app:1", secrets=(FileReference(source="key"),)))
+        first = c.get().spec
+        await c.call("UpdateSecret", ref="key", spec=types.SecretSpec(name="key", data=b"two"))
+        await c.apply(spec("app:3"), spec("app:4"))
+        await c.reap_versions()
+        assert unused_payloads(c.view()) == []
+        assert "version 1 of secret key, which is not its latest" in (await c.roll_back(1)).warnings[0]
+        assert c.get().spec == first
+        await c.apply(spec("app:6"))
+        await c.call("RemoveSecret", ref="key")
+        assert len(unused_payloads(c.view())) == 1
+        assert "because secret key was removed" in (await expect_error(c.roll_back(1))).message
+
+
+async def test_nothing_is_stored_until_all_managers_are_upgraded():
+    async with cluster(features.RELEASES - 1) as c:
+        await c.apply(spec("app:1"), spec("app:2"), deploy_id="a")
+        assert (c.get().origin, len(c.view().all(SERVICE_HISTORY)), len(c.view().all(DEPLOY_RECORDS))) == (None, 0, 0)
+        assert "upgrade all managers" in (await expect_error(c.roll_back(1))).message
+        await set_feature_level(c.api, features.RELEASES)
+        await c.apply(spec("app:3"))
+        assert [(entry.number, entry.user) for entry in await c.history()] == [(3, "local"), (2, "")]
+
+
+async def test_restart_creates_a_version_with_the_same_settings():
+    async with cluster() as c:
+        await c.apply(spec("app:1"))
+        await c.call("RestartService", ref="web")
+        assert (c.get().spec_version, c.get().spec.task) == (2, replace(spec("app:1").task, force_update=1))
+
+
+async def test_stack_rollback_undoes_one_deploy_and_removes_nothing():
+    def job(image):
+        return replace(spec(image, "seed"), mode=ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1))
+
+    first = [spec("app:1"), spec("api:1", "api", port=81), spec("db:1", "db"), spec("old", "old"), job("seed:1")]
+    async with cluster() as c:
+        await c.apply(*first, deploy_id="a")
+        assert "only created services api, db" in (await expect_error(c.undo())).message
+        await c.apply(spec("app:2"), spec("api:1", "api", port=82, replicas=0), first[2], deploy_id="b")
+        await c.apply(spec("new", "new"), job("seed:2"), deploy_id="b")
+        await c.call("RemoveService", ref="old", deploy_id="b")
+        await c.apply(spec("app:2", replicas=9))
+        assert await c.undo() == {
+            "api": "",
+            "web": "",
+            "new": "the deploy created it",
+            "old": "the deploy removed it",
+            "seed": "it is a job, which would run again",
+        }
+        assert [c.get(name).spec for name in ("web", "api", "db")] == [spec("app:1", replicas=9), first[1], first[2]]
+        assert "already rolled back" in (await expect_error(c.undo())).message
+        for name in ("web", "api", "db", "new", "seed"):
+            await c.api.remove(name)
+        assert not c.view().all(DEPLOY_RECORDS)
+        assert (await expect_error(c.undo())).code is Code.NOT_FOUND
+
+
+async def test_a_deploy_that_only_removes_a_service_is_the_latest_deploy():
+    async with cluster() as c:
+        await c.apply(spec("app:1"), spec("old", "old"), deploy_id="a")
+        await c.apply(spec("app:2"), deploy_id="b")
+        await c.call("RemoveService", ref="old", deploy_id="c")
+        assert await c.undo() == {"old": "the deploy removed it"}
+        assert c.get().spec == spec("app:2")
+
+
+async def test_stack_rollback_discards_later_changes_only_by_force():
+    async with cluster() as c:
+        await c.apply(spec("app:1"), spec("api:1", "api"), deploy_id="a")
+        await c.apply(spec("app:2"), spec("api:2", "api"), deploy_id="b")
+        await c.apply(spec("app:hotfix"))
+        assert "service web changed after the latest deploy" in (await expect_error(c.undo())).message
+        assert c.get("api").spec == spec("api:2", "api")
+        assert await c.undo(force=True) == {"api": "", "web": ""}
+        assert c.get().spec == spec("app:1")
+
+
+async def test_stack_rollback_skips_a_deploy_whose_update_failed():
+    async with cluster() as c:
+        await c.apply(spec("app:1"), deploy_id="a")
+        await c.apply(spec("app:2"), deploy_id="b", status=UpdateStatus(state=UpdateState.PAUSED))
+        await c.apply(spec("app:3"), deploy_id="c", status=UpdateStatus(state=UpdateState.PAUSED))
+        await c.undo()
+        assert c.get().spec == spec("app:1")
+
+
+async def test_stack_rollback_moves_a_port_back_or_changes_nothing():
+    first = [spec("api:1", "api", port=80), spec("app:1")]
+    async with cluster() as c:
+        await c.apply(*first, deploy_id="a")
+        await c.apply(spec("api:1", "api"), spec("app:1", port=80), deploy_id="b")
+        await c.undo()
+        assert [c.get("api").spec, c.get().spec] == first
+        await c.apply(spec("api:1", "api"), spec("app:2"), spec("new", "new", port=80), deploy_id="c")
+        assert "already published by service new" in (await expect_error(c.undo())).message
+        assert c.get().spec == spec("app:2")
+
+
+async def test_a_large_stack_is_rolled_back_in_several_transactions():
+    names = [f"s{number}" for number in range(60)]
+    async with cluster() as c:
+        for tag in "12":
+            await c.apply(*(spec(f"app:{tag}", name) for name in names), deploy_id=tag)
+        request = pb.RollbackStackRequest(request_id="once", stack="shop")
+        response = await c.api.servicer.RollbackStack(request, None)
+        assert len(response.steps) == 60
+        assert await c.api.servicer.RollbackStack(request, None) == response
+        assert {c.get(name).spec.task.container.image for name in names} == {"app:1"}
