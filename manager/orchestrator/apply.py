@@ -11,12 +11,14 @@ import msgspec
 from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPreparedTask, StartTask, StopTask
 from swarmpy.manager.orchestrator.slot_tasks import tasks_in_slot
 from swarmpy.manager.orchestrator.updater import with_note
+from swarmpy.manager.policy.history import archive_version, version_origin
 from swarmpy.manager.policy.network_requirements import awaits_allocation
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.history import MAX_VERSIONS
 from swarmpy.model.job import Run
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
@@ -25,8 +27,8 @@ from swarmpy.model.service import Service, UpdateStatus, version_id
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
 
-_MAX_SERVICE_ROWS: Final = 2
-"""Maximum rows written by a status change: the service, and the version restored by a rollback."""
+_MAX_SERVICE_ROWS: Final = 2 + MAX_VERSIONS
+"""Maximum rows written by a status change: the service and, for a rollback, the restored version and the history."""
 
 _GROUPS_PER_PART: Final = 50 * MAX_CHANGES
 _CREATION_STEP_S: Final = 1e-6
@@ -138,6 +140,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
     copy = msgspec.structs.replace(
         previous, id=version_id(service.id, number), number=number, labels=before.labels, created_at=now
     )
+    archive_version(tx, service, rollback_reason=service.update_status.message)
     tx.create(SERVICE_VERSIONS, copy)
     at = max(now, service.updated_at + _CREATION_STEP_S)
     status = msgspec.structs.replace(service.update_status, started_at=at)
@@ -151,6 +154,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         spec=before,
         previous_spec=None,
         spec_version=number,
+        origin=version_origin(tx, restored_from=previous.number),
         spec_revision=tx.revision,
         updated_at=at,
         update_status=status,

@@ -20,6 +20,7 @@ from swarmpy.manager.orchestrator.restart import exited_on_its_own, plan_restart
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.manager.policy.update_policy import active_policy
+from swarmpy.model.hook import is_hook_job
 from swarmpy.model.place import SlotId
 from swarmpy.model.retries import is_retried
 from swarmpy.model.states import RestartCondition, TaskState, UpdateOrder
@@ -240,6 +241,8 @@ def _plan_successor(
 
 def _must_not_rerun(context: ServiceContext, task: Task) -> bool:
     """Return whether a stopped task may already have run and its restart policy forbids running it again."""
+    if is_hook_job(context.service.name):
+        return bool(task.node_id)  # a node that is cut off may have started it without reporting that
     never_restarts = context.service.spec.restart.condition is RestartCondition.NONE
     return never_restarts and task.state >= TaskState.STARTING
 

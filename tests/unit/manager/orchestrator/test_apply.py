@@ -158,7 +158,7 @@ async def test_large_decision_is_split_across_transactions() -> None:
         while left is not None:
             done, left = await store.update(partial(apply, decision=left, now=1.0, new_id=new_id))
             sizes.append(len(done))
-        assert sizes == [198, 200, 102], "groups stay whole, and the service's row has room beside them"
+        assert sizes == [188, 200, 112], "groups stay whole, and the service's row has room beside them"
         await cluster.update_service("web", service_spec(image="app:2"))
         stops = [SlotActions(task.place, frozenset(), (StopTask(task.id, "x"),)) for task in cluster.tasks("web")]
         back = ServiceChangePlan(cluster.service("web"), tuple(stops), UpdateStatus(state=UpdateState.ROLLBACK_STARTED))
