@@ -54,6 +54,10 @@ COMMAND_LINES = (
     """,
     "--update-canary 10% shop",
     """
+    --replicas-min 2 --replicas-max 9 --scale-on cpu=70%,requests=50 --scale-on connections=5 --scale-down-after 1m
+    --idle-after 1h shop
+    """,
+    """
     --process --mode replicated-job --replicas 4 --max-concurrent 2 --schedule '0 3 * * *' --schedule-timezone Etc/GMT
     --schedule-concurrency allow --schedule-history-limit 2 backup
     """,
@@ -97,6 +101,12 @@ services:
       update: {canary: 1, canary_weight: 5%, promote: 5m, max_errors: 2%, max_latency: 1s, deadline: 1m}
       before_update: {command: migrate, timeout: 1m}
   api: {image: api, x-swarmpy: {update: {canary: 10%}}}
+  scaled:
+    image: shop
+    ports: ["82:80/http"]
+    deploy: {resources: {limits: {cpus: 1}}}
+    x-swarmpy:
+      autoscaling: {min: 2, max: 9, cpu: 70%, requests: 50, connections: 5, scale_down_after: 1m, idle_after: 1h}
   backup:
     command: backup
     deploy: {mode: replicated-job, replicas: 4}
@@ -162,9 +172,6 @@ def set_fields(value, path=""):
         yield path
 
 
-NOT_SETTABLE_YET = {path for path in leaf_fields(type_info(ServiceSpec)) if path.startswith("autoscaling.")}
-
-
 def specs_from_flags():
     for line in COMMAND_LINES:
         values = create.make_context("create", shlex.split(line)).params
@@ -180,7 +187,7 @@ def specs_from_stack_file():
 @pytest.mark.parametrize(("make_specs", "exempt"), [(specs_from_flags, WITHOUT_FLAG), (specs_from_stack_file, {})])
 def test_every_field_can_be_set_or_is_exempt(make_specs, exempt):
     covered = {path for spec in make_specs() for path in set_fields(spec)}
-    assert set(leaf_fields(type_info(ServiceSpec))) - covered - NOT_SETTABLE_YET == {*SET_BY_NEITHER, *exempt}
+    assert set(leaf_fields(type_info(ServiceSpec))) - covered == {*SET_BY_NEITHER, *exempt}
 
 
 @pytest.mark.parametrize("make_specs", [specs_from_flags, specs_from_stack_file])

@@ -12,7 +12,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.manager.stats.history import UsageHistory
-from swarmpy.manager.stats.samples import NodeStatsTable, ServiceUsageAggregator
+from swarmpy.manager.stats.samples import NodeStatsSample, NodeStatsTable, ServiceUsageAggregator
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model.node import Node
@@ -87,6 +87,10 @@ class ClusterStats:
         view, now_s, offset_s = self._store.view(), self._clock.monotonic(), self._unix_offset_s()
         rows = (self._table.node_stats(view, node, now_s, offset_s) for node in chosen or view.all(NODES))
         return sorted(rows, key=_by_name)
+
+    def samples(self) -> dict[str, NodeStatsSample]:
+        """Return the nodes' current samples, by node id."""
+        return self._table.current_samples(self._store.view(), self._clock.monotonic())
 
     def disk_ratios(self) -> dict[str, float]:
         """Return the used fraction of each node's disk, by node id, leaving out those for which it is unknown."""

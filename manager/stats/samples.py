@@ -58,7 +58,7 @@ class _TrafficRates:
 
 
 @dataclass(frozen=True, slots=True)
-class _NodeStatsSample:
+class NodeStatsSample:
     """A node's stats report, with its traffic rows limited to services and tasks that exist."""
 
     report: StatsReport
@@ -97,7 +97,7 @@ class NodeStatsTable:
     """
 
     def __init__(self) -> None:
-        self._samples: dict[str, _NodeStatsSample] = {}
+        self._samples: dict[str, NodeStatsSample] = {}
         self._invalid: set[str] = set()
         self._service_totals: dict[str, _TrafficCounters] = {}
         self._task_totals: dict[str, _TrafficCounters] = {}
@@ -117,7 +117,7 @@ class NodeStatsTable:
                 _add_to_totals(self._task_totals, task.id, row)
         if report.routes is not None:
             self._route_totals.record(view, report.routes)
-        self._samples[node_id] = _NodeStatsSample(report, now_s, services, tasks)
+        self._samples[node_id] = NodeStatsSample(report, now_s, services, tasks)
         self._invalid.discard(node_id)
 
     def reject(self, node_id: str) -> bool:
@@ -135,6 +135,10 @@ class NodeStatsTable:
         self._task_totals = {key: one for key, one in self._task_totals.items() if view.get(TASKS, key)}
         self._route_totals.prune(view)
 
+    def current_samples(self, view: StoreView, now_s: float) -> dict[str, NodeStatsSample]:
+        """Return the samples that are not outdated, by node ID."""
+        return {key: sample for key in self._samples if (sample := self._current(view, key, now_s))}
+
     def report_sizes(self) -> list[int]:
         """Return the number of rows in each node's latest report."""
         reports = (one.report for one in self._samples.values())
@@ -145,7 +149,7 @@ class NodeStatsTable:
         disks = {key: one.report.disk for key, one in self._samples.items() if self._current(view, key, now_s)}
         return {key: disk.used_bytes / disk.total_bytes for key, disk in disks.items() if disk and disk.total_bytes}
 
-    def _current(self, view: StoreView, node_id: str, now_s: float) -> _NodeStatsSample | None:
+    def _current(self, view: StoreView, node_id: str, now_s: float) -> NodeStatsSample | None:
         sample, node = self._samples.get(node_id), view.get(NODES, node_id)
         if sample is None or node is None or node.state is NodeState.DOWN:
             return None
@@ -217,7 +221,7 @@ class NodeStatsTable:
 
     def task_stats(self, view: StoreView, service: Service, now_s: float) -> list[TaskStats]:
         """Return a service's running tasks and the stopped ones that had traffic, by slot and then newest first."""
-        samples = {key: sample for key in self._samples if (sample := self._current(view, key, now_s))}
+        samples = self.current_samples(view, now_s)
         rates = _task_rates(samples.values(), service.id) if self._is_counted(service) else None
         has_requests, rows = _has_http_port(service), []
         tasks = view.find(TASKS, "service_id", service.id)
@@ -269,7 +273,7 @@ def _add_to_totals(totals: dict[str, _TrafficCounters], key: str, row: Traffic) 
     found.errors += row.errors
 
 
-def _is_running(task: Task, sample: _NodeStatsSample | None) -> bool:
+def _is_running(task: Task, sample: NodeStatsSample | None) -> bool:
     """Return whether a task counts as running. One that is starting or being stopped counts only if it was measured."""
     if task.state > _RUNNING:
         return False
@@ -288,7 +292,7 @@ def _sum_resources(samples: Sequence[ResourceSample]) -> Usage:
     return Usage(**{name: sum(values) for name, values in zip(_RESOURCES, known, strict=False) if values})
 
 
-def _task_rates(samples: Iterable[_NodeStatsSample], service_id: str) -> dict[str, _TrafficRates] | None:
+def _task_rates(samples: Iterable[NodeStatsSample], service_id: str) -> dict[str, _TrafficRates] | None:
     """Return the traffic of a service's tasks, by id; None if no load balancer has reported."""
     reporting = [sample for sample in samples if sample.report.traffic is not None]
     rates: dict[str, _TrafficRates] = {}

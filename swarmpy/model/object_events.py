@@ -30,6 +30,8 @@ def object_event(one: object, before: object, at: float, *, removed: bool = Fals
     attributes = {"name": one.name}
     if isinstance(one, Service):
         attributes |= _service_attributes(one, before if isinstance(before, Service) else None)
+        if not removed and isinstance(before, Service) and one.autoscaled is not None and _was_autoscaled(one, before):
+            action, attributes["reason"] = "autoscale", one.autoscaled.reason
         left = one.data_left_behind
         if left is not None and isinstance(before, Service) and left != before.data_left_behind:
             action = "data-left-behind"
@@ -40,10 +42,14 @@ def object_event(one: object, before: object, at: float, *, removed: bool = Fals
     return NodeEvent(_KINDS[type(one)], action, one.id, at, attributes)
 
 
+def _was_autoscaled(after: Service, before: Service) -> bool:
+    return after.autoscaled != before.autoscaled and after.spec_revision == before.spec_revision
+
+
 def _service_attributes(after: Service, before: Service | None) -> dict[str, str]:
     found: dict[str, str] = {}
     pairs = {
-        "replicas": (after.spec.mode.replicas, before.spec.mode.replicas if before else None),
+        "replicas": (after.desired_replicas, before.desired_replicas if before else None),
         "image": (after.spec.task.container.image, before.spec.task.container.image if before else None),
         "updatestate": (
             enum_name(after.update_status.state),

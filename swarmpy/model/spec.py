@@ -335,6 +335,11 @@ class ServiceSpec(Model, frozen=True):
     autoscaling: AutoscalingPolicy | None = None
 
     @property
+    def follows_load(self) -> bool:
+        """Whether the service's load sets its replica count, rather than `mode.replicas`."""
+        return self.autoscaling is not None and self.autoscaling.has_targets
+
+    @property
     def effective_endpoint(self) -> EndpointSpec:
         """The endpoint, plus an unpublished HTTP port for each route's port that it does not list."""
         if not self.routes:

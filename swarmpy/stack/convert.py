@@ -42,6 +42,7 @@ from swarmpy.stack.key_paths import compose_key, node_at
 from swarmpy.stack.networks import StackNetwork, check_bridge_networks, parse_attachments, parse_networks, used_networks
 from swarmpy.stack.order import StackService
 from swarmpy.stack.schema import check_schema, is_bare_service
+from swarmpy.stack.service.autoscaling import parse_autoscaling
 from swarmpy.stack.service.container import StackConversionContext, child_mapping, container_spec, replace_fields
 from swarmpy.stack.service.logging import parse_log_driver
 from swarmpy.stack.service.mode import force_stop_first, parse_service_mode
@@ -215,6 +216,7 @@ def _convert_service(
         endpoint=replace_fields(EndpointSpec(ports=ports), mode=mode),
         routes=parse_routes(child_mapping(keys, "x-swarmpy"), path, context.data["secrets"], diagnostics),
         release=parse_release(keys, path, source_keys, diagnostics),
+        autoscaling=parse_autoscaling(keys, path, diagnostics),
     )
     spec = force_stop_first(spec, deploy, f"{path}.deploy", diagnostics)
     _check_spec(spec, node, path, source_keys, diagnostics)

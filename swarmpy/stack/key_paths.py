@@ -55,6 +55,11 @@ _KEYS: Final[Mapping[str, str]] = {
     "release.promote_after_s": "x-swarmpy.update.promote",
     "release.max_error_ratio": "x-swarmpy.update.max_errors",
     "release.before_update": "x-swarmpy.before_update",
+    "autoscaling": "x-swarmpy.autoscaling",
+    "autoscaling.min_replicas": "x-swarmpy.autoscaling.min",
+    "autoscaling.max_replicas": "x-swarmpy.autoscaling.max",
+    "autoscaling.cpu_ratio": "x-swarmpy.autoscaling.cpu",
+    "autoscaling.requests_per_s": "x-swarmpy.autoscaling.requests",
     "task.limits": "deploy.resources.limits",
     "task.reservations": "deploy.resources.reservations",
     "task.restart": "deploy.restart_policy",
@@ -71,7 +76,7 @@ _MAX_SEARCHED_ITEMS: Final = 200
 """Maximum list items to search for a name. Beyond that, an error points at the list's own line."""
 
 _RESOURCE_KEYS: Final = {"nano_cpus": "cpus", "memory_bytes": "memory", "generic": "generic_resources"}
-_NESTED_FIELD: Final = re.compile(r"(?:task|endpoint|update|rollback|mode|release)\b")
+_NESTED_FIELD: Final = re.compile(r"(?:task|endpoint|update|rollback|mode|release|autoscaling)\b")
 _SEPARATOR: Final = re.compile(r"[.\[]")
 _STEP: Final = re.compile(r"\.?(?:(?P<name>\w+)|\[(?P<number>\d+)\]|\[(?P<quote>['\"])(?P<item>.*?)(?P=quote)\])")
 

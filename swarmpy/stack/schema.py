@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from swarmpy.errors import SwarmError
+from swarmpy.parsing import autoscaling
 from swarmpy.parsing.release import SETTINGS
 from swarmpy.parsing.routes import OPTION_NAMES
 from swarmpy.stack.diagnostics import StackDiagnostic, did_you_mean
@@ -171,6 +172,7 @@ _SERVICE: Final[Keys] = {
         "routes": CollectionItemSchema(_ROUTE),
         "update": dict.fromkeys(SETTINGS),
         "before_update": _HOOK,
+        "autoscaling": dict.fromkeys(autoscaling.SETTINGS),
     },
 }
 _IPV4: Final = IgnoredKey("swarmpy networks are IPv4 only")

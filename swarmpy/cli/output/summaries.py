@@ -65,6 +65,11 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
         notes.append("update paused")
     elif ready and release_stage(service).has_canaries:
         notes.append("canary")
+    if ready and (policy := service.spec.autoscaling) is not None and mode.replicas:
+        if service.is_idle:
+            notes.append("idle")
+        elif policy.has_targets:
+            notes.append(f"auto {policy.clamp(1)}-{policy.max_replicas}")
     if service.spec.task.placement.max_replicas:
         notes.append(f"max {service.spec.task.placement.max_replicas} per node")
     return f"{text} ({', '.join(notes)})" if notes else text

@@ -53,6 +53,19 @@ _RELEASE_FLAGS: Final = (
     Flag("update-deadline", "DURATION", "Time without progress after which an update fails (default: 10m)"),
 )
 
+_AUTOSCALING_FLAGS: Final = (
+    Flag(
+        "scale-on",
+        "TARGET",
+        "Load for one task: cpu=PERCENT, requests=PER_SECOND, connections=NUMBER or none",
+        many=True,
+    ),
+    Flag("replicas-min", "NUMBER", "Minimum number of tasks with --scale-on (default: 1)"),
+    Flag("replicas-max", "NUMBER", "Maximum number of tasks with --scale-on"),
+    Flag("scale-down-after", "DURATION", "How long the load must be lower before tasks are removed (default: 5m)"),
+    Flag("idle-after", "DURATION|none", "Stop all tasks after this long without traffic; the next client starts them"),
+)
+
 SCALAR_FLAGS: Final = (
     Flag("before-update", "COMMAND", "Command to run once in a new version before it is rolled out; empty for none"),
     Flag("before-update-timeout", "DURATION", "Maximum time for the --before-update command (default: 5m)"),
@@ -126,6 +139,7 @@ SCALAR_FLAGS: Final = (
     Flag("tty", "", "Allocate a pseudo-TTY", short="t"),
     *_rollout_flags("update"),
     *_RELEASE_FLAGS,
+    *_AUTOSCALING_FLAGS,
     Flag("user", "NAME|UID[:GROUP|GID]", "User to run as", short="u"),
     Flag("with-registry-auth", "", "Send your registry credentials from `swarmpy login` to the nodes"),
     Flag("workdir", "DIR", "Working directory", short="w"),

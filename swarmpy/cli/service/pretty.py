@@ -27,6 +27,7 @@ from swarmpy.model.spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import Runtime, UpdateState, enum_name
+from swarmpy.parsing import autoscaling
 from swarmpy.parsing.ports import protocol_name
 from swarmpy.parsing.release import format_settings
 from swarmpy.parsing.routes import format_route
@@ -56,6 +57,7 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
     yield from _pair_lines("Labels", spec.labels)
     yield _line("Service Mode", enum_name(spec.mode.kind).replace("-", " ").title())
     yield _line("Replicas", format_replicas(service, listed.status), 1)
+    yield from _autoscaling_lines(service, now)
     yield from _job_lines(service, now)
     yield from _update_status_lines(service, now)
     yield from _placement_lines(service)
@@ -82,6 +84,17 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
         yield "Routes:"
     for route in spec.routes:
         yield f" {format_route(route)}"
+
+
+def _autoscaling_lines(service: Service, now: float) -> Iterator[str]:
+    if (policy := service.spec.autoscaling) is None:
+        return
+    yield "Autoscaling:"
+    for name, text in autoscaling.format_settings(policy).items():
+        yield _line("CPU" if name == "cpu" else name.removeprefix("scale_").replace("_", " ").capitalize(), text, 1)
+    if (decision := service.autoscaled) is not None:
+        when = format_ago(decision.at, now).lower()
+        yield _line("Last change", f"to {decision.replicas}, {when}: {decision.reason}", 1)
 
 
 def _job_lines(service: Service, now: float) -> Iterator[str]:

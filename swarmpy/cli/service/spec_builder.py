@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.cli.flags.values import FlagValues, usage_error
+from swarmpy.cli.service.autoscaling_flags import apply_autoscaling_flags
 from swarmpy.cli.service.list_flags import NO_NETWORK_NAMES, apply_list_flags
 from swarmpy.cli.service.mode import initial_mode
 from swarmpy.cli.service.release_flags import apply_release_flags
@@ -62,7 +63,7 @@ def update_spec(
 
 
 def _apply_common_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
-    for apply in (apply_route_flags, apply_scalar_flags, apply_release_flags):
+    for apply in (apply_route_flags, apply_scalar_flags, apply_release_flags, apply_autoscaling_flags):
         spec = apply(spec, flags)
     return spec
 

@@ -9,6 +9,7 @@ import click
 from swarmpy.cli.flags.flag import add_flags
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
+from swarmpy.cli.service.autoscaling_flags import settle_replicas
 from swarmpy.cli.service.flags import UNSUPPORTED_FLAGS, UPDATE_FLAGS
 from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver, parse_resolve_policy
 from swarmpy.cli.service.spec_builder import NON_SPEC_FLAGS, update_spec
@@ -40,7 +41,7 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
         networks = {}
         if flags.any("network-add", "network-rm"):
             networks = {network.id: network.name for network in await client.networks.list()}
-        spec = update_spec(service.spec, flags, session.environ, networks)
+        spec = settle_replicas(service, update_spec(service.spec, flags, session.environ, networks), flags)
         resolver = ServiceImageResolver(session, client, policy, with_auth=flags.enabled("with-registry-auth"))
         # Resolve --image even if the name is unchanged, so that users can pick up a tag that has moved.
         wanted = await (resolver.resolve(spec) if flags.any("image") else resolver.refresh(spec))

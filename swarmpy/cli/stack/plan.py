@@ -105,4 +105,6 @@ def _describe_tasks(spec: ServiceSpec) -> str:
     what = container.image or (*container.command, *container.args)[0]
     mode = spec.mode
     count_text = f"{mode.replicas} task{'' if mode.replicas == 1 else 's'}"
+    if spec.autoscaling is not None and spec.follows_load and mode.replicas:
+        count_text = f"{spec.autoscaling.clamp(1)} to {spec.autoscaling.max_replicas} tasks"
     return f"{count_text if mode.kind is ModeKind.REPLICATED else enum_name(mode.kind)} of {what}"

@@ -31,6 +31,7 @@ from swarmpy.engine_api.handlers.images import AUTH_HEADER
 from swarmpy.engine_api.log_request import LogQuery
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.registry_auth import parse_image_auth
+from swarmpy.engine_api.replicas import keep_autoscaled_replicas, with_replicas_in_force
 from swarmpy.engine_api.restricted_updates import restricted_update, with_allowed_changes
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.service import RegistryAuth, Service
@@ -81,7 +82,7 @@ def _document(service: Service, subnets: Mapping[str, str]) -> Document:
 
 def _document_with_defaults(service: Service, subnets: Mapping[str, str]) -> Document:
     """Return a service's document with all defaults filled in."""
-    document = service_document(service, subnets)
+    document = service_document(with_replicas_in_force(service), subnets)
     endpoint = document["Endpoint"]
     endpoint["Ports"], endpoint["Spec"]["Ports"] = (
         published_ports(endpoint["Ports"]),
@@ -124,8 +125,8 @@ async def create(call: ApiCall) -> web.Response:
 
 
 async def update(call: ApiCall) -> web.Response:
-    service = await _path_service(call)
-    service = msgspec.structs.replace(service, version=call.object_version("service"))
+    stored = await _path_service(call)
+    service = msgspec.structs.replace(stored, version=call.object_version("service"))
     for name, known in _ALLOWED_PARAM_VALUES.items():
         if call.query(name) not in ("", *known):
             raise ApiError(400, f"unsupported {name} value {call.query(name)!r}: must be {' or '.join(known)}")
@@ -152,8 +153,9 @@ async def update(call: ApiCall) -> web.Response:
         raise ApiError(501, "rpc error: code = Unimplemented desc = service mode change is not allowed")
     auth = parse_image_auth(call.request.headers.get(AUTH_HEADER, ""), spec.task.container.image)
     spec, unpinned = await _pin_image(call, spec, auth)
+    spec, ignored = keep_autoscaled_replicas(stored, spec, service.version)
     written = await call.client.services.update(service, spec, auth=auth)
-    return json_response({"Warnings": _warnings(body, written, unpinned)})
+    return json_response({"Warnings": _warnings(body, written, [*unpinned, *ignored])})
 
 
 async def _pin_image(call: ApiCall, spec: ServiceSpec, auth: RegistryAuth | None) -> tuple[ServiceSpec, list[str]]:

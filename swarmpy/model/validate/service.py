@@ -11,6 +11,7 @@ from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.schedule import load_timezone, next_run_after
 from swarmpy.model.spec import ServiceMode, ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, ModeKind, UpdateOrder, enum_name
+from swarmpy.model.validate.autoscaling import check_autoscaling
 from swarmpy.model.validate.checks import check_at_least, check_duration, check_labels
 from swarmpy.model.validate.names import check_service_name
 from swarmpy.model.validate.ports import check_endpoint, check_process_host_ports
@@ -40,6 +41,7 @@ def _check_spec(spec: ServiceSpec) -> Iterator[Problem]:
     yield from check_endpoint(spec.endpoint)
     yield from check_routes(spec)
     yield from check_release(spec)
+    yield from check_autoscaling(spec, MAX_REPLICAS)
     yield from check_process_host_ports(spec.task, spec.endpoint.ports)
 
 
