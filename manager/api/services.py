@@ -13,6 +13,7 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_spec, confine_spec
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.attachments import check_feature_level, resolve_networks
+from swarmpy.manager.api.autoscaling import carry_over_replicas
 from swarmpy.manager.api.cluster import get_cluster, require_spec_features
 from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
 from swarmpy.manager.api.deploy_records import forget_service, record_deploy
@@ -309,7 +310,7 @@ def _replace_spec(
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())
     elif spec.labels != service.spec.labels:
         _relabel(tx, changed)
-    return tx.update(SERVICES, update_job_runs(tx, changed, service.spec))
+    return tx.update(SERVICES, update_job_runs(tx, carry_over_replicas(service, changed), service.spec))
 
 
 def _relabel(tx: Transaction, service: Service) -> None:

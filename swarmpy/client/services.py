@@ -14,6 +14,8 @@ from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import ServiceFilter
 from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.manual_scaling import check_manual_scaling
 from swarmpy.model.service import RegistryAuth, Service
 from swarmpy.model.spec import ServiceSpec, with_replicas
 from swarmpy.model.states import enum_name
@@ -161,15 +163,33 @@ class Services:
         raise AssertionError("the last attempt returns or raises")
 
     async def scale(self, ref: str, replicas: int, *, timeout_s: float | None = None) -> ServiceWriteResult:
-        """Set the number of replicas (>= 0) of a replicated service, or of completions of a replicated job."""
+        """Set the number of replicas (>= 0) of a replicated service, or of completions of a replicated job.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if the load sets the count. Such a service can only be stopped with 0, and
+                started again.
+        """
 
         def scaled(spec: ServiceSpec) -> ServiceSpec:
             if spec.mode.kind.is_global:
                 mode = enum_name(spec.mode.kind)
                 raise precondition(f"service {spec.name} is {mode}: scale is for replicated services and jobs")
-            return msgspec.structs.replace(spec, mode=with_replicas(spec.mode, replicas))
+            wanted = msgspec.structs.replace(spec, mode=with_replicas(spec.mode, replicas))
+            check_manual_scaling(spec, wanted)
+            return wanted
 
         return await self.modify(ref, scaled, timeout_s=timeout_s)
+
+    async def autoscale(
+        self, ref: str, policy: AutoscalingPolicy | None, *, timeout_s: float | None = None
+    ) -> ServiceWriteResult:
+        """Replace a service's autoscaling policy. With None, the service returns to the `replicas` of its spec.
+
+        `Service.desired_replicas` is the count in force, and `Service.autoscaled` has the reason for it.
+        """
+        return await self.modify(
+            ref, lambda spec: msgspec.structs.replace(spec, autoscaling=policy), timeout_s=timeout_s
+        )
 
     async def get(self, ref: str, *, timeout_s: float | None = None) -> ListedService:
         """Return a service and its task counts.
