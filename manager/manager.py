@@ -8,6 +8,7 @@ import random
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -50,6 +51,7 @@ from swarmpy.manager.api.containers_servicer import AttachmentsServicer
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import FORWARDED_KEY, ForwardingInterceptor, LeaderForwarder
 from swarmpy.manager.api.forwarding_checks import check_storable
+from swarmpy.manager.api.logs import read_last_lines
 from swarmpy.manager.api.payloads import SecretAndConfigDataProvider
 from swarmpy.manager.api.payloads_servicer import PayloadsServicer
 from swarmpy.manager.api.raft_status import RaftStatusReporter
@@ -72,6 +74,7 @@ from swarmpy.manager.dispatcher.dns_relay import DnsQueryRelay
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.service_images import ServiceImagesServicer
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
+from swarmpy.manager.hooks.loop import HookRunner
 from swarmpy.manager.leadership.consensus import LeaderTracker
 from swarmpy.manager.leadership.control_loops import ControlLoop, ControlLoopSupervisor
 from swarmpy.manager.leadership.initial_state import ClusterInitializer
@@ -351,6 +354,7 @@ class Manager:
             "rebalancer": Rebalancer(store, clock, self._scheduler.plan_moves),
             "orchestrator": Orchestrator(store, clock=clock, random_bytes=self._random_bytes, throttle=throttle),
             "schedules": CronScheduler(store, clock),
+            "hooks": HookRunner(store, clock, self._random_bytes, partial(read_last_lines, store, self._broker)),
             "enforcer": ConstraintEnforcer(store, throttle),
             "stats": self._stats,
             "release analysis": self._analyzer,

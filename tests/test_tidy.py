@@ -20,7 +20,7 @@ GENERATED: Final = ("swarmpy/api/v1", "swarmpy/buildkit/api", "worker/containerd
 MAX_FUNCTION_LINES: Final = 60
 
 # The manager's packages that communicate only through the store.
-CONTROL_PLANE: Final = ("api", "orchestrator", "allocator", "scheduler", "dispatcher")
+CONTROL_PLANE: Final = ("api", "orchestrator", "allocator", "scheduler", "dispatcher", "hooks")
 
 # The packages in each top-level directory, from the top down. A package imports only those on lower lines.
 LAYERS: Final = {
@@ -84,7 +84,9 @@ PURE: Final = (
     "manager/alerts/replicas.py",
     "manager/analysis/comparison.py",
     "manager/analysis/judge.py",
+    "manager/api/deploy_records.py",
     "manager/api/event_buffer.py",
+    "manager/hooks/jobs.py",
     "manager/allocator/addresses.py",
     "manager/allocator/networks.py",
     "manager/allocator/endpoints.py",

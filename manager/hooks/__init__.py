@@ -1,0 +1,1 @@
+"""Before-update hooks, which the leader runs as jobs."""

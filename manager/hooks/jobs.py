@@ -1,0 +1,146 @@
+"""The job that runs a before-update hook: its spec, when to create it, and the outcome that it implies. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from swarmpy.manager.policy.update_policy import PAUSED
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.hook import HookRun, HookState, hook_job_name
+from swarmpy.model.job import Run
+from swarmpy.model.release import UpdateHook
+from swarmpy.model.release_progress import release_stage
+from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.service import Service, version_id
+from swarmpy.model.spec import EndpointSpec, Healthcheck, RestartPolicy, ServiceMode, ServiceSpec, UpdateConfig
+from swarmpy.model.states import (
+    EndpointMode,
+    ModeKind,
+    NodeState,
+    RestartCondition,
+    RunState,
+    Runtime,
+    UpdateOrder,
+    VolumeAffinity,
+)
+from swarmpy.model.task import Task
+from swarmpy.units import format_duration
+
+
+def is_running(service: Service) -> bool:
+    """Return whether a hook of the service is running, even one of a version that has been replaced."""
+    return service.hook_run is not None and service.hook_run.state is HookState.RUNNING
+
+
+def is_due(service: Service) -> bool:
+    """Return whether the current version waits for a hook that has not been started."""
+    has_hook = service.spec.release.before_update is not None
+    return has_hook and release_stage(service) is ReleaseStage.HOOK and service.hook_state is HookState.PENDING
+
+
+def can_start(view: StoreView, service: Service) -> bool:
+    """Return whether to start the hook now. It waits for the previous one, so that two migrations never overlap."""
+    if not is_due(service) or is_running(service) or service.update_status.state in PAUSED:
+        return False
+    earlier = view.find(TASKS, "service_id", service.hook_run.job_id) if service.hook_run is not None else ()
+    nodes = (view.get(NODES, task.node_id) for task in earlier if task.occupies_node)
+    return all(node is None or node.state is NodeState.DOWN for node in nodes)
+
+
+def job_spec(spec: ServiceSpec, hook: UpdateHook) -> ServiceSpec:
+    """Return the spec of the job: the service's task with another command, and nothing that attracts traffic."""
+    task, placement = spec.task, spec.task.placement
+    entrypoint = task.container.command if task.runtime is Runtime.CONTAINER else ()
+    container = replace(
+        task.container, command=entrypoint, args=hook.command, healthcheck=Healthcheck(test=("NONE",)), readiness=None
+    )
+    if placement.volume_affinity is not VolumeAffinity.NONE:  # a migration of an empty volume must not succeed
+        placement = replace(placement, volume_affinity=VolumeAffinity.REQUIRE)
+    task = replace(
+        task,
+        container=container,
+        placement=placement,
+        networks=tuple(replace(attachment, aliases=()) for attachment in task.networks),
+        restart=RestartPolicy(condition=RestartCondition.NONE),
+    )
+    return ServiceSpec(
+        name=hook_job_name(spec.name),
+        labels=spec.labels,
+        task=task,
+        mode=ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1),
+        update=UpdateConfig(order=UpdateOrder.START_FIRST),  # or it would wait for the old task to leave the volume
+        endpoint=EndpointSpec(mode=EndpointMode.DNSRR),
+    )
+
+
+def start_hook(tx: Transaction, service: Service, job_id: str, now_s: float) -> None:
+    """Replace the service's previous job with a new one, and record that in the same transaction."""
+    hook = service.spec.release.before_update
+    template = tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+    assert hook is not None and template is not None
+    spec = job_spec(service.spec, hook)
+    for earlier in list(tx.find(SERVICES, "name", spec.name)):
+        tx.delete(SERVICES, earlier.id)
+    job = Service(
+        id=job_id,
+        spec=spec,
+        created_at=now_s,
+        updated_at=now_s,
+        spec_revision=tx.revision,
+        runs=(Run(iteration=1, spec_version=1, started_at=now_s, total=1),),
+    )
+    template = replace(template, id=version_id(job_id, 1), service_id=job_id, number=1, created_at=now_s)
+    tx.create(SERVICE_VERSIONS, replace(template, name=spec.name, task=spec.task, ports=()))
+    tx.create(SERVICES, job)
+    run = HookRun(
+        spec_version=service.spec_version,
+        state=HookState.RUNNING,
+        job_id=job_id,
+        started_at=now_s,
+        timeout_s=hook.timeout_s,
+    )
+    tx.update(SERVICES, replace(service, hook_run=run))
+
+
+def ended_run(
+    run: HookRun, job: Service | None, tasks: Collection[Task], now_s: float, *, may_time_out: bool
+) -> HookRun | None:
+    """Return a running hook with its outcome; None while it has none.
+
+    Args:
+        job: the hook's job, or None if a user removed it.
+        tasks: the job's tasks.
+    """
+    task = max(tasks, key=lambda task: task.created_at, default=None)
+    ended = replace(run, task_id=task.id if task is not None else "", ended_at=now_s)
+    if job is None:
+        problem = "was cancelled: its job was removed"
+    elif job.runs[-1].state is RunState.COMPLETE:
+        return replace(ended, state=HookState.SUCCEEDED)
+    elif not job.runs[-1].is_active:
+        problem = f"failed: {_describe_failure(task) if task is not None else job.runs[-1].message}"
+    elif may_time_out and now_s >= run.started_at + run.timeout_s and not (task is not None and task.exit_code == 0):
+        obstacle = (task.pending_reason or task.not_ready_reason or task.error) if task is not None else ""
+        problem = f"did not finish within {format_duration(run.timeout_s)}{obstacle and ': '}{obstacle}"
+    else:
+        return None
+    return replace(ended, state=HookState.FAILED, message=f"the before-update command {problem}")
+
+
+def end_hook(tx: Transaction, service: Service, run: HookRun) -> None:
+    """Store a hook's outcome. If its job is still active, make the orchestrator stop the task and keep its logs."""
+    tx.update(SERVICES, replace(service, hook_run=run))
+    job = tx.get(SERVICES, run.job_id)
+    if job is not None and job.runs[-1].is_active:
+        stopped = replace(job.runs[-1], state=RunState.REPLACED, ended_at=run.ended_at, message=run.message)
+        tx.update(SERVICES, replace(job, runs=(stopped,), updated_at=run.ended_at))
+
+
+def _describe_failure(task: Task) -> str:
+    if task.desired_reason and not task.state.is_stopped:
+        return f"{task.desired_reason}; the command may have run, fully or in part"
+    return task.desired_reason or task.error or task.message

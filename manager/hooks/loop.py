@@ -1,0 +1,110 @@
+"""The control loop that starts before-update hooks and stores their outcomes in `Service.hook_run`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.hooks import jobs
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import SERVICES, TASKS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
+from swarmpy.model.hook import HookRun, HookState
+from swarmpy.model.service import Service
+
+POLL_INTERVAL_S: Final = 0.5
+"""How often timeouts and stopping tasks are checked, while a hook is due or running."""
+
+TAKEOVER_GRACE_S: Final = 15.0
+"""How long a new leader waits for the status of a hook that it inherited, before that hook can time out."""
+
+_log = structlog.get_logger()
+
+
+class HookRunner:
+    """Runs each version's hook at most once. It keeps no state of its own, so any leader can continue.
+
+    Args:
+        read_last_lines: returns the end of a task's output, or nothing if that cannot be read in a few seconds.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        random_bytes: RandomBytes,
+        read_last_lines: Callable[[str], Awaitable[tuple[str, ...]]],
+    ) -> None:
+        self._store = store
+        self._clock = clock
+        self._random_bytes = random_bytes
+        self._read_last_lines = read_last_lines
+        self._grace_ends_s = clock.monotonic() + TAKEOVER_GRACE_S
+        self._leader_since = clock.now()
+
+    async def run(self) -> None:
+        """Run until cancelled. Propagates the store's error when this manager loses leadership."""
+        while True:
+            try:
+                with self._store.watch(SERVICES) as watch:
+                    await self._reconcile_loop(watch)
+            except CompactedError as error:
+                _log.info("hook_runner_restarted", revision=error.revision)
+
+    async def _reconcile_loop(self, watch: Watch) -> None:
+        active = {service.id for service in self._store.view().all(SERVICES) if _is_active(service)}
+        while True:
+            async with asyncio.TaskGroup() as group:
+                for service_id in sorted(active):
+                    group.create_task(self._reconcile(service_id))
+            deadline_s = self._clock.monotonic() + POLL_INTERVAL_S if active else None
+            first = await next_or_deadline(watch, self._clock, deadline_s)
+            for commit in () if first is None else (first, *watch.drain()):
+                for change in commit.changes_to(SERVICES):
+                    if change.after is not None and _is_active(change.after):
+                        active.add(change.id)
+                    else:
+                        active.discard(change.id)
+
+    async def _reconcile(self, service_id: str) -> None:
+        view = self._store.view()
+        service = view.get(SERVICES, service_id)
+        if service is None:
+            return
+        if jobs.can_start(view, service):
+            await self._store.update(partial(self._start, service_id))
+        elif (run := self._ended_run(service)) is not None:
+            if run.state is HookState.FAILED and run.task_id:
+                run = msgspec.structs.replace(run, last_lines=await self._read_last_lines(run.task_id))
+            await self._store.update(partial(_end, service_id, run))
+            _log.info("hook_ended", service=service.name, version=run.spec_version, problem=run.message)
+
+    def _start(self, service_id: str, tx: Transaction) -> None:
+        service = tx.get(SERVICES, service_id)
+        if service is not None and jobs.can_start(tx, service):
+            jobs.start_hook(tx, service, new_id(self._random_bytes), self._clock.now())
+
+    def _ended_run(self, service: Service) -> HookRun | None:
+        run, view = service.hook_run, self._store.view()
+        if run is None or not jobs.is_running(service):
+            return None
+        job, tasks = view.get(SERVICES, run.job_id), view.find(TASKS, "service_id", run.job_id)
+        may_time_out = run.started_at >= self._leader_since or self._clock.monotonic() >= self._grace_ends_s
+        return jobs.ended_run(run, job, tasks, self._clock.now(), may_time_out=may_time_out)
+
+
+def _is_active(service: Service) -> bool:
+    return jobs.is_due(service) or jobs.is_running(service)
+
+
+def _end(service_id: str, run: HookRun, tx: Transaction) -> None:
+    if (service := tx.get(SERVICES, service_id)) is not None:
+        jobs.end_hook(tx, service, run)

@@ -1,0 +1,201 @@
+"""Tests of the hook runner, together with the orchestrator and fake workers."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.api.dependents import dependent_services
+from swarmpy.manager.api.services import ServicesApi
+from swarmpy.manager.hooks.jobs import job_spec
+from swarmpy.manager.hooks.loop import TAKEOVER_GRACE_S, HookRunner
+from swarmpy.manager.orchestrator.loop import Orchestrator
+from swarmpy.manager.policy.history import earlier_versions
+from swarmpy.manager.policy.volume_affinity import affinity_of
+from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
+from swarmpy.model import features
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.history import VersionOutcome
+from swarmpy.model.hook import HookState
+from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.spec import ContainerSpec, EndpointSpec, Mount, NetworkAttachment, PortSpec, ServiceSpec, TaskSpec
+from swarmpy.model.states import MountType, NodeState, Runtime, TaskState
+from tests.support.clock import FakeClock
+from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops
+from tests.support.store import put, running_store
+
+HOOK = UpdateHook(command=("migrate",), timeout_s=60.0)
+
+
+def spec(tag, **container):
+    task = TaskSpec(container=ContainerSpec(image=f"app:{tag}", **container))
+    return ServiceSpec(name="web", task=task, release=ReleasePolicy(before_update=HOOK))
+
+
+class Swarm(FakeCluster):
+    """A cluster with the service `web`, whose hooks run until the test ends them."""
+
+    def __init__(self, store):
+        super().__init__(store, FakeClock())
+        self.random = random_source()
+        self.api = ServicesApi(store, self.clock, self.random)
+
+    def leader(self):
+        async def read_last_lines(task_id):
+            return (f"output of {task_id}",)
+
+        return run_control_loops(
+            Orchestrator(self.store, clock=self.clock, random_bytes=self.random),
+            HookRunner(self.store, self.clock, self.random, read_last_lines),
+        )
+
+    @property
+    def web(self):
+        return self.api.get("web")
+
+    def hook_tasks(self):
+        return self.tasks(self.web.hook_run.job_id)
+
+    def serving(self):
+        return [task.spec_version for task in self.running(self.web.id)]
+
+    async def wait(self, seconds=1.0):
+        await self.settle()
+        await self.clock.advance(seconds)
+        await self.settle()
+
+    async def update(self, new):
+        await self.api.update(self.web.id, self.web.version, new, "")
+        await self.wait()
+
+    async def end_hook(self, state=TaskState.COMPLETE):
+        (task,) = self.hook_tasks()
+        await self.end_task(task.id, state)
+        await self.wait(10.0)
+
+
+@asynccontextmanager
+async def swarm(first=None, *, is_running=True):
+    async with running_store() as store:
+        s = Swarm(store)
+        await put(store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
+        await s.add_nodes("n1", "n2", "n3")
+        await s.api.create(first or spec(1), "")
+        async with s.leader():
+            await s.wait()
+            assert s.tasks(s.web.id) == []
+            if is_running:
+                await s.end_hook()
+                assert s.serving() == [1]
+        yield s
+
+
+def test_the_job_keeps_the_entrypoint_and_attracts_no_traffic():
+    service = spec(1, command=("entry.sh",), args=("serve",), env=("A=1",))
+    task = replace(service.task, networks=(NetworkAttachment(target="net", aliases=("web",)),))
+    job = job_spec(replace(service, task=task, endpoint=EndpointSpec(ports=(PortSpec(target=80),))), HOOK)
+    container = job.task.container
+    assert (container.command, container.args, container.env) == (("entry.sh",), ("migrate",), ("A=1",))
+    assert (job.endpoint.ports, job.task.networks) == ((), (NetworkAttachment(target="net"),))
+    assert job_spec(replace(service, task=replace(task, runtime=Runtime.PROCESS)), HOOK).task.container.command == ()
+
+
+async def test_new_leaders_continue_the_same_run():
+    async with swarm() as s:
+        async with s.leader():
+            await s.update(spec(2))
+        (task,) = s.hook_tasks()
+        async with s.leader():
+            await s.wait()
+            assert (s.hook_tasks(), s.serving()) == ([task], [1])
+        await s.clock.advance(10 * HOOK.timeout_s)  # there is no leader to learn that the command has ended
+        async with s.leader():
+            await s.wait(TAKEOVER_GRACE_S / 2)
+            await s.end_hook()
+            assert (s.web.hook_state, s.web.hook_run.task_id, s.serving()) == (HookState.SUCCEEDED, task.id, [2])
+
+
+async def test_a_failure_touches_no_task_and_is_kept_in_the_history():
+    async with swarm() as s, s.leader():
+        before = s.tasks(s.web.id)
+        await s.update(spec(2))
+        await s.end_hook(TaskState.FAILED)
+        run = s.web.hook_run
+        assert (run.spec_version, run.state, run.last_lines) == (2, HookState.FAILED, (f"output of {run.task_id}",))
+        assert (s.tasks(s.web.id), s.web.spec) == (before, spec(1))
+        entry = earlier_versions(s.store.view(), s.web.id)[0]
+        assert (entry.number, entry.outcome, run.message in entry.message) == (2, VersionOutcome.ROLLED_BACK, True)
+        assert (s.web.origin.user, s.web.origin.restored_from) == ("", 1)
+        assert dependent_services(s.store.view(), lambda task: task.container.image == "app:2") == []
+
+
+async def test_a_timeout_stops_the_command():
+    async with swarm() as s, s.leader():
+        await s.update(spec(2))
+        await s.wait(HOOK.timeout_s)
+        assert "did not finish within 1m" in s.web.hook_run.message
+        assert ([task.state for task in s.hook_tasks()], s.serving()) == ([TaskState.SHUTDOWN], [1])
+
+
+@pytest.mark.parametrize("behavior", [TaskBehavior.SERVE, TaskBehavior.PREPARING])
+async def test_a_lost_node_fails_the_hook_whatever_it_last_reported(behavior):
+    async with swarm() as s, s.leader():
+        s.workers.script = lambda task: TaskBehavior.SERVE if task.service_id == s.web.id else behavior
+        await s.update(spec(2))
+        (task,) = s.hook_tasks()
+        await s.change_node(task.node_id, state=NodeState.DOWN)
+        await s.wait()
+        assert "is down; the command may have run" in s.web.hook_run.message
+        assert [one.id for one in s.hook_tasks()] == [task.id]
+
+
+async def test_removing_the_job_fails_the_hook_and_it_cannot_be_rerun():
+    async with swarm() as s, s.leader():
+        await s.update(spec(2))
+        with pytest.raises(SwarmError) as raised:
+            await s.api.restart("web.before-update", "")
+        assert raised.value.code is Code.FAILED_PRECONDITION
+        await s.api.remove("web.before-update", "")
+        await s.wait()
+        assert ("was cancelled" in s.web.hook_run.message, s.web.spec) == (True, spec(1))
+
+
+async def test_a_newer_version_waits_for_the_running_hook():
+    async with swarm() as s, s.leader():
+        await s.update(spec(2))
+        await s.update(spec(3))
+        assert (s.web.hook_run.spec_version, s.hook_tasks()[0].is_wanted) == (2, True)
+        await s.end_hook(TaskState.FAILED)
+        await s.wait()
+        assert (s.web.hook_run.spec_version, s.web.hook_state, s.serving()) == (3, HookState.RUNNING, [1])
+        await s.api.remove("web", "")
+        assert not s.store.view().all(SERVICES)
+
+
+async def test_a_new_service_whose_hook_failed_is_retried_by_an_update_but_not_by_scaling():
+    async with swarm(is_running=False) as s, s.leader():
+        await s.end_hook(TaskState.FAILED)
+        scaled = replace(spec(1), mode=replace(spec(1).mode, replicas=2))
+        await s.update(scaled)
+        assert (s.web.hook_state, s.tasks(s.web.id)) == (HookState.FAILED, [])
+        await s.update(scaled)
+        assert (s.web.hook_state, s.tasks(s.web.id)) == (HookState.RUNNING, [])
+        await s.end_hook()
+        assert s.serving() == [2, 2]
+
+
+async def test_a_hook_and_the_first_slot_share_their_volume():
+    mounts = (Mount(type=MountType.VOLUME, source="{{.Service.Name}}-data", target="/data"),)
+    async with swarm(spec(1, mounts=mounts)) as s, s.leader():
+        (hook,), (task,) = s.hook_tasks(), s.tasks(s.web.id)
+        await put(s.store, TASKS, replace(hook, node_id="n3", exit_code=0))
+        affinity = affinity_of(s.store.view(), task, as_of=task.created_at)
+        assert [(claim.node_id, claim.source) for claim in affinity.claims] == [("n3", "web-data")]
+        await s.update(spec(2, mounts=mounts))
+        (hook,) = s.hook_tasks()
+        assert [claim.node_id for claim in affinity_of(s.store.view(), hook, as_of=hook.created_at).binding] == [
+            task.node_id
+        ]
