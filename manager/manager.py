@@ -17,6 +17,7 @@ import structlog
 
 from swarmpy.addresses import Address, bootstrap_address
 from swarmpy.api.v1 import (
+    access_pb2_grpc,
     alerts_pb2_grpc,
     attachments_pb2_grpc,
     control_pb2_grpc,
@@ -37,7 +38,11 @@ from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import RandomBytes
 from swarmpy.manager import gc_tuning
+from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.guarded_store import GuardedStore
+from swarmpy.manager.access.interceptor import CallerInterceptor
+from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.access.token_reaper import TokenReaper
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.allocator.allocator import Allocator
@@ -60,6 +65,7 @@ from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
 from swarmpy.manager.api.tunnels.broker import TunnelBroker
 from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
 from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
+from swarmpy.manager.api.users import AccessServicer
 from swarmpy.manager.autolock import AutolockKeyEncryptor
 from swarmpy.manager.ca.authority import CertificateAuthority
 from swarmpy.manager.ca.bootstrap import BootstrapServer, admit_node
@@ -190,7 +196,7 @@ class Manager:
         self._stall_detector = RaftStallDetector(self._set_leadership, clock, config.slowdown)
         self._raft: RaftThread = self._create_raft(config, sealer)
         self._store = Store(self._raft)
-        self._api_store = GuardedStore(self._store, checks=(), recorders=())
+        self._api_store = GuardedStore(self._store, checks=(check_roles, check_changes), recorders=())
         log_key = key_file_path(settings.directory / LOG_DIRECTORY)
         self._lock = AutolockKeyEncryptor(
             self._store, settings.state_dir, identity.node_id, log_key, settings.node_key, clock, random_bytes
@@ -360,6 +366,7 @@ class Manager:
             "release analysis": self._analyzer,
             "reaper": TaskReaper(store),
             "payload reaper": SecretAndConfigDataReaper(store, clock),
+            "token reaper": TokenReaper(store, clock),
             "rotations": KeyRotationReconciler(store, clock, self._random_bytes),
             "certificates": CertificateLoop(store, clock, self._random_bytes, orders),
             "alerts": self._alerts,
@@ -371,9 +378,12 @@ class Manager:
         """Serve the control API on a Unix socket protected by file permissions."""
         path = self._settings.control_socket
         path.unlink(missing_ok=True)
-        server = grpc.aio.server(
-            interceptors=(AuthAndErrorInterceptor(), self._create_forwarding_interceptor()), options=SERVER
+        interceptors = (
+            AuthAndErrorInterceptor(),
+            self._create_caller_interceptor(),
+            self._create_forwarding_interceptor(),
         )
+        server = grpc.aio.server(interceptors=interceptors, options=SERVER)
         self._add_control(server)
         events_pb2_grpc.add_EventHistoryServicer_to_server(self._events, server)
         # Managers with expired certificates cannot reach each other, so each renews its own from its local store.
@@ -400,6 +410,7 @@ class Manager:
         options = server_options(self._settings.open_files)
         interceptors = (
             AuthAndErrorInterceptor(admission.authorize),
+            self._create_caller_interceptor(),
             RedactionInterceptor(),
             self._create_forwarding_interceptor(),
         )
@@ -460,6 +471,8 @@ class Manager:
         sender, last_outcome = HttpWebhookSender(os.environ), self._alerts.last_outcome
         alerts = AlertsServicer(self._api_store, self._clock, self._random_bytes, sender, last_outcome)
         alerts_pb2_grpc.add_AlertsServicer_to_server(alerts, server)
+        users = AccessServicer(self._api_store, self._clock, self._random_bytes)
+        access_pb2_grpc.add_AccessServicer_to_server(users, server)
         routes = RoutesServicer(self._api_store, self._clock, self._dispatcher)
         edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self._health), server)
@@ -477,6 +490,9 @@ class Manager:
 
     def _create_tunnel_broker(self) -> TunnelBroker:
         return TunnelBroker(self._store, self._dispatcher.get_session, self._forwarder)
+
+    def _create_caller_interceptor(self) -> CallerInterceptor:
+        return CallerInterceptor(self._store, self._clock, self._leader_tracker.read_barrier)
 
     def _create_forwarding_interceptor(self) -> ForwardingInterceptor:
         node_id = self._settings.identity.node_id

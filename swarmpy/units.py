@@ -101,6 +101,12 @@ def parse_duration_s(text: str) -> float:
     return float(seconds)
 
 
+def parse_lifetime_s(text: str) -> float:
+    """Parse a duration, or a whole number of days such as `90d`, into seconds. Raises as `parse_duration_s` does."""
+    days = text.removesuffix("d")
+    return parse_duration_s(f"{int(days) * 24}h" if days != text and is_whole_number(days) else text)
+
+
 def format_duration(seconds: float) -> str:
     """Return a duration (finite, to the nanosecond) as `parse_duration_s` reads it: `1h30m0s`, `1.5s`, `500ms`."""
     total_ns = int((Decimal(seconds) * _NANO).to_integral_value())

@@ -29,7 +29,7 @@ from swarmpy.manager.store.tables import (
 )
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
-from swarmpy.model.allowlist.changes import SCALING_FIELDS, differs_only_in
+from swarmpy.model.allowlist.changes import SCALING_FIELDS, differs_only_in, is_scaling
 from swarmpy.model.allowlist.exceptions import Exceptions, Kind, Need
 from swarmpy.model.allowlist.stack_access import CONSTRAINTS_PATH, StackAccess
 from swarmpy.model.config import Config, ConfigSpec
@@ -85,7 +85,7 @@ def review(
     if stack_of(before) != access.stack:
         return [Need("labels", f"changing the label {STACK_LABEL}")]
     if isinstance(before, Service) and isinstance(spec, ServiceSpec):
-        if differs_only_in(before.spec, spec, SCALING_FIELDS):
+        if is_scaling(before.spec, spec):
             return []
         if _is_rollback(view, before, spec, changes):
             return _added(_excess(access, spec), _excess(access, before.spec))
@@ -137,7 +137,7 @@ def confine(
     stack = spec.labels.get(STACK_LABEL, "")
     if caller.is_admin or not caller.may(Role.DEPLOYER, stack):
         return spec, []
-    if before is not None and differs_only_in(before.spec, spec, SCALING_FIELDS):
+    if before is not None and is_scaling(before.spec, spec):
         return spec, []
     confined = _access(view, caller, stack).confine(spec)
     is_moved = confined.task.placement != spec.task.placement

@@ -5,14 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.access import Grant, Role, is_granted
-
-LOCAL_USER: Final = "local"
-"""The name of whoever uses a manager's socket without a credential. No user may have it."""
+from swarmpy.model.access import LOCAL_USER, Grant, Role, Token
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,18 +26,31 @@ class Caller:
     user_id: str = ""
     source: str = ""
     method: str = ""
+    _roles: dict[str, Role | None] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @property
     def is_admin(self) -> bool:
         return any(grant.role is Role.ADMIN for grant in self.grants)
 
+    def role_on(self, stack: str) -> Role | None:
+        """Return the caller's highest role on a stack ("": objects outside any stack), or None."""
+        if stack not in self._roles:  # a list asks once for each row
+            granted = {grant.role for grant in self.grants if grant.covers(stack)}
+            self._roles[stack] = next((role for role in reversed(Role) if role in granted), None)
+        return self._roles[stack]
+
     def may(self, role: Role, stack: str) -> bool:
-        """Return whether the caller has `role`, or a higher one, on a stack ("": objects outside any stack)."""
-        return is_granted(self.grants, role, stack)
+        """Return whether the caller has `role`, or a higher one, on a stack."""
+        highest = self.role_on(stack)
+        return highest is not None and highest.includes(role)
+
+    def owns(self, token: Token) -> bool:
+        """Return whether a token is the caller's current one, or another of the same user."""
+        return token.id == self.token_id or (bool(self.user_id) and token.user_id == self.user_id)
 
     def denied(self, action: str, role: Role, stack: str | None = None) -> SwarmError:
         """Return the error for an action that needs `role`, on `stack` if that is given."""
-        where = "" if stack is None else f" on stack {stack}" if stack else " on all stacks (*)"
+        where = "" if stack is None else f" on stack {stack}" if stack else " on *, as the object is in no stack"
         return SwarmError(
             Code.PERMISSION_DENIED,
             f"{self.user} may not {action}: that needs the {role} role{where}; see `swarmpy whoami`, and ask an admin",

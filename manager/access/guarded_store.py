@@ -1,15 +1,17 @@
-"""The store as API handlers get it: every transaction is checked against the caller's permissions."""
+"""The store as API handlers get it: reads are filtered for the caller, and every transaction is checked."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias, TypeVar
 
+from swarmpy.manager.access.authentication import check_unchanged
 from swarmpy.manager.access.caller import Caller, current_caller
+from swarmpy.manager.access.visibility import CommitFilter, FilteredView
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.snapshot import Snapshot
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import Table
+from swarmpy.manager.store.tables import SERVICES, TABLES, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch
@@ -36,10 +38,16 @@ class GuardedStore:
         return self._store.revision
 
     def view(self) -> StoreView:
-        return self._store.view()
+        caller = current_caller()
+        return self._store.view() if caller.is_admin else FilteredView(self._store.view(), caller)
 
     def watch(self, *tables: Table[Any], since: int | None = None) -> Watch:
-        return self._store.watch(*tables, since=since)
+        caller = current_caller()
+        if caller.is_admin:
+            return self._store.watch(*tables, since=since)
+        wanted = tables or TABLES
+        select = CommitFilter(self._store.view, caller, wanted)
+        return self._store.watch(*wanted, SERVICES, since=since, select=select)
 
     def snapshot(self) -> Snapshot:
         return self._store.snapshot()
@@ -50,6 +58,8 @@ class GuardedStore:
         hooks = self._recorders if caller.is_admin else (*self._checks, *self._recorders)
 
         def guarded(tx: Transaction) -> R:
+            if caller.token_id:
+                check_unchanged(tx, caller)
             result = change(tx)
             changes = tx.changes()
             for hook in hooks:

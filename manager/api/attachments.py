@@ -6,7 +6,8 @@ import msgspec
 
 from swarmpy.errors import invalid
 from swarmpy.manager.api.cluster import get_cluster, require_feature_level
-from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_network
+from swarmpy.manager.api.resolve import find_referenced
+from swarmpy.manager.store.tables import NETWORKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
 from swarmpy.model.network import PREDEFINED
@@ -48,6 +49,4 @@ def check_feature_level(view: StoreView, feature: str, needed: int = features.NE
 def _resolve_attachment(view: StoreView, attachment: NetworkAttachment) -> NetworkAttachment:
     if attachment.target in PREDEFINED:
         return attachment
-    return msgspec.structs.replace(
-        attachment, target=find_network(view, attachment.target, least=MIN_SPEC_ID_PREFIX).id
-    )
+    return msgspec.structs.replace(attachment, target=find_referenced(view, NETWORKS, attachment.target).id)

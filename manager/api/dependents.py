@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
@@ -29,8 +30,14 @@ def dependent_services(view: StoreView, uses: Callable[[TaskSpec], bool]) -> lis
         if service is None or service.name in names or not uses(version.task):
             continue
         if _may_roll_back_to(service, version) or _has_desired_tasks(view, version):
-            leaving.add(f"{service.name} (until its update finishes)")
-    return sorted(names | leaving)
+            leaving.add(service.name)
+    return sorted({_describe(view, name, is_leaving=name in leaving) for name in names | leaving})
+
+
+def _describe(view: StoreView, name: str, *, is_leaving: bool) -> str:
+    if not all(map(may_see, view.find(SERVICES, "name", name))):
+        return "(of another stack)"
+    return f"{name} (until its update finishes)" if is_leaving else name
 
 
 def format_names(noun: str, names: Sequence[str]) -> str:

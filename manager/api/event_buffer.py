@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from swarmpy.model.event import NodeEvent
 
@@ -16,28 +16,32 @@ class EventBuffer:
 
     def __init__(self, limit: int, source_limit: int) -> None:
         self._limit, self._source_limit = limit, source_limit
-        self._events: OrderedDict[int, tuple[str, NodeEvent]] = OrderedDict()
+        self._events: OrderedDict[int, tuple[str, NodeEvent, str | None]] = OrderedDict()
         self._by_source: dict[str, deque[int]] = {}
         self.dropped_at = 0.0
 
-    def add(self, number: int, source: str, event: NodeEvent) -> None:
-        """Append an event. `number` must be greater than that of every earlier event."""
-        self._events[number] = (source, event)
+    def add(self, number: int, source: str, event: NodeEvent, stack: str | None = None) -> None:
+        """Append an event. `number` must be greater than that of every earlier event.
+
+        Args:
+            stack: the stack of the event's object; None if every user may see the event.
+        """
+        self._events[number] = (source, event, stack)
         numbers = self._by_source.setdefault(source, deque())
         numbers.append(number)
         if len(numbers) > self._source_limit:
             self._drop_oldest(source)
         elif len(self._events) > self._limit:
-            oldest_source, _ = next(iter(self._events.values()))
+            oldest_source, _, _ = next(iter(self._events.values()))
             self._drop_oldest(oldest_source)
 
-    def __iter__(self) -> Iterator[tuple[int, NodeEvent]]:
-        """Yield the events with their numbers, oldest first."""
-        return ((number, event) for number, (_, event) in self._events.items())
+    def select(self, may_see: Callable[[str | None], bool]) -> Iterator[tuple[int, NodeEvent]]:
+        """Yield the events whose stack passes `may_see`, with their numbers, oldest first."""
+        return ((number, event) for number, (_, event, stack) in self._events.items() if may_see(stack))
 
     def _drop_oldest(self, source: str) -> None:
         numbers = self._by_source[source]
-        _, event = self._events.pop(numbers.popleft())
+        _, event, _ = self._events.pop(numbers.popleft())
         self.dropped_at = max(self.dropped_at, event.at)
         if not numbers:
             del self._by_source[source]

@@ -17,11 +17,14 @@ from swarmpy.api.v1 import events_pb2 as pb
 from swarmpy.api.v1 import events_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.stacks import owning_stack
 from swarmpy.manager.api.event_buffer import EventBuffer
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, NODES, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.model.access import Role
 from swarmpy.model.detailed_events import gap_event, node_events, service_events, task_action, task_event
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.object_events import object_event
@@ -73,7 +76,8 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         buffers = [self._objects]
         if request.detailed:
             buffers += [self._transitions, self._task_problems, self._task_starts]
-        events = [one for _, one in heapq.merge(*buffers) if request.since <= one.at <= (request.until or one.at)]
+        merged = heapq.merge(*(buffer.select(_may_see) for buffer in buffers))
+        events = [one for _, one in merged if request.since <= one.at <= (request.until or one.at)]
         if request.detailed:
             events = [*self._gaps(buffers, request.since), *events]
         return pb.ListEventsResponse(events=_to_proto(events), revision=self._store.revision)
@@ -88,7 +92,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
                     yield pb.ListEventsResponse(events=_to_proto(gaps), revision=since)
                     while True:
                         commit = await watch.next()
-                        if events := [one for change in commit.changes for one in self._detailed_events(change)]:
+                        if events := [one for change in commit.changes for one in self._visible_events(change)]:
                             yield pb.ListEventsResponse(events=_to_proto(events), revision=commit.revision)
             except CompactedError:
                 since, gaps = self._store.revision, [gap_event(self._clock.now(), "the event stream fell behind")]
@@ -125,13 +129,23 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         if change.table is TASKS:
             for event in self._detailed_events(change):
                 buffer = self._task_starts if event.action == "ready" else self._task_problems
-                buffer.add(next(self._numbers), event.attributes["service.id"], event)
+                buffer.add(next(self._numbers), event.attributes["service.id"], event, self._stack_of(change))
             return
         before, after = change.before, change.after
         if changed := object_event(after or before, before, self._time_of(change), removed=after is None):
-            self._objects.add(next(self._numbers), change.id, changed)
+            self._objects.add(next(self._numbers), change.id, changed, self._stack_of(change))
         for event in self._detailed_events(change):
-            self._transitions.add(next(self._numbers), change.id, event)
+            self._transitions.add(next(self._numbers), change.id, event, self._stack_of(change))
+
+    def _stack_of(self, change: RowChange[Any]) -> str | None:
+        """Return the changed object's stack, or None for a node. A task of an unknown service is in no stack."""
+        if change.table is NODES:
+            return None
+        return owning_stack(self._store.view(), change.table, change.after or change.before) or ""
+
+    def _visible_events(self, change: RowChange[Any]) -> Iterable[NodeEvent]:
+        events = list(self._detailed_events(change))
+        return events if events and _may_see(self._stack_of(change)) else ()
 
     def _detailed_events(self, change: RowChange[Any]) -> Iterable[NodeEvent]:
         before, after = change.before, change.after
@@ -154,6 +168,10 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         if after is not None and after.updated_at and (before is None or after.updated_at != before.updated_at):
             return float(after.updated_at)
         return self._clock.now()
+
+
+def _may_see(stack: str | None) -> bool:
+    return stack is None or current_caller().may(Role.VIEWER, stack)
 
 
 def _to_proto(events: Iterable[NodeEvent]) -> list[pb.ClusterEvent]:

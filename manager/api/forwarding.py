@@ -18,7 +18,7 @@ import tenacity
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError, precondition
-from swarmpy.rpc.status import CODE_KEY, STALE_KEY, to_error
+from swarmpy.rpc.status import CODE_KEY, CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY, to_error
 
 T = TypeVar("T")
 
@@ -27,13 +27,21 @@ CALLER_KEY: Final = "swarmpy-caller"  # metadata of a relayed call: the node tha
 CONTROL_PREFIX: Final = "/swarmpy.api.v1.Control/"
 ALERTS_PREFIX: Final = "/swarmpy.api.v1.Alerts/"
 ROUTES_PREFIX: Final = "/swarmpy.api.v1.Routes/"
+ACCESS_PREFIX: Final = "/swarmpy.api.v1.Access/"
 STATS_PREFIX: Final = "/swarmpy.api.v1.Stats/"
 NODE_SERVICE_PREFIXES: Final = (
     "/swarmpy.api.v1.Membership/",
     "/swarmpy.api.v1.Attachments/",
     "/swarmpy.api.v1.Payloads/",
 )
-FORWARDED_PREFIXES: Final = (CONTROL_PREFIX, STATS_PREFIX, ALERTS_PREFIX, ROUTES_PREFIX, *NODE_SERVICE_PREFIXES)
+FORWARDED_PREFIXES: Final = (
+    CONTROL_PREFIX,
+    STATS_PREFIX,
+    ALERTS_PREFIX,
+    ROUTES_PREFIX,
+    ACCESS_PREFIX,
+    *NODE_SERVICE_PREFIXES,
+)
 # Calls that write nothing but need state that only the leader has.
 LEADER_ONLY_METHODS: Final = frozenset(
     {f"{CONTROL_PREFIX}Logs", f"{CONTROL_PREFIX}ExplainService", f"{CONTROL_PREFIX}AskNameServer"}
@@ -257,7 +265,9 @@ class ForwardingInterceptor(grpc.aio.ServerInterceptor):
             responses.cancel()
 
     def _forwarding_metadata(self, context: Any) -> tuple[tuple[str, str], ...]:
-        return ((FORWARDED_KEY, self._node_id), (CALLER_KEY, self._caller(context)))
+        """Return the metadata of a relayed call. The leader authenticates a user's credential again."""
+        identity = ((key, value) for key, value in context.invocation_metadata() if key in (CREDENTIAL_KEY, SOURCE_KEY))
+        return ((FORWARDED_KEY, self._node_id), (CALLER_KEY, self._caller(context)), *identity)
 
 
 def _serializer(serialize: Callable[[Any], bytes]) -> Callable[[Any], bytes]:

@@ -11,6 +11,8 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.visibility import visible
 from swarmpy.manager.api.cluster import get_cluster, require_spec_features
 from swarmpy.manager.api.containers import containers_on_network
 from swarmpy.manager.api.dependents import dependent_services, format_names
@@ -103,6 +105,8 @@ class NetworksApi:
 
 def _format_containers(view: StoreView, containers: Sequence[ContainerAttachment]) -> str:
     """Format containers and their nodes for an error message."""
+    if not current_caller().is_admin:
+        return "standalone containers"
     nodes = ((one.name, view.get(NODES, one.node_id)) for one in containers)
     return format_names("container", [f"{name} on {node.name}" if node is not None else name for name, node in nodes])
 
@@ -130,7 +134,8 @@ def _check_overlap(view: StoreView, spec: NetworkSpec) -> None:
     for other in view.all(NETWORKS):
         taken = other.subnet or other.spec.subnet
         if taken and ranges_overlap(wanted, parse_range(taken)):
-            message = f"subnet {subnet} {legacy_messages.OVERLAPS} {taken} of network {other.name}: choose another one"
+            owner = f"network {other.name}" if visible(view).get(NETWORKS, other.id) else "another stack's network"
+            message = f"subnet {subnet} {legacy_messages.OVERLAPS} {taken} of {owner}: choose another one"
             raise invalid(message, Reason.SUBNET_OVERLAP)
     if spec.is_lan:
         return  # a LAN network is meant to share the nodes' subnet

@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import invalid
+from swarmpy.manager.access.visibility import show, unfiltered
 from swarmpy.manager.store.tables import T, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.config import Config
@@ -46,11 +47,11 @@ def read_page(view: StoreView, table: Table[T], page: pb.Page, wanted: Callable[
     token = page.token
     scanned = 0
     while scanned < MAX_SCANNED_ROWS:
-        found = view.after(table, token, limit)
+        found = unfiltered(view).after(table, token, limit)
         scanned += len(found)
         for row in found:
-            if wanted(row):
-                rows.append(row)
+            if wanted(row) and (shown := show(view, table, row)) is not None:
+                rows.append(shown)
                 if len(rows) == limit:
                     return ResultPage(rows, row.id, view.revision)
         if len(found) < limit:

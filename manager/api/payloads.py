@@ -9,7 +9,7 @@ import msgspec
 from swarmpy.errors import not_found, precondition
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.api.cluster import get_cluster
-from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
+from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.api.secret_encryption import seal, unseal
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.store import Store
@@ -107,7 +107,7 @@ def _is_needed(view: StoreView, node_id: str, payload_id: str) -> bool:
 
 
 def _resolve_reference(view: StoreView, table: Table[T], reference: FileReference) -> FileReference:
-    row = find_named(view, table, reference.source, least=MIN_SPEC_ID_PREFIX)
+    row = find_referenced(view, table, reference.source)
     payload = reference.payload or row.payload
     if payload != row.payload and not (payload.startswith(f"{row.id}.") and view.get(PAYLOADS, payload)):
         raise precondition(

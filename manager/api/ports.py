@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import PublishMode, ServicePort, published_ports_conflict
@@ -34,10 +35,11 @@ def check_ports(view: StoreView, spec: ServiceSpec, service_id: str) -> None:
             for port in requested:
                 if published_ports_conflict(port, other_port):
                     mode_note = " in host mode" if other_port.mode is PublishMode.HOST else ""
+                    owner = f"service {other.name}" if may_see(other) else "a service of another stack"
                     raise SwarmError(
                         Code.ALREADY_EXISTS,
-                        f"port {port.published}/{enum_name(port.transport)} is already published{mode_note} by service "
-                        f"{other.name}: choose another port, or remove that service",
+                        f"port {port.published}/{enum_name(port.transport)} is already published{mode_note} by "
+                        f"{owner}: choose another port, or remove that service",
                     )
 
 

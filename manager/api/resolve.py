@@ -1,4 +1,7 @@
-"""Resolution of user-supplied references: by full id, then by name, then by unique id prefix."""
+"""Resolution of user-supplied references: by full id, then by name, then by unique id prefix.
+
+An object that the current caller may not see is not found, and one on which it lacks the method's role is refused.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from swarmpy.errors import SwarmError, invalid, not_found
+from swarmpy.manager.access.visibility import require_role, show, unfiltered, visible
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES, TASKS, T, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.network import INGRESS, PREDEFINED, Network
@@ -16,6 +20,7 @@ from swarmpy.model.task import Task
 MAX_SHOWN = 5
 MIN_SPEC_ID_PREFIX: Final = 8
 """Minimum id prefix length in a spec. Otherwise a short name of a missing object could match some id by accident."""
+_PREFIX_BATCH: Final = 50
 
 
 def find_service(view: StoreView, ref: str) -> Service:
@@ -34,18 +39,39 @@ def find_named(view: StoreView, table: Table[T], ref: str, *, least: int = 1) ->
     Args:
         least: the minimum length of an id prefix.
     """
-    return _find(view, table, ref, list(view.find(table, "name", ref)), least)
+    view = visible(view)
+    return require_role(view, table, _find(view, table, ref, list(view.find(table, "name", ref)), least))
 
 
-def find_network(view: StoreView, ref: str, *, least: int = 1) -> Network:
+def find_referenced(view: StoreView, table: Table[T], ref: str) -> T:
+    """Return the network, secret or config that a spec names.
+
+    Hidden ones are found too: an operator must be able to scale a service that an admin attached to a shared network.
+    The allow-list decides which of them a caller may add to a spec.
+    """
+    if table is NETWORKS:
+        _check_not_predefined(ref)
+    view = unfiltered(view)
+    return _find(view, table, ref, list(view.find(table, "name", ref)), MIN_SPEC_ID_PREFIX)
+
+
+def find_network(view: StoreView, ref: str) -> Network:
     """Return the network that `ref` names. Raises NOT_FOUND, or INVALID_ARGUMENT if it is ambiguous or predefined."""
-    if ref in (*PREDEFINED, INGRESS):
-        raise invalid(f"{ref} is predefined on every node and is not stored in the cluster")
-    return find_named(view, NETWORKS, ref, least=least)
+    _check_not_predefined(ref)
+    return find_named(view, NETWORKS, ref)
 
 
 def find_task(view: StoreView, ref: str) -> Task:
     """Return the task that `ref` names: its id, or `<service>.<place>` or `<service>.<place>.<id>`."""
+    return require_role(view, TASKS, _find_task(visible(view), ref))
+
+
+def _check_not_predefined(network: str) -> None:
+    if network in (*PREDEFINED, INGRESS):
+        raise invalid(f"{network} is predefined on every node and is not stored in the cluster")
+
+
+def _find_task(view: StoreView, ref: str) -> Task:
     service_name, _, rest = ref.rpartition(".")
     if service_name and rest:
         exact = view.get(TASKS, rest)
@@ -78,8 +104,15 @@ def _find(view: StoreView, table: Table[T], ref: str, named: Sequence[T], min_pr
 
 def _find_by_prefix(view: StoreView, table: Table[T], prefix: str) -> list[T]:
     # No id lies between "the prefix with its last character lowered, then ~" and the first id with the prefix.
-    following = view.after(table, prefix[:-1] + chr(ord(prefix[-1]) - 1) + "~", MAX_SHOWN + 1)
-    return [row for row in following if row.id.startswith(prefix)]
+    position = prefix[:-1] + chr(ord(prefix[-1]) - 1) + "~"
+    matches: list[T] = []
+    while len(matches) <= MAX_SHOWN:
+        following = [row for row in unfiltered(view).after(table, position, _PREFIX_BATCH) if row.id.startswith(prefix)]
+        matches += (shown for row in following if (shown := show(view, table, row)) is not None)
+        if len(following) < _PREFIX_BATCH:
+            break
+        position = following[-1].id
+    return matches
 
 
 def _ambiguous_error(table: Table[T], ref: str, rows: Sequence[T]) -> SwarmError:

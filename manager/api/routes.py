@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from itertools import filterfalse
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
+from swarmpy.manager.access.visibility import may_see, visible
 from swarmpy.manager.api.cluster import get_cluster
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.certificates.keys import read_secret
@@ -39,12 +41,17 @@ def check_routes(view: StoreView, spec: ServiceSpec, service_id: str, now_s: flo
         return
     if (added := len(spec.routes) - len(before)) > 0 and added + sum(1 for _ in _all_routes(view)) > MAX_ROUTES:
         raise precondition(f"a swarm can have at most {MAX_ROUTES} routes: remove some, or use a wildcard host")
-    claims = claims_of_others(view.all(SERVICES), service_id)
+    routed = [service for service in view.all(SERVICES) if service.spec.routes]
+    claims = claims_of_others(filter(may_see, routed), service_id)
+    hidden_claims = claims_of_others(filterfalse(may_see, routed), service_id)
     for route in changed:
         if conflict := claims.conflict(route):
             raise SwarmError(Code.ALREADY_EXISTS, conflict)
+        if hidden_claims.conflict(route):
+            message = f"route {route.address} conflicts with a route of another stack: use another host"
+            raise SwarmError(Code.ALREADY_EXISTS, message)
         for name in route.secret_names:
-            if not view.find(SECRETS, "name", name):
+            if not visible(view).find(SECRETS, "name", name):
                 raise not_found(f"route {route.address}: secret {name} not found: create it first")
     for name in {route.basic_auth for route in changed if route.basic_auth}:
         _check_htpasswd(name, read_secret(view, name))
@@ -121,7 +128,13 @@ def _check_certificate(secret_name: str, data: bytes, hosts: Sequence[str], now_
 
 def check_secret_is_unused(view: StoreView, name: str) -> None:
     """Raise FAILED_PRECONDITION if a route or the ACME settings use a secret."""
-    if addresses := [route.address for route in _all_routes(view) if _is_among(name, *route.secret_names)]:
+    addresses = {
+        route.address if may_see(service) else "(of another stack)"
+        for service in view.all(SERVICES)
+        for route in service.spec.routes
+        if _is_among(name, *route.secret_names)
+    }
+    if addresses:
         raise precondition(
             f"secret {name} is in use by {format_names('route', sorted(addresses))}: change or remove them first"
         )

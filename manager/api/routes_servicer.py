@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
+
+import msgspec
 
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.api.v1 import edge_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.errors import not_found
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.certificates.orders import EdgeNodes
 from swarmpy.manager.certificates.routes import edge_settings
 from swarmpy.manager.certificates.status import route_statuses
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import ISSUER_KEYS
+from swarmpy.manager.store.tables import ISSUER_KEYS, SERVICES
 from swarmpy.model.certificate import INTERNAL_ROOT
 from swarmpy.model.route_status import RouteListing
 from swarmpy.rpc.convert import pack
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
+
+_HIDDEN_PROBLEMS: Final = ("it has a problem, which an admin can see",)
 
 
 class RoutesServicer(edge_pb2_grpc.RoutesServicer):
@@ -27,12 +33,15 @@ class RoutesServicer(edge_pb2_grpc.RoutesServicer):
     async def ListRoutes(self, request: pb.ListRoutesRequest, context: Any) -> pb.ListRoutesResponse:
         view = self._store.view()
         nodes = sorted(self._edge.edge_nodes(self._edge.edge_revision()), key=lambda node: node.name)
-        routes = route_statuses(view, self._clock.now())
+        if not current_caller().is_admin:  # a node's problems may name the routes of any stack
+            nodes = [msgspec.structs.replace(node, problems=node.problems and _HIDDEN_PROBLEMS) for node in nodes]
+        statuses = route_statuses(unfiltered(view), self._clock.now())
+        routes = tuple(route for route in statuses if view.get(SERVICES, route.service_id))
         listing = RouteListing(routes=routes, nodes=tuple(nodes), settings=edge_settings(view))
         return pb.ListRoutesResponse(listing=pack(listing))
 
     async def GetInternalRoot(self, request: pb.GetInternalRootRequest, context: Any) -> pb.GetInternalRootResponse:
-        root = self._store.view().get(ISSUER_KEYS, INTERNAL_ROOT)
+        root = unfiltered(self._store.view()).get(ISSUER_KEYS, INTERNAL_ROOT)
         if root is None:
             raise not_found("there is no internal root certificate yet: add a route with `--tls internal` first")
         return pb.GetInternalRootResponse(cert_pem=root.cert_pem)

@@ -13,6 +13,7 @@ from swarmpy.errors import invalid
 from swarmpy.manager.api.resolve import find_node, find_service
 from swarmpy.manager.stats.cluster_stats import ClusterStats
 from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model.base import Model
 
 
@@ -23,8 +24,9 @@ class StatsServicer(stats_pb2_grpc.StatsServicer):
         self._stats, self._store = stats, store
 
     async def ListServiceStats(self, request: pb.ListServiceStatsRequest, context: Any) -> pb.StatsResponse:  # noqa: N802  # the proto's name
-        chosen = [find_service(self._store.view(), ref) for ref in dict.fromkeys(request.refs)]
-        return _response(await self._stats.services(chosen))
+        view = self._store.view()
+        chosen = [find_service(view, ref) for ref in dict.fromkeys(request.refs)] or list(view.all(SERVICES))
+        return _response(await self._stats.services(chosen) if chosen else ())
 
     async def ListNodeStats(self, request: pb.ListNodeStatsRequest, context: Any) -> pb.StatsResponse:  # noqa: N802  # the proto's name
         return _response(self._stats.nodes([find_node(self._store.view(), ref) for ref in dict.fromkeys(request.refs)]))

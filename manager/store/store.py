@@ -21,7 +21,7 @@ from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import CLUSTERS, TABLES, Table
 from swarmpy.manager.store.transaction import OverlayTransaction, Transaction
 from swarmpy.manager.store.view import AppliedStateView, StoreView
-from swarmpy.manager.store.watch import CommitHistory, CompactedError, Watch
+from swarmpy.manager.store.watch import CommitHistory, CommitSelector, CompactedError, Watch
 from swarmpy.model import features
 
 HISTORY_CHANGES: Final = 50_000
@@ -76,8 +76,11 @@ class Store:
         """Return a read-only view of the applied state, valid until the next await."""
         return AppliedStateView(self._state)
 
-    def watch(self, *tables: Table[Any], since: int | None = None) -> Watch:
+    def watch(self, *tables: Table[Any], since: int | None = None, select: CommitSelector | None = None) -> Watch:
         """Watch the commits that touch `tables` (none given: all) after revision `since` (None: from now on).
+
+        Args:
+            select: applied to each commit as it is read.
 
         Raises:
             CompactedError: the history does not reach back to `since`; the error has the revision to start at.
@@ -85,7 +88,7 @@ class Store:
         start = self._history.last if since is None else since
         if start < self._history.first - 1:
             raise CompactedError(start, self._history.last)
-        return Watch(self._history, frozenset(tables or TABLES), start)
+        return Watch(self._history, frozenset(tables or TABLES), start, select)
 
     async def update(self, change: Callable[[Transaction], R], *, request_id: str = "") -> R:
         """Run `change` now against the applied and pending state, and return its result once it is applied.

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeAlias
 
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
@@ -14,6 +15,9 @@ from swarmpy.manager.store.tables import Table
 
 MIN_HISTORY_CHANGES: Final = 5_000
 HISTORY_CHANGES_PER_ROW: Final = 10
+
+CommitSelector: TypeAlias = Callable[[Commit], Commit | None]
+"""Returns the part of a commit that a watch delivers, or None to skip it."""
 
 
 class CompactedError(SwarmError):
@@ -34,8 +38,11 @@ class CompactedError(SwarmError):
 class Watch:
     """The commits that touch some tables, in order. Use it as a context manager, on the store's event loop."""
 
-    def __init__(self, history: CommitHistory, tables: frozenset[Table[Any]], since: int) -> None:
+    def __init__(
+        self, history: CommitHistory, tables: frozenset[Table[Any]], since: int, select: CommitSelector | None = None
+    ) -> None:
         self._history = history
+        self._select = select
         self._tables = tables
         self._read = since
         self._pending = False
@@ -81,6 +88,8 @@ class Watch:
                 return None
             self._read += 1
             commit = self._filtered(self._history[self._read])
+            if commit is not None and self._select is not None:
+                commit = self._select(commit)
             if commit is not None:
                 return commit
         return None

@@ -25,6 +25,9 @@ COMMANDS: Final = {
     "top": LazyCommandEntry("swarmpy.cli.top:top", "Show the live usage of nodes and services", SWARM_SECTION),
     "dashboard": LazyCommandEntry("swarmpy.dashboard.command:dashboard", "Serve the web dashboard", SWARM_SECTION),
     "alert": LazyCommandEntry("swarmpy.cli.alert:alert", "Show current issues and manage alerts", SWARM_SECTION),
+    "user": LazyCommandEntry("swarmpy.cli.access.user:user", "Manage users and their roles", SWARM_SECTION),
+    "token": LazyCommandEntry("swarmpy.cli.access.token:token", "Manage tokens for users and CI", SWARM_SECTION),
+    "whoami": LazyCommandEntry("swarmpy.cli.access.user:whoami", "Show your user and roles", SWARM_SECTION),
     "run": LazyCommandEntry(
         "swarmpy.cli.container.run:run", "Create and run a new container from an image", CONTAINERS_SECTION
     ),

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     )
     from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, Written
     from swarmpy.errors import Code, SwarmError
+    from swarmpy.model.access import Grant, Role
     from swarmpy.model.alerts import ReceiverKind, ReceiverStatus
     from swarmpy.model.config import ConfigSpec
     from swarmpy.model.issues import ClusterIssue
@@ -91,6 +92,7 @@ __all__ = [
     "EdgeSpec",
     "EndpointSpec",
     "FormerUnlockKey",
+    "Grant",
     "Healthcheck",
     "Initialised",
     "Joined",
@@ -115,6 +117,7 @@ __all__ = [
     "Recovered",
     "Resources",
     "RestartPolicy",
+    "Role",
     "RootCertificate",
     "RouteListing",
     "RouteSpec",
@@ -152,6 +155,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.client.service_results": "ListedService Rebalanced ServiceStatus ServiceWriteResult Written",
     "swarmpy.errors": "Code SwarmError",
     "swarmpy.reasons": "Reason",
+    "swarmpy.model.access": "Grant Role",
     "swarmpy.model.alerts": "ReceiverKind ReceiverStatus",
     "swarmpy.model.config": "ConfigSpec",
     "swarmpy.model.issues": "ClusterIssue",

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from swarmpy.client.services import Services
     from swarmpy.client.stats import Stats
     from swarmpy.client.tasks import Tasks
+    from swarmpy.client.users import Users, UserTokens
     from swarmpy.client.volumes import Volumes
     from swarmpy.model.event import NodeEvent
     from swarmpy.model.service import Service
@@ -288,6 +289,20 @@ class Client:
         from swarmpy.client.alerts import Alerts
 
         return Alerts(self._transport.control(alerts_pb2, "Alerts"), self._call)
+
+    @cached_property
+    def users(self) -> Users:
+        from swarmpy.api.v1 import access_pb2
+        from swarmpy.client.users import Users
+
+        return Users(self._transport.control(access_pb2, "Access"), self._call)
+
+    @cached_property
+    def tokens(self) -> UserTokens:
+        from swarmpy.api.v1 import access_pb2
+        from swarmpy.client.users import UserTokens
+
+        return UserTokens(self._transport.control(access_pb2, "Access"), self._call, self.cluster)
 
     @cached_property
     def routes(self) -> Routes:

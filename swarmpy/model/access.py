@@ -8,6 +8,8 @@ from swarmpy.model.base import Model
 
 ALL_STACKS: Final = "*"
 """The pattern that matches every stack, and also the objects that belong to none."""
+LOCAL_USER: Final = "local"
+"""The name of whoever uses a manager's socket without a credential. No user may have it."""
 
 
 class Role(enum.StrEnum):

@@ -13,8 +13,10 @@ from swarmpy.aio.race import race
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
+from swarmpy.manager.api.tunnels.task_calls import authorize_task_call
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.node import Node
@@ -30,7 +32,7 @@ NODE_CHECK_INTERVAL_S: Final = 1.0
 
 
 class NodeCallProxy(grpc.GenericRpcHandler):
-    """Serves each call that has `NODE_KEY` in its metadata through a new tunnel. The node decides what it allows.
+    """Serves each call that has `NODE_KEY` in its metadata through a new tunnel. The node limits what it allows.
 
     Args:
         request: asks a node to connect to a tunnel, within a timeout in seconds.
@@ -62,16 +64,25 @@ class NodeCallProxy(grpc.GenericRpcHandler):
         return grpc.stream_stream_rpc_method_handler(partial(self._serve, ref.decode(errors="replace"), details.method))
 
     async def _serve(self, ref: str, method: str, requests: AsyncIterator[bytes], context: Any) -> None:
+        if current_caller().token_id:
+            await self._read_barrier()  # the token may have just been revoked, or the task just been created
         node = await self._find_node(ref)
         with self._registry.open(node.id) as tunnel:
             await self._connect(tunnel, node, method, context.time_remaining())
             await context.send_initial_metadata(())
             await race(
                 _relay_responses(tunnel, node, context),
-                _relay_requests(tunnel, requests),
+                _relay_requests(tunnel, self._authorized(method, node, requests)),
                 _raise_on_disconnect(tunnel, node),
                 self._raise_when_down(node),
             )
+
+    async def _authorized(self, method: str, node: Node, requests: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        """Yield a call's requests. Unless the caller is an admin, the first must name a task of its stacks."""
+        is_authorized = current_caller().is_admin
+        async for data in requests:
+            yield data if is_authorized else authorize_task_call(self._store.view(), method, data, node.id)[1]
+            is_authorized = True
 
     async def _find_node(self, ref: str) -> Node:
         """Return the node that a call is addressed to.

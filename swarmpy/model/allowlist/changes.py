@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec import FileReference, ServiceSpec
 
 S = TypeVar("S", bound=msgspec.Struct)
 
@@ -29,3 +29,23 @@ def with_fields(before: S, requested: S, paths: Iterable[str]) -> S:
 def differs_only_in(before: ServiceSpec, after: ServiceSpec, paths: Iterable[str]) -> bool:
     """Return whether two specs are equal apart from the dotted field `paths`."""
     return with_fields(before, after, paths) == after
+
+
+def is_scaling(before: ServiceSpec, after: ServiceSpec) -> bool:
+    """Return whether an update at most scales or restarts a service.
+
+    Every update of a job picks the latest versions of its secrets and configs, so those do not count as a change.
+    """
+    if before.mode.kind.is_job:
+        before, after = _without_payloads(before), _without_payloads(after)
+    return differs_only_in(before, after, SCALING_FIELDS)
+
+
+def _without_payloads(spec: ServiceSpec) -> ServiceSpec:
+    replace, container = msgspec.structs.replace, spec.task.container
+
+    def unpin(references: Iterable[FileReference]) -> tuple[FileReference, ...]:
+        return tuple(replace(reference, payload="", is_template=False) for reference in references)
+
+    container = replace(container, secrets=unpin(container.secrets), configs=unpin(container.configs))
+    return replace(spec, task=replace(spec.task, container=container))

@@ -1,0 +1,84 @@
+"""Authentication: from a credential to a caller, and whether that caller is still valid. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.caller import Caller
+from swarmpy.manager.access.rules import INTERNAL_SERVICES, PACKAGE, rule_for, service_of
+from swarmpy.manager.store.tables import TOKENS, USERS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.access import Grant, Token, TokenKind
+from swarmpy.security.user_tokens import CERTIFICATE_SCHEME, TOKEN_SCHEME, parse_user_token
+
+_WATCH: Final = f"{PACKAGE}Control/Watch"
+
+
+def authenticate(view: StoreView, credential: str, now_s: float, *, source: str = "", method: str = "") -> Caller:
+    """Return the caller that a credential identifies.
+
+    Raises:
+        SwarmError: UNAUTHENTICATED, the credential is malformed, unknown, revoked or expired.
+    """
+    is_certificate = credential.startswith(CERTIFICATE_SCHEME)
+    digest = credential.removeprefix(CERTIFICATE_SCHEME) if is_certificate else _token_digest(credential)
+    token = next(iter(view.find(TOKENS, "digest", digest)), None)
+    if token is None or (token.kind is TokenKind.CERTIFICATE) != is_certificate:
+        noun = "certificate" if is_certificate else "token"
+        raise _unauthenticated(f"the {noun} was revoked, or is not one of this cluster: ask an admin for a new one")
+    _check_expiry(token, now_s)
+    user = view.get(USERS, token.user_id)
+    name = user.name if user else f"{'sso' if token.kind is TokenKind.SESSION else 'token'}:{token.name}"
+    return Caller(name, _grants_of(view, token), token.id, token.user_id, source, method)
+
+
+def check_rule(caller: Caller) -> None:
+    """Raise PERMISSION_DENIED unless the caller has, on some stack, the role that its method needs."""
+    if service_of(caller.method) in INTERNAL_SERVICES:
+        raise SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not make this call: it is only for nodes")
+    rule = rule_for(caller.method)
+    if rule.role is not None and not any(grant.role.includes(rule.role) for grant in caller.grants):
+        raise caller.denied(rule.action, rule.role)
+
+
+def check_unchanged(view: StoreView, caller: Caller, now_s: float | None = None) -> Token:
+    """Return the token of an authenticated caller, if it still gives the same permissions.
+
+    Raises:
+        SwarmError: UNAUTHENTICATED if it was revoked, or has expired by `now_s`. If its grants have changed, an error
+            that makes the client start over: COMPACTED for a watch, otherwise UNAVAILABLE.
+    """
+    token = view.get(TOKENS, caller.token_id)
+    if token is None:
+        raise _unauthenticated(f"the credential of {caller.user} was revoked: ask an admin for a new one")
+    if now_s is not None:
+        _check_expiry(token, now_s)
+    if _grants_of(view, token) != caller.grants:
+        code = Code.COMPACTED if caller.method == _WATCH else Code.UNAVAILABLE
+        raise SwarmError(code, f"the roles of {caller.user} changed during the call: try again")
+    return token
+
+
+def _grants_of(view: StoreView, token: Token) -> tuple[Grant, ...]:
+    user = view.get(USERS, token.user_id)
+    return token.grants if user is None else user.grants
+
+
+def _token_digest(credential: str) -> str:
+    if not credential.startswith(TOKEN_SCHEME):
+        raise _unauthenticated("this call needs a token: set SWARMPY_TOKEN or SWARMPY_TOKEN_FILE")
+    try:
+        return parse_user_token(credential.removeprefix(TOKEN_SCHEME)).digest
+    except SwarmError as error:
+        raise _unauthenticated(error.message) from error
+
+
+def _check_expiry(token: Token, now_s: float) -> None:
+    if token.is_expired(now_s):
+        fix = "log in again" if token.kind is TokenKind.SESSION else "ask an admin for a new one"
+        raise _unauthenticated(f"{token.kind} {token.name} has expired: {fix}")
+
+
+def _unauthenticated(message: str) -> SwarmError:
+    return SwarmError(Code.UNAUTHENTICATED, message)

@@ -1,0 +1,121 @@
+"""The gRPC interceptor that identifies each call's user, applies the method's rule and sets the current caller."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import aclosing
+from functools import partial
+from typing import Any, Final, NoReturn
+
+import grpc
+import grpc.aio
+
+from swarmpy.aio.race import race
+from swarmpy.clock import Clock, next_poll_time_s
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.authentication import authenticate, check_rule, check_unchanged
+from swarmpy.manager.access.caller import LOCAL_ADMIN, Caller, acting_as
+from swarmpy.manager.access.rules import INTERNAL_SERVICES, service_of
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import TOKENS, USERS
+from swarmpy.manager.store.watch import CompactedError, next_or_deadline
+from swarmpy.model.states import NodeRole
+from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY
+from swarmpy.security.names import from_alternative_names
+
+MAX_SOURCE_LENGTH: Final = 100
+
+_Handle = Callable[[Caller, Any, Any], Awaitable[Any]]
+
+
+class CallerInterceptor(grpc.aio.ServerInterceptor):
+    """Runs each call as the user whose credential it carries, or as the local admin if it has none.
+
+    It goes inside `AuthAndErrorInterceptor`, which has already admitted the peer, and outside the forwarding.
+
+    Args:
+        read_barrier: waits until the store is up to date.
+    """
+
+    def __init__(self, store: Store, clock: Clock, read_barrier: Callable[[], Awaitable[None]]) -> None:
+        self._store, self._clock, self._read_barrier = store, clock, read_barrier
+
+    async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
+        """Return the wrapped handler of `details.method`. Calls between nodes, such as heartbeats, are not wrapped."""
+        handler = await continuation(details)
+        method, metadata = details.method, dict(details.invocation_metadata or ())
+        if handler is None or (CREDENTIAL_KEY not in metadata and service_of(method) in INTERNAL_SERVICES):
+            return handler
+        make: Callable[..., Any]
+        if handler.response_streaming:
+            handle = partial(self._stream, handler.unary_stream or handler.stream_stream)
+            is_duplex = handler.request_streaming
+            make = grpc.stream_stream_rpc_method_handler if is_duplex else grpc.unary_stream_rpc_method_handler
+        else:
+            handle = partial(self._unary, handler.unary_unary or handler.stream_unary)
+            is_upload = handler.request_streaming
+            make = grpc.stream_unary_rpc_method_handler if is_upload else grpc.unary_unary_rpc_method_handler
+        serve = partial(self._serve, method, metadata, handle)
+        return make(serve, handler.request_deserializer, handler.response_serializer)
+
+    async def _serve(
+        self, method: str, metadata: Mapping[str, Any], handle: _Handle, request: Any, context: Any
+    ) -> Any:
+        caller = await self._identify(method, metadata, context)
+        with acting_as(caller):
+            check_rule(caller)
+            return await handle(caller, request, context)
+
+    async def _identify(self, method: str, metadata: Mapping[str, Any], context: Any) -> Caller:
+        credential = metadata.get(CREDENTIAL_KEY)
+        if credential is None:
+            return Caller(LOCAL_ADMIN.user, LOCAL_ADMIN.grants, method=method)
+        peer = from_alternative_names(context.auth_context().get("x509_subject_alternative_name", ()))
+        if peer is not None and peer.role is not NodeRole.MANAGER:
+            raise SwarmError(Code.PERMISSION_DENIED, "only managers may relay a user's call")
+        source = metadata.get(SOURCE_KEY, "")[:MAX_SOURCE_LENGTH]
+        identify = partial(authenticate, credential=credential, source=source, method=method)
+        try:
+            caller = identify(self._store.view(), now_s=self._clock.now())
+            check_rule(caller)
+        except SwarmError:
+            if STALE_KEY not in metadata:
+                await self._read_barrier()  # a follower may not have applied a new token or grant yet
+            return identify(self._store.view(), now_s=self._clock.now())
+        return caller
+
+    async def _unary(self, inner: Any, caller: Caller, request: Any, context: Any) -> Any:
+        response = await inner(request, context)
+        # A read has caught up with the leader by now, which may have revoked the token. Writes are checked in their
+        # transaction.
+        if caller.token_id and not hasattr(request, "request_id"):
+            check_unchanged(self._store.view(), caller)
+        return response
+
+    async def _stream(self, inner: Any, caller: Caller, request: Any, context: Any) -> None:
+        if caller.token_id:
+            await race(self._write_responses(inner, caller, request, context), self._raise_when_changed(caller))
+        else:
+            await self._write_responses(inner, caller, request, context)
+
+    async def _write_responses(self, inner: Any, caller: Caller, request: Any, context: Any) -> None:
+        if not inspect.isasyncgenfunction(inner):
+            await inner(request, context)
+            return
+        async with aclosing(inner(request, context)) as responses:
+            async for response in responses:
+                if caller.token_id:
+                    check_unchanged(self._store.view(), caller, self._clock.now())
+                await context.write(response)
+
+    async def _raise_when_changed(self, caller: Caller) -> NoReturn:
+        """Raise as soon as the caller's token expires, is revoked or has other grants, even if the stream is idle."""
+        while True:
+            with self._store.watch(USERS, TOKENS) as watch:
+                token = check_unchanged(self._store.view(), caller, self._clock.now())
+                deadline_s = next_poll_time_s(self._clock, token.expires_at) if token.expires_at else None
+                try:
+                    await next_or_deadline(watch, self._clock, deadline_s)
+                except CompactedError:
+                    continue  # a snapshot replaced the state, which the next pass reads

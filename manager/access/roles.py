@@ -1,0 +1,71 @@
+"""The role check on the rows that a transaction changes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarmpy.manager.access.caller import Caller
+from swarmpy.manager.access.rules import rule_for
+from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of
+from swarmpy.manager.store import tables
+from swarmpy.manager.store.commit import RowChange
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.access import Role
+from swarmpy.model.allowlist.changes import is_scaling
+from swarmpy.model.service import Service
+
+
+def check_roles(view: StoreView, caller: Caller, changes: Sequence[RowChange[Any]]) -> None:
+    """Raise PERMISSION_DENIED unless the caller's roles cover every change. `view` includes the changes."""
+    # Labeled rows come first, because their messages name the object that the user asked to change.
+    labeled = [change for change in changes if change.table in LABELED_TABLES]
+    for change in labeled:
+        _check_labeled(caller, change)
+    removed_services = {change.id for change in labeled if change.table is tables.SERVICES and change.after is None}
+    for change in changes:
+        get_service_id = SERVICE_ID_OF.get(change.table)
+        if get_service_id is not None and get_service_id(change.after or change.before) in removed_services:
+            continue
+        if change.table not in LABELED_TABLES:
+            _check_other(view, caller, change)
+
+
+def _check_labeled(caller: Caller, change: RowChange[Any]) -> None:
+    before, after = change.before, change.after
+    verb = "create" if before is None else "remove" if after is None else "update"
+    role = Role.DEPLOYER
+    if isinstance(before, Service) and isinstance(after, Service):
+        if caller.may(role, before.stack) and before.stack == after.stack:
+            return
+        if rule_for(caller.method).restores or _is_operation(before, after):
+            role = Role.OPERATOR
+        else:
+            verb = "change the spec of"
+    for row in (before, after):
+        if row is not None and not caller.may(role, stack_of(row)):
+            raise caller.denied(f"{verb} {change.table.noun} {row.name}", role, stack_of(row))
+
+
+def _check_other(view: StoreView, caller: Caller, change: RowChange[Any]) -> None:
+    table, before, after = change.table, change.before, change.after
+    if table is tables.CLUSTERS and before is not None and after is not None:
+        if not before.data_key and replace(after, data_key=b"", version=before.version) == before:
+            return  # the cluster's first secret creates the key
+    elif table is tables.TOKENS and before is not None and after is None and caller.owns(before):
+        return
+    stack = owning_stack(view, table, after or before)
+    if stack is None:
+        raise caller.denied(f"change the cluster's {table.name.replace('_', ' ')}", Role.ADMIN)
+    role, action = Role.OPERATOR if table in SERVICE_ID_OF else Role.DEPLOYER, rule_for(caller.method).action
+    if table is tables.SERVICE_VERSIONS and before and after and before.pull_auth != after.pull_auth:
+        role, action = Role.DEPLOYER, f"change the registry credentials of service {after.name}"
+    if not caller.may(role, stack):
+        raise caller.denied(action, role, stack)
+
+
+def _is_operation(before: Service, after: Service) -> bool:
+    """Return whether a change is one that operators may make: at most scaling, a restart, and a rollback."""
+    return any(spec and is_scaling(spec, after.spec) for spec in (before.spec, before.previous_spec))

@@ -1,0 +1,37 @@
+"""The control loop that deletes expired tokens. They stop working when they expire, not when they are deleted."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarmpy.clock import Clock
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import TOKENS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.access import Token, TokenKind
+
+INTERVAL_S: Final = 600.0
+KEEP_EXPIRED_S: Final = 30 * 86400.0
+"""An expired token is kept this long, so that `token ls` and error messages can explain why a CI job fails."""
+KEEP_EXPIRED_SESSION_S: Final = 3600.0
+
+
+def is_obsolete(token: Token, now_s: float) -> bool:
+    return token.is_expired(now_s - (KEEP_EXPIRED_SESSION_S if token.kind is TokenKind.SESSION else KEEP_EXPIRED_S))
+
+
+class TokenReaper:
+    def __init__(self, store: Store, clock: Clock) -> None:
+        self._store, self._clock = store, clock
+
+    async def run(self) -> None:
+        while True:
+            now_s = self._clock.now()
+            obsolete = [token.id for token in self._store.view().all(TOKENS) if is_obsolete(token, now_s)]
+            await self._store.update_each(obsolete, _delete)
+            await self._clock.sleep(INTERVAL_S)
+
+
+def _delete(tx: Transaction, token_id: str) -> None:
+    if tx.get(TOKENS, token_id) is not None:
+        tx.delete(TOKENS, token_id)

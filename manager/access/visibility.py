@@ -1,0 +1,179 @@
+"""Views and watches of the store that contain only what a caller may see."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from functools import cached_property
+from typing import Any, Final
+
+from swarmpy.manager.access.caller import Caller, current_caller
+from swarmpy.manager.access.redaction import redact
+from swarmpy.manager.access.rules import RULES
+from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of, stack_of_service
+from swarmpy.manager.store import tables
+from swarmpy.manager.store.commit import Commit, RowChange
+from swarmpy.manager.store.tables import T, Table
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.access import Role, Token
+from swarmpy.model.allowlist.exceptions import Exceptions, Kind
+from swarmpy.model.service import Service
+
+PUBLIC_TABLES: Final[frozenset[Table[Any]]] = frozenset({tables.CLUSTERS, tables.NODES})
+"""Tables that every user sees whole. The handlers remove the keys from the cluster's row."""
+
+_SHAREABLE: Final[dict[Table[Any], Kind]] = {
+    tables.NETWORKS: Kind.NETWORK,
+    tables.SECRETS: Kind.SECRET,
+    tables.CONFIGS: Kind.CONFIG,
+}
+_MAX_REMEMBERED_SERVICES: Final = 20_000
+
+
+class FilteredView:
+    """A `StoreView` of the rows that a caller may see. Rows that belong to no stack's objects are hidden by default.
+
+    Args:
+        redacted: redact the rows of stacks where the caller is only a viewer. Such rows must not be written back.
+    """
+
+    def __init__(self, base: StoreView, caller: Caller, *, redacted: bool = True) -> None:
+        self.base = base
+        self._caller, self._redacted = caller, redacted
+        self._service_roles: dict[str, Role | None] = {}
+
+    @property
+    def revision(self) -> int:
+        return self.base.revision
+
+    def get(self, table: Table[T], row_id: str) -> T | None:
+        row = self.base.get(table, row_id)
+        return None if row is None else self.show(table, row)
+
+    def all(self, table: Table[T]) -> Collection[T]:
+        return self._show_all(table, self.base.all(table))
+
+    def find(self, table: Table[T], index: str, key: str) -> Collection[T]:
+        rows = self.base.find(table, index, key)
+        if table is tables.TASKS and index == "service_id":  # `service ls` does this for every service
+            return rows if self._role_on_service(key) else ()
+        return self._show_all(table, rows)
+
+    def count(self, table: Table[T], index: str, key: str) -> int:
+        return len(self.find(table, index, key))
+
+    def after(self, table: Table[T], row_id: str, limit: int) -> list[T]:
+        rows: list[T] = []
+        while len(rows) < limit and (batch := self.base.after(table, row_id, limit)):
+            rows += self._show_all(table, batch)
+            row_id = batch[-1].id
+        return rows[:limit]
+
+    def show(self, table: Table[T], row: T) -> T | None:
+        """Return the row as the caller may see it, or None if it is hidden."""
+        if table in PUBLIC_TABLES:
+            return row
+        role = self._role_on_row(table, row)
+        if role is None:
+            return None
+        return redact(row) if role is Role.VIEWER and self._redacted else row
+
+    def _show_all(self, table: Table[T], rows: Collection[T]) -> Collection[T]:
+        if table in PUBLIC_TABLES:
+            return rows
+        return [shown for row in rows if (shown := self.show(table, row)) is not None]
+
+    def _role_on_row(self, table: Table[Any], row: Any) -> Role | None:
+        if table in LABELED_TABLES:
+            role = self._caller.role_on(stack_of(row))
+            if role is None and table in _SHAREABLE and self._exceptions.allow(_SHAREABLE[table], row.name):
+                return Role.VIEWER
+            return role
+        if table in SERVICE_ID_OF:
+            return self._role_on_service(SERVICE_ID_OF[table](row))
+        return Role.VIEWER if isinstance(row, Token) and self._caller.owns(row) else None
+
+    def _role_on_service(self, service_id: str) -> Role | None:
+        if service_id not in self._service_roles:
+            stack = stack_of_service(self.base, service_id)
+            self._service_roles[service_id] = None if stack is None else self._caller.role_on(stack)
+        return self._service_roles[service_id]
+
+    @cached_property
+    def _exceptions(self) -> Exceptions:
+        return Exceptions(text for grant in self._caller.grants for text in grant.allow)
+
+
+def visible(view: StoreView) -> StoreView:
+    """Return a view, such as a transaction, without the rows that are hidden from the current caller."""
+    caller = current_caller()
+    return view if caller.is_admin or isinstance(view, FilteredView) else FilteredView(view, caller, redacted=False)
+
+
+def unfiltered(view: StoreView) -> StoreView:
+    """Return a view with all rows, for a result that depends on hidden ones. The result must then be filtered."""
+    return view.base if isinstance(view, FilteredView) else view
+
+
+def show(view: StoreView, table: Table[T], row: T) -> T | None:
+    """Return a row of `unfiltered(view)` as `view` has it. With this, a scan can limit the rows that it reads."""
+    return view.show(table, row) if isinstance(view, FilteredView) else row
+
+
+def may_see(service: Service) -> bool:
+    return current_caller().may(Role.VIEWER, service.stack)
+
+
+def require_role(view: StoreView, table: Table[T], row: T) -> T:
+    """Return a row that the current call names, if the caller has the method's role on the row's stack.
+
+    Raises:
+        SwarmError: PERMISSION_DENIED.
+    """
+    caller = current_caller()
+    rule = None if caller.is_admin else RULES.get(caller.method)
+    if rule is None or rule.role in (None, Role.VIEWER):
+        return row  # to find the row, the caller had to be able to see it
+    stack = owning_stack(unfiltered(view), table, row)
+    if stack is not None and not caller.may(rule.role, stack):
+        raise caller.denied(rule.action, rule.role, stack)
+    return row
+
+
+class CommitFilter:
+    """Reduces the commits of one watch to the changes that a caller may see. It must get all changes of services.
+
+    An object that leaves the caller's stacks appears to be removed, and one that enters them appears to be created.
+    """
+
+    def __init__(self, view: Callable[[], StoreView], caller: Caller, wanted: Iterable[Table[Any]]) -> None:
+        self._view, self._caller, self._wanted = view, caller, frozenset(wanted)
+        # A task's removal may be read when its service and versions are gone from the store too.
+        self._seen_services: dict[str, None] = {}
+        if tables.TASKS in self._wanted:
+            for version in FilteredView(view(), caller, redacted=False).all(tables.SERVICE_VERSIONS):
+                self._remember(version.service_id)
+
+    def __call__(self, commit: Commit) -> Commit | None:
+        view = FilteredView(self._view(), self._caller)
+        changes = []
+        for change in commit.changes:
+            before, after = (row and self._show(view, change.table, row) for row in (change.before, change.after))
+            if (before or after) and change.table in self._wanted:
+                changes.append(RowChange(change.table, before, after))
+        return Commit(commit.revision, tuple(changes)) if changes else None
+
+    def _show(self, view: FilteredView, table: Table[Any], row: Any) -> Any:
+        shown = view.show(table, row)
+        if table is tables.SERVICES:
+            if shown is None:
+                self._seen_services.pop(row.id, None)
+            else:
+                self._remember(row.id)
+        elif table is tables.TASKS and shown is None and row.service_id in self._seen_services:
+            return row
+        return shown
+
+    def _remember(self, service_id: str) -> None:
+        self._seen_services[service_id] = None
+        if len(self._seen_services) > _MAX_REMEMBERED_SERVICES:
+            del self._seen_services[next(iter(self._seen_services))]

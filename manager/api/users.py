@@ -1,0 +1,175 @@
+"""The Access gRPC service: users and their tokens."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Any, Final, cast
+
+import msgspec
+
+from swarmpy.api.v1 import access_pb2 as pb
+from swarmpy.api.v1 import access_pb2_grpc, control_pb2
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError, invalid, precondition
+from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.api.cluster import get_cluster, require_feature_level
+from swarmpy.manager.api.paging import read_page
+from swarmpy.manager.api.request_ids import checked_request_id
+from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
+from swarmpy.manager.api.version_check import check_version
+from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import TOKENS, USERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model import features
+from swarmpy.model.access import CallerIdentity, Grant, Token, TokenKind, User
+from swarmpy.model.validate.access import check_name, normalize_grants
+from swarmpy.rpc.convert import from_proto, to_proto
+
+# ruff: noqa: N802  # the methods have the names that the proto gives them
+
+MAX_USERS: Final = 10_000
+MAX_TOKENS: Final = 50_000
+MAX_TOKENS_PER_USER: Final = 100
+"""One transaction must be able to remove a user with all its tokens."""
+MAX_TTL_S: Final = 3650 * 86400.0
+
+_DIGEST: Final = re.compile(r"[0-9a-f]{64}")
+
+
+class AccessServicer(access_pb2_grpc.AccessServicer):
+    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
+        self._store, self._clock, self._random_bytes = store, clock, random_bytes
+
+    async def WhoAmI(self, request: pb.WhoAmIRequest, context: Any) -> pb.WhoAmIResponse:
+        caller = current_caller()
+        token = self._store.view().get(TOKENS, caller.token_id)
+        identity = CallerIdentity(user=caller.user, grants=caller.grants, token=token and _without_digest(token))
+        return pb.WhoAmIResponse(identity=cast(pb.CallerIdentity, to_proto(identity)))
+
+    async def CreateUser(self, request: pb.CreateUserRequest, context: Any) -> pb.UserResponse:
+        check_name("user", request.name)
+        now_s, grants = self._clock.now(), _parse_grants(request.grants)
+        user = User(id=new_id(self._random_bytes), name=request.name, grants=grants, created_at=now_s, updated_at=now_s)
+
+        def change(tx: Transaction) -> User:
+            require_feature_level(get_cluster(tx), "users", features.USERS)
+            if tx.find(USERS, "name", user.name):
+                raise SwarmError(
+                    Code.ALREADY_EXISTS, f"user {user.name} already exists: add roles with `swarmpy user grant`"
+                )
+            if len(tx.all(USERS)) >= MAX_USERS:
+                raise precondition(f"a cluster can have {MAX_USERS} users: remove some first")
+            return tx.create(USERS, user)
+
+        created = await self._store.update(change, request_id=checked_request_id(request))
+        return pb.UserResponse(user=_user_to_proto(created))
+
+    async def GetUser(self, request: pb.GetUserRequest, context: Any) -> pb.UserResponse:
+        return pb.UserResponse(user=_user_to_proto(find_user(self._store.view(), request.ref)))
+
+    async def ListUsers(self, request: pb.ListUsersRequest, context: Any) -> pb.ListUsersResponse:
+        page = read_page(self._store.view(), USERS, control_pb2.Page(token=request.page_token), lambda _: True)
+        return pb.ListUsersResponse(users=map(_user_to_proto, page.rows), next_page=page.next_page)
+
+    async def UpdateUser(self, request: pb.UpdateUserRequest, context: Any) -> pb.UserResponse:
+        now_s, grants = self._clock.now(), _parse_grants(request.grants)
+
+        def change(tx: Transaction) -> User:
+            user = find_user(tx, request.ref)
+            check_version(f"user {user.name}", request.version, user.version)
+            return tx.update(USERS, msgspec.structs.replace(user, grants=grants, updated_at=now_s))
+
+        updated = await self._store.update(change, request_id=checked_request_id(request))
+        return pb.UserResponse(user=_user_to_proto(updated))
+
+    async def RemoveUser(self, request: pb.RemoveUserRequest, context: Any) -> pb.RemoveUserResponse:
+        def change(tx: Transaction) -> None:
+            user = find_user(tx, request.ref)
+            tx.delete(USERS, user.id)
+            for token in list(tx.find(TOKENS, "user_id", user.id)):
+                tx.delete(TOKENS, token.id)
+
+        await self._store.update(change, request_id=checked_request_id(request))
+        return pb.RemoveUserResponse()
+
+    async def CreateToken(self, request: pb.CreateTokenRequest, context: Any) -> pb.TokenResponse:
+        check_name("token", request.name)
+        if bool(request.user) == bool(request.grants):
+            raise invalid("a token needs either a user or a role of its own: give --user, or --role and --stack")
+        if not _DIGEST.fullmatch(request.digest):
+            raise invalid("the token's digest must be a SHA-256 in 64 hexadecimal digits")
+        if not 0 <= request.ttl_s <= MAX_TTL_S:
+            raise invalid("the token's lifetime must be at most 3650 days: for no expiry, use --ttl never")
+        now_s = self._clock.now()
+        token = Token(
+            id=new_id(self._random_bytes),
+            name=request.name,
+            grants=_parse_grants(request.grants),
+            digest=request.digest,
+            expires_at=now_s + request.ttl_s if request.ttl_s else 0.0,
+            created_by=current_caller().user,
+            created_at=now_s,
+        )
+
+        def change(tx: Transaction) -> Token:
+            user_id = find_user(tx, request.user).id if request.user else ""
+            return add_token(tx, msgspec.structs.replace(token, user_id=user_id))
+
+        created = await self._store.update(change, request_id=checked_request_id(request))
+        return pb.TokenResponse(token=_token_to_proto(created))
+
+    async def ListTokens(self, request: pb.ListTokensRequest, context: Any) -> pb.ListTokensResponse:
+        page = read_page(self._store.view(), TOKENS, control_pb2.Page(token=request.page_token), lambda _: True)
+        return pb.ListTokensResponse(tokens=map(_token_to_proto, page.rows), next_page=page.next_page)
+
+    async def RevokeToken(self, request: pb.RevokeTokenRequest, context: Any) -> pb.RevokeTokenResponse:
+        def change(tx: Transaction) -> None:
+            tx.delete(TOKENS, find_named(tx, TOKENS, request.ref, least=MIN_SPEC_ID_PREFIX).id)
+
+        await self._store.update(change, request_id=checked_request_id(request))
+        return pb.RevokeTokenResponse()
+
+
+def find_user(view: StoreView, ref: str) -> User:
+    """Return a user by name or id. A short prefix of an id does not count, or a typo could select someone else."""
+    return find_named(view, USERS, ref, least=MIN_SPEC_ID_PREFIX)
+
+
+def add_token(tx: Transaction, token: Token) -> Token:
+    """Store a token, replacing an expired one of the same name. Only sessions may share a name.
+
+    Raises:
+        SwarmError: ALREADY_EXISTS for its name; FAILED_PRECONDITION at a limit, or while a manager is too old.
+    """
+    require_feature_level(get_cluster(tx), "tokens", features.USERS)
+    named = [] if token.kind is TokenKind.SESSION else list(tx.find(TOKENS, "name", token.name))
+    for other in (one for one in named if one.kind is not TokenKind.SESSION):
+        if not other.is_expired(token.created_at):
+            raise SwarmError(
+                Code.ALREADY_EXISTS, f"token {other.name} already exists: choose another name, or revoke that token"
+            )
+        tx.delete(TOKENS, other.id)
+    if token.user_id and tx.count(TOKENS, "user_id", token.user_id) >= MAX_TOKENS_PER_USER:
+        raise precondition(f"a user can have {MAX_TOKENS_PER_USER} tokens: revoke some first")
+    if len(tx.all(TOKENS)) >= MAX_TOKENS:
+        raise precondition(f"a cluster can have {MAX_TOKENS} tokens: revoke some first")
+    return tx.create(TOKENS, token)
+
+
+def _parse_grants(messages: Iterable[pb.Grant]) -> tuple[Grant, ...]:
+    return normalize_grants([from_proto(message, Grant) for message in messages])
+
+
+def _without_digest(token: Token) -> Token:
+    return msgspec.structs.replace(token, digest="")
+
+
+def _user_to_proto(user: User) -> pb.User:
+    return cast(pb.User, to_proto(user))
+
+
+def _token_to_proto(token: Token) -> pb.Token:
+    return cast(pb.Token, to_proto(_without_digest(token)))

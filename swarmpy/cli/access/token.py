@@ -1,0 +1,97 @@
+"""`swarmpy token`: the credentials of users and CI jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from swarmpy.cli.access.grants import NEVER, format_expiry, format_grants, grant_options, parse_grants, parse_ttl_s
+from swarmpy.cli.batch import apply_to_each
+from swarmpy.cli.flags.values import usage_error
+from swarmpy.cli.lazy import CommandGroup
+from swarmpy.cli.output.formats import list_options, show_list
+from swarmpy.cli.session import Session
+from swarmpy.docker_json.timestamps import format_ago
+from swarmpy.ids import short_id
+from swarmpy.model.access import Role, Token, User, is_granted
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+COLUMNS: Final = {"ID": "ID", "NAME": "Name", "KIND": "Kind", "USER": "User", "ROLES": "Roles", "EXPIRES": "Expires"}
+
+
+@click.group(cls=CommandGroup, synonyms={"rm": "revoke"})
+def token() -> None:
+    """Manage the tokens of users and CI jobs."""
+
+
+@token.command()
+@click.option("--user", default="", metavar="NAME", help="Act as this user, with whatever roles it has at the time.")
+@grant_options
+@click.option(
+    "--ttl", default="90d", metavar="DURATION", help=f"The lifetime, such as 12h or 30d, or `{NEVER}` (default: 90d)."
+)
+@click.argument("name")
+@click.pass_obj
+def create(
+    session: Session, name: str, user: str, role: str | None, stacks: Sequence[str], allow: Sequence[str], ttl: str
+) -> None:
+    """Create a token, for a user or with a role of its own, and print it.
+
+    The token cannot be shown again: the cluster stores only its hash.
+    """
+    grants, ttl_s = parse_grants(role, stacks, allow), parse_ttl_s(ttl)
+    if bool(user) == bool(grants):
+        raise usage_error("specify either --user, or --role and --stack")
+
+    async def work(client: Client) -> None:
+        is_port_open = bool((await client.cluster.get()).cluster.spec.access.port)
+        session.echo((await client.tokens.create(name, user=user, grants=grants, ttl_s=ttl_s)).text)
+        if not is_port_open:
+            session.warn("Warning: the user port is off; open it with `swarmpy swarm update --user-port PORT`")
+
+    session.run(work)
+
+
+@token.command()
+@list_options
+@click.pass_obj
+def ls(session: Session, format_: str, quiet: bool) -> None:
+    """List tokens: all of them for an admin, otherwise your own."""
+
+    async def work(client: Client) -> tuple[list[Token], list[User]]:
+        tokens, me = await client.tokens.list(), await client.users.whoami()
+        if is_granted(me.grants, Role.ADMIN, ""):
+            return tokens, await client.users.list()
+        return tokens, [User(id=me.token.user_id, name=me.user, grants=me.grants)] if me.token else []
+
+    tokens, users = session.run(work)
+    by_id = {user.id: user for user in users if user.id}
+    rows = [_row(one, by_id.get(one.user_id), session.now()) for one in tokens]
+    show_list(session, COLUMNS, rows, format_=format_, quiet=quiet)
+
+
+@token.command()
+@click.argument("refs", metavar="TOKEN...", nargs=-1, required=True)
+@click.pass_obj
+def revoke(session: Session, refs: Sequence[str]) -> int:
+    """Revoke tokens by name or ID. Their open streams and exec sessions end at once."""
+    if any("SWMUSR-" in ref for ref in refs):  # the error for an unknown name would repeat the secret
+        raise usage_error("give the token's name or ID from `swarmpy token ls`, not the token itself")
+    return apply_to_each(session, refs, lambda client, ref: client.tokens.revoke(ref))
+
+
+def _row(one: Token, user: User | None, now: float) -> dict[str, Any]:
+    return {
+        "ID": short_id(one.id),
+        "Name": one.name,
+        "Kind": one.kind.value,
+        "User": user.name if user else "",
+        "Roles": format_grants(user.grants if user else one.grants),
+        "Expires": format_expiry(one, now),
+        "CreatedAt": format_ago(one.created_at, now),
+        "CreatedBy": one.created_by,
+    }

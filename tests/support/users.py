@@ -1,0 +1,126 @@
+"""Clients that call a manager's socket as a user, and the manager's API with access control, in this process."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from pathlib import Path
+
+import grpc.aio
+import msgspec
+
+from swarmpy.api.v1 import access_pb2_grpc, control_pb2_grpc, events_pb2_grpc
+from swarmpy.client import Client
+from swarmpy.client.paths import sockets
+from swarmpy.client.transport import GrpcTransport
+from swarmpy.manager.access.admission import check_changes
+from swarmpy.manager.access.guarded_store import GuardedStore
+from swarmpy.manager.access.interceptor import CallerInterceptor
+from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.api.event_history import EventHistory
+from swarmpy.manager.api.raft_status import RaftStatusReporter
+from swarmpy.manager.api.servicer import ControlServicer
+from swarmpy.manager.api.users import AccessServicer
+from swarmpy.manager.store.tables import CLUSTERS
+from swarmpy.model import features
+from swarmpy.model.access import Grant, Role
+from swarmpy.model.cluster import Cluster, RootCA
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
+from swarmpy.rpc.status import CREDENTIAL_KEY
+from swarmpy.security.user_tokens import TOKEN_SCHEME
+from swarmpy.security.x509 import new_root
+from tests.support.api import JOIN_ADDRESS, no_logs, reason_manager_is_needed
+from tests.support.clock import FakeClock
+from tests.support.cluster import random_source
+from tests.support.store import put, running_store
+
+PROCESS_EXCEPTIONS = ("process", "managers")
+"""What a deployer needs to run plain processes in a swarm without workers."""
+
+
+def grant(role, *stacks, allow=()):
+    role = Role(role)
+    return Grant(role=role, stacks=stacks, allow=(*PROCESS_EXCEPTIONS, *allow) if role is Role.DEPLOYER else ())
+
+
+def in_stack(stack, spec):
+    """Return a spec with the name and label that `stack deploy` would give it."""
+    return msgspec.structs.replace(spec, name=f"{stack}_{spec.name}", labels={**spec.labels, STACK_LABEL: stack})
+
+
+class _CredentialStub:
+    def __init__(self, stub, credential):
+        self._stub, self._credential = stub, credential
+
+    def __getattr__(self, method):
+        def call(*args, metadata=(), **options):
+            metadata = (*metadata, (CREDENTIAL_KEY, self._credential))
+            return getattr(self._stub, method)(*args, metadata=metadata, **options)
+
+        return call
+
+
+class _CredentialTransport(GrpcTransport):
+    def __init__(self, credential, at, *, stale):
+        super().__init__(at, stale=stale)
+        self._credential = credential
+
+    def control(self, messages, service):
+        return _CredentialStub(super().control(messages, service), self._credential)
+
+
+def connect_as(state_dir, credential):
+    """Return a client that adds a credential to its calls on a manager's socket, as the gateway does."""
+    return Client(sockets(state_dir), transport=partial(_CredentialTransport, credential))
+
+
+class AccessHarness:
+    """`admin` is the local admin's client. `on_read_barrier` is awaited when the manager catches up."""
+
+    def __init__(self, state_dir, store, stack):
+        self.state_dir, self.store, self.clock = state_dir, store, FakeClock()
+        self.admin = Client(sockets(state_dir))
+        self.on_read_barrier = partial(asyncio.sleep, 0)
+        self._stack, self._tokens = stack, 0
+        stack.push_async_callback(self.admin.aclose)
+
+    async def read_barrier(self):
+        await self.on_read_barrier()
+
+    def connect(self, text, scheme=TOKEN_SCHEME):
+        client = connect_as(self.state_dir, scheme + text)
+        self._stack.push_async_callback(client.aclose)
+        return client
+
+    async def user(self, *grants, name="", ttl_s=0.0):
+        """Return the client of a new token with these grants."""
+        self._tokens += 1
+        created = await self.admin.tokens.create(name or f"t{self._tokens}", grants=grants, ttl_s=ttl_s)
+        return self.connect(created.text)
+
+
+@asynccontextmanager
+async def access_api():
+    root = new_root("c", now_s=1000.0)
+    root_ca = RootCA(cert_pem=root.cert_pem.decode(), key_pem=root.key_pem.decode(), digest="0" * 50)
+    async with running_store() as store, AsyncExitStack() as stack:
+        await put(store, CLUSTERS, Cluster(id="c", root_ca=root_ca, feature_level=features.LEVEL))
+        state_dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        (state_dir / "run").mkdir()
+        harness = AccessHarness(state_dir, store, stack)
+        clock, random_bytes = harness.clock, random_source()
+        guarded, status = GuardedStore(store, (check_roles, check_changes)), RaftStatusReporter(store, "m1", no_logs)
+        callers = CallerInterceptor(store, clock, harness.read_barrier)
+        server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(), callers))
+        control = ControlServicer(guarded, clock, random_bytes, no_logs, JOIN_ADDRESS, status, reason_manager_is_needed)
+        control_pb2_grpc.add_ControlServicer_to_server(control, server)
+        access_pb2_grpc.add_AccessServicer_to_server(AccessServicer(guarded, clock, random_bytes), server)
+        events = EventHistory(store, clock, partial(asyncio.sleep, 0))
+        events_pb2_grpc.add_EventHistoryServicer_to_server(events, server)
+        server.add_insecure_port(f"unix:{sockets(state_dir).control}")
+        await stack.enter_async_context(serving(server, 0))
+        stack.callback(asyncio.create_task(events.run()).cancel)
+        yield harness
