@@ -18,6 +18,7 @@ from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.api.cluster_keys import ClusterKeysApi
 from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretApi, without_data
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
+from swarmpy.manager.api.dry_run import dry_run
 from swarmpy.manager.api.logs import LogSubscriptionBroker, read_logs
 from swarmpy.manager.api.networks import NetworksApi
 from swarmpy.manager.api.nodes import DemotionCheck, NodesApi
@@ -176,6 +177,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def GetService(self, request: pb.GetServiceRequest, context: Any) -> pb.GetServiceResponse:
         service = self._services.get(request.ref)
         return pb.GetServiceResponse(service=_service_to_proto(service), status=self._services.status(service))
+
+    async def CheckSpec(self, request: pb.CheckSpecRequest, context: Any) -> pb.CheckSpecResponse:
+        return dry_run(self._store.view(), request)
 
     async def ExplainService(self, request: pb.ExplainServiceRequest, context: Any) -> pb.ExplainServiceResponse:
         service = self._services.get(request.ref)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from swarmpy.errors import Problem
 from swarmpy.model.base import Model
 from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
 
 
 class ServiceStatus(Model, frozen=True):
@@ -36,3 +38,11 @@ class Rebalanced(Model, frozen=True):
 
     service: Service
     note: str = ""
+
+
+class SpecCheck(Model, frozen=True):
+    """The result of a dry run: what is refused to `user` and, for a service, the spec that would be stored."""
+
+    refusals: tuple[Problem, ...] = ()
+    service: ServiceSpec | None = None
+    user: str = ""

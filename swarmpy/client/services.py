@@ -12,8 +12,8 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import ServiceFilter
-from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult
-from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, SpecCheck
+from swarmpy.errors import Code, Problem, SwarmError, precondition
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.manual_scaling import check_manual_scaling
 from swarmpy.model.service import RegistryAuth, Service
@@ -26,7 +26,10 @@ if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient
     from swarmpy.client.running_tasks import RunningTask
     from swarmpy.client.task_access import TaskAccess, TaskConnection, TaskSession
+    from swarmpy.model.config import ConfigSpec
     from swarmpy.model.history import HistoryEntry, StackRollbackStep
+    from swarmpy.model.network import NetworkSpec
+    from swarmpy.model.secret import SecretSpec
     from swarmpy.model.verdict import NodeVerdict
 
 EVERY_SERVICE: Final = ServiceFilter()
@@ -221,6 +224,18 @@ class Services:
         """
         request = pb.ReleaseServiceRequest(request_id=self._call.request_id(), ref=ref, slot=slot)
         return tuple((await self._call(self._stub.ReleaseService, request, timeout_s)).slots)
+
+    async def check(self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec) -> SpecCheck:
+        """Return what the allow-list for deployers would refuse if this user stored the spec. Nothing is changed.
+
+        Raises:
+            SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the deployer role on the spec's stack.
+        """
+        request = pb.CheckSpecRequest()
+        fill(getattr(request, type(spec).__name__.removesuffix("Spec").lower()), spec)
+        response = await self._call(self._stub.CheckSpec, request)
+        stored = from_proto(response.service, ServiceSpec) if response.HasField("service") else None
+        return SpecCheck(tuple(Problem(one.path, one.message) for one in response.refusals), stored, response.user)
 
     async def explain(self, ref: str) -> tuple[NodeVerdict, ...]:
         """Return the scheduler's evaluation of each node for the service's next task."""

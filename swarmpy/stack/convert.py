@@ -228,6 +228,8 @@ def _convert_service(
         after_healthy=tuple(short for short, condition in before.items() if condition != values.STARTED),
         after_completed=tuple(short for short, condition in before.items() if condition == values.COMPLETED),
         docker_env=context.docker_env[path],
+        node=node,
+        source_keys=source_keys,
     )
 
 

@@ -192,11 +192,12 @@ class StackDiagnostics:
             raise SwarmError(Code.INVALID_ARGUMENT, self._report())
 
     def _report(self, count: str = "") -> str:
-        lines = _format_lines(map(self._with_causes, self._errors))
+        lines = format_diagnostics(map(self._with_causes, self._errors))
         if len(lines) == 1:
             return lines[0]
         return "\n  ".join((f"the stack file has {count or len(lines)} errors, and is not deployed:", *lines))
 
 
-def _format_lines(found: Iterable[StackDiagnostic]) -> tuple[str, ...]:
+def format_diagnostics(found: Iterable[StackDiagnostic]) -> tuple[str, ...]:
+    """Return one line for each distinct diagnostic, sorted by file and line."""
     return tuple(dict.fromkeys(map(str, sorted(found, key=lambda f: (f.place.file, f.place.line, f.path)))))

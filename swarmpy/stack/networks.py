@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import msgspec
@@ -35,6 +35,7 @@ _RANGES: Final = ("subnet", "gateway", "ip_range")
 _KEYS: Final = {
     "options": "driver_opts",
     "labels": "labels",
+    "driver": "driver",
     **dict.fromkeys((*_RANGES, "aux_addresses"), "ipam.config"),
 }
 """Compose keys by `NetworkSpec` field, for error locations. Other fields map to `name`."""
@@ -44,18 +45,30 @@ _HARMLESS_EXTERNAL_KEYS: Final = {"name", "external", "labels", "driver", "attac
 
 @dataclass(frozen=True)
 class StackNetwork:
-    """A network used by a stack. `spec` is None if the network is external."""
+    """A network used by a stack. `spec` is None if the network is external.
+
+    `path` and `node` locate the declaration; for an undeclared default network, `node` is the document.
+    """
 
     name: str
     spec: NetworkSpec | None = None
+    path: str = field(default="", compare=False)
+    node: YamlNode | None = field(default=None, compare=False, repr=False)
+
+
+def network_key(path: str) -> str:
+    """Return the Compose key for the path of a `NetworkSpec` field."""
+    return _KEYS.get(re.split(r"[.\[]", path)[0], "name")
 
 
 def parse_networks(document: YamlNode, stack: str, diagnostics: StackDiagnostics) -> dict[str, StackNetwork]:
     """Return the document's networks, including `default`, keyed by their names in the file."""
-    networks = {DEFAULT: _stack_network(f"{stack}_{DEFAULT}", stack, NetworkSpec())}
+    default = _stack_network(f"{stack}_{DEFAULT}", stack, NetworkSpec())
+    networks = {DEFAULT: replace(default, path=f"networks.{DEFAULT}", node=document)}
     node = document.mapping.get("networks")
     for short, child in (node.mapping if node is not None else {}).items():
-        networks[short] = _parse_network(short, child, stack, diagnostics)
+        network = _parse_network(short, child, stack, diagnostics)
+        networks[short] = replace(network, path=f"networks.{short}", node=child)
     return networks
 
 
@@ -181,7 +194,7 @@ def _parse_network(short: str, node: YamlNode, stack: str, diagnostics: StackDia
     )
     network = _stack_network(name or f"{stack}_{short}", stack, spec)
     for problem in validate_network_spec(network.spec or spec):
-        key = _KEYS.get(re.split(r"[.\[]", problem.path)[0], "name")
+        key = network_key(problem.path)
         diagnostics.error(node_at(node, key), f"{path}.{key}", problem.message)
     return network
 

@@ -10,6 +10,7 @@ from heapq import heappop, heappush
 
 from swarmpy.errors import invalid
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.stack.files.tree import YamlNode
 
 
 @dataclass(frozen=True)
@@ -18,7 +19,8 @@ class StackService:
 
     `after` lists the short names of services to create first. `after_healthy` is the subset to wait for, and
     `after_completed` the subset of those that must complete successfully. `docker_env` holds the Docker CLI's values
-    for the environment variables that it parses differently.
+    for the environment variables that it parses differently. `node` and `source_keys` locate its fields in the
+    file; see `compose_key`.
     """
 
     short: str
@@ -27,6 +29,8 @@ class StackService:
     after_healthy: tuple[str, ...] = ()
     after_completed: tuple[str, ...] = ()
     docker_env: Mapping[str, str] = field(default_factory=dict)
+    node: YamlNode | None = field(default=None, compare=False, repr=False)
+    source_keys: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
 
 
 def find_cycle(after: Mapping[str, Iterable[str]]) -> tuple[str, ...]:

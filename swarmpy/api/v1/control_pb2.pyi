@@ -904,6 +904,91 @@ class ReleaseServiceResponse(_message.Message):
 Global___ReleaseServiceResponse: _TypeAlias = ReleaseServiceResponse  # noqa: Y015
 
 @_typing.final
+class CheckSpecRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NETWORK_FIELD_NUMBER: _builtins.int
+    SECRET_FIELD_NUMBER: _builtins.int
+    CONFIG_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def service(self) -> _types_pb2.ServiceSpec: ...
+    @_builtins.property
+    def network(self) -> _types_pb2.NetworkSpec: ...
+    @_builtins.property
+    def secret(self) -> _types_pb2.SecretSpec: ...
+    @_builtins.property
+    def config(self) -> _types_pb2.ConfigSpec: ...
+    def __init__(
+        self,
+        *,
+        service: _types_pb2.ServiceSpec | None = ...,
+        network: _types_pb2.NetworkSpec | None = ...,
+        secret: _types_pb2.SecretSpec | None = ...,
+        config: _types_pb2.ConfigSpec | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_spec: _TypeAlias = _typing.Literal["service", "network", "secret", "config"]  # noqa: Y015
+    _WhichOneofArgType_spec: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_spec) -> _WhichOneofReturnType_spec | None: ...
+
+Global___CheckSpecRequest: _TypeAlias = CheckSpecRequest  # noqa: Y015
+
+@_typing.final
+class CheckSpecResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Refusal(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        PATH_FIELD_NUMBER: _builtins.int
+        MESSAGE_FIELD_NUMBER: _builtins.int
+        path: _builtins.str
+        """a field of the spec, such as task.container.mounts[0]"""
+        message: _builtins.str
+        def __init__(
+            self,
+            *,
+            path: _builtins.str = ...,
+            message: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "path", b"path"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    REFUSALS_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    """the caller"""
+    @_builtins.property
+    def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckSpecResponse.Refusal]: ...
+    @_builtins.property
+    def service(self) -> _types_pb2.ServiceSpec:
+        """with the changes that keep a deployer's service inside its stack"""
+
+    def __init__(
+        self,
+        *,
+        refusals: _abc.Iterable[Global___CheckSpecResponse.Refusal] | None = ...,
+        service: _types_pb2.ServiceSpec | None = ...,
+        user: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["refusals", b"refusals", "service", b"service", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckSpecResponse: _TypeAlias = CheckSpecResponse  # noqa: Y015
+
+@_typing.final
 class ExplainServiceRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

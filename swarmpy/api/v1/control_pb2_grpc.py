@@ -154,6 +154,11 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ExplainServiceRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ExplainServiceResponse.FromString,
                 _registered_method=True)
+        self.CheckSpec = channel.unary_unary(
+                '/swarmpy.api.v1.Control/CheckSpec',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CheckSpecRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CheckSpecResponse.FromString,
+                _registered_method=True)
         self.CreateConfig = channel.unary_unary(
                 '/swarmpy.api.v1.Control/CreateConfig',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CreateConfigRequest.SerializeToString,
@@ -421,6 +426,13 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckSpec(self, request, context):
+        """Reports what the allow-list for deployers would refuse in a spec. Nothing is stored.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateConfig(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -682,6 +694,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ExplainService,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ExplainServiceRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ExplainServiceResponse.SerializeToString,
+            ),
+            'CheckSpec': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckSpec,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CheckSpecRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CheckSpecResponse.SerializeToString,
             ),
             'CreateConfig': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateConfig,
@@ -1442,6 +1459,33 @@ class Control:
             '/swarmpy.api.v1.Control/ExplainService',
             swarmpy_dot_api_dot_v1_dot_control__pb2.ExplainServiceRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.ExplainServiceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckSpec(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/CheckSpec',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.CheckSpecRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.CheckSpecResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -67,6 +67,8 @@ class ControlStub:
     """Allows tasks that are waiting for the node that holds their volume to start on another node."""
     ExplainService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]
     """Reports why the scheduler would or would not place the next task on each node. Served by the leader."""
+    CheckSpec: _grpc.UnaryUnaryMultiCallable[_control_pb2.CheckSpecRequest, _control_pb2.CheckSpecResponse]
+    """Reports what the allow-list for deployers would refuse in a spec. Nothing is stored."""
     CreateConfig: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateConfigRequest, _control_pb2.CreateConfigResponse]
     GetConfig: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetConfigRequest, _control_pb2.GetConfigResponse]
     ListConfigs: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListConfigsRequest, _control_pb2.ListConfigsResponse]
@@ -133,6 +135,8 @@ class ControlAsyncStub(ControlStub):
     """Allows tasks that are waiting for the node that holds their volume to start on another node."""
     ExplainService: _aio.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]  # type: ignore[assignment]
     """Reports why the scheduler would or would not place the next task on each node. Served by the leader."""
+    CheckSpec: _aio.UnaryUnaryMultiCallable[_control_pb2.CheckSpecRequest, _control_pb2.CheckSpecResponse]  # type: ignore[assignment]
+    """Reports what the allow-list for deployers would refuse in a spec. Nothing is stored."""
     CreateConfig: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateConfigRequest, _control_pb2.CreateConfigResponse]  # type: ignore[assignment]
     GetConfig: _aio.UnaryUnaryMultiCallable[_control_pb2.GetConfigRequest, _control_pb2.GetConfigResponse]  # type: ignore[assignment]
     ListConfigs: _aio.UnaryUnaryMultiCallable[_control_pb2.ListConfigsRequest, _control_pb2.ListConfigsResponse]  # type: ignore[assignment]
@@ -340,6 +344,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ExplainServiceResponse, _abc.Awaitable[_control_pb2.ExplainServiceResponse]]:
         """Reports why the scheduler would or would not place the next task on each node. Served by the leader."""
+
+    @_abc_1.abstractmethod
+    def CheckSpec(
+        self,
+        request: _control_pb2.CheckSpecRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.CheckSpecResponse, _abc.Awaitable[_control_pb2.CheckSpecResponse]]:
+        """Reports what the allow-list for deployers would refuse in a spec. Nothing is stored."""
 
     @_abc_1.abstractmethod
     def CreateConfig(

@@ -33,15 +33,21 @@ def _data_api(client: Client, kind: StackConfigOrSecretKind) -> Any:
     return getattr(client, kind.key)
 
 
+async def list_data(client: Client, data: Collection[StackConfigOrSecret]) -> dict[tuple[str, str], Any]:
+    """Return the cluster's secrets and configs by (kind, name), for the kinds that the stack uses."""
+    found = {}
+    for kind in {one.kind.noun: one.kind for one in data}.values():
+        found.update({(kind.noun, row.name): row for row in await _data_api(client, kind).list()})
+    return found
+
+
 async def fetch_existing_data(client: Client, data: Collection[StackConfigOrSecret]) -> dict[tuple[str, str], Any]:
-    """Return the cluster's secrets and configs by (kind, name), for the kinds that the stack uses.
+    """Return the result of `list_data`, after checking that it has the stack's external secrets and configs.
 
     Raises:
         SwarmError: NOT_FOUND if an external secret or config does not exist.
     """
-    found = {}
-    for kind in {one.kind.noun: one.kind for one in data}.values():
-        found.update({(kind.noun, row.name): row for row in await _data_api(client, kind).list()})
+    found = await list_data(client, data)
     for one in data:
         if one.spec is None and (one.kind.noun, one.name) not in found:
             raise not_found(

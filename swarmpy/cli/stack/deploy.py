@@ -13,6 +13,7 @@ import click
 import msgspec
 
 from swarmpy.cli.service.wait import print_next_step, print_warnings
+from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.data import (
     apply_data,
     fetch_existing_data,
@@ -21,6 +22,7 @@ from swarmpy.cli.stack.data import (
     unused_data,
     with_payloads,
 )
+from swarmpy.cli.stack.images import resolve_images
 from swarmpy.cli.stack.networks import create_networks, list_stack_networks, remove_networks, unused_networks
 from swarmpy.cli.stack.permissions import drop_disallowed_settings
 from swarmpy.cli.stack.volumes import check_volumes
@@ -74,16 +76,13 @@ def deploy_stack(
 
     async def work(client: Client) -> None:
         existing, tasks = await fetch_stack_state(client, name)
-        await check_volumes(client, name, desired, existing)
         resolver = resolver_factory(client)
-        before = {service.name: service.spec for service in existing}
+        admitted = await admit_stack(session, client, name, desired, data, existing, resolver)
+        await check_volumes(client, name, desired, existing)
         known = await fetch_existing_data(client, data)  # fail on missing externals before creating anything
-        joined = await create_networks(session, client, await drop_disallowed_settings(session, client, desired))
+        joined = await create_networks(session, client, await drop_disallowed_settings(session, client, admitted))
         payloads = await apply_data(session, client, data, known, [service.spec.name for service in joined])
-        services = [
-            replace(service, spec=await resolver.resolve(service.spec, before.get(service.spec.name)))
-            for service in (with_payloads(one, payloads) for one in joined)
-        ]
+        services = await resolve_images(resolver, (with_payloads(one, payloads) for one in joined), existing)
         deploy_id = _deploy_id(services)
         with _collect_warnings(session) as warnings:
             waiter = _DependencyWaiter(session, client, services, warnings, detach=detach, quiet=quiet)

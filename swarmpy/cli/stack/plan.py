@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from swarmpy.cli.stack.admission import admit_stack
 from swarmpy.cli.stack.data import apply_data, fetch_existing_data, list_stack_data, unused_data, with_payloads
 from swarmpy.cli.stack.deploy import fetch_stack_state
+from swarmpy.cli.stack.images import resolve_images
 from swarmpy.cli.stack.networks import check_external, list_stack_networks, unused_networks, with_network_ids
 from swarmpy.cli.stack.permissions import drop_disallowed_settings
 from swarmpy.cli.stack.volumes import check_volumes
@@ -44,18 +45,16 @@ def show_plan(
 
     async def work(client: Client) -> tuple[list[DeployStep], list[Network], list[str]]:
         existing, tasks = await fetch_stack_state(client, name)
+        resolver = resolver_factory(client)
+        admitted = await admit_stack(session, client, name, desired, data, existing, resolver)
         await check_volumes(client, name, desired, existing)
         networks = await client.networks.list()
         check_external(desired, networks)
         ids = {network.name: network.id for network in networks}
-        allowed = await drop_disallowed_settings(session, client, desired)
-        resolver = resolver_factory(client)
-        before = {service.name: service.spec for service in existing}
+        allowed = await drop_disallowed_settings(session, client, admitted)
         payloads = await apply_data(session, client, data, await fetch_existing_data(client, data), (), planned)
-        services = [
-            replace(service, spec=await resolver.resolve(service.spec, before.get(service.spec.name)))
-            for service in (with_payloads(with_network_ids(one, ids), payloads) for one in allowed.services)
-        ]
+        linked = (with_payloads(with_network_ids(one, ids), payloads) for one in allowed.services)
+        services = await resolve_images(resolver, linked, existing)
         removed = []
         if prune:
             removed = [

@@ -1,0 +1,62 @@
+"""Dry runs of the allow-list, with which a client checks a whole stack before it changes anything."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from swarmpy.api.v1 import control_pb2 as pb
+from swarmpy.errors import InvalidSpecError, Problem, invalid
+from swarmpy.manager.access.admission import confine, describe, review
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.access import Role
+from swarmpy.model.allowlist.exceptions import Need
+from swarmpy.model.config import ConfigSpec
+from swarmpy.model.network import NetworkSpec
+from swarmpy.model.secret import SecretSpec
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.validate import validate_config_spec, validate_network_spec, validate_secret_spec, validate_service
+from swarmpy.rpc.convert import fill, from_proto
+
+MAX_REFUSALS: Final = 100
+
+_SPECS: Final[Mapping[str, tuple[type[Any], Table[Any], Callable[[Any], list[Problem]]]]] = {
+    "service": (ServiceSpec, SERVICES, validate_service),
+    "network": (NetworkSpec, NETWORKS, validate_network_spec),
+    "secret": (SecretSpec, SECRETS, validate_secret_spec),
+    "config": (ConfigSpec, CONFIGS, validate_config_spec),
+}
+
+
+def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecResponse:
+    """Return what the allow-list would refuse if the current caller stored a spec. `view` must be unfiltered.
+
+    An object of the same name that the caller cannot deploy counts as missing, so that nothing about it is revealed.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the deployer role on the spec's stack.
+    """
+    kind = request.WhichOneof("spec")
+    if kind is None:
+        raise invalid("there is no spec to check: give that of a service, network, secret or config")
+    spec_type, table, validate = _SPECS[kind]
+    spec, caller = from_proto(getattr(request, kind), spec_type), current_caller()
+    if problems := validate(spec):
+        raise InvalidSpecError(problems)
+    stack = spec.labels.get(STACK_LABEL, "")
+    if not caller.may(Role.DEPLOYER, stack):
+        raise caller.denied(f"deploy {table.noun} {spec.name}", Role.DEPLOYER, stack)
+    named = view.find(table, "name", spec.name)
+    before = next((row for row in named if caller.may(Role.DEPLOYER, row.spec.labels.get(STACK_LABEL, ""))), None)
+    response = pb.CheckSpecResponse(user=caller.user)
+    needs: list[Need] = []
+    if table is SERVICES:
+        spec, needs = confine(view, caller, spec, before)
+        fill(response.service, spec)
+    if not caller.is_admin:
+        needs += review(view, caller, spec, before, is_new_data=table in (SECRETS, CONFIGS))
+    for need in needs[:MAX_REFUSALS]:
+        response.refusals.add(path=need.path, message=describe(need))
+    return response

@@ -1,0 +1,44 @@
+"""Locations in the Compose file for the parts of a stack that the managers' allow-list refuses."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TypeAlias
+
+from swarmpy.errors import Code, Problem, SwarmError
+from swarmpy.stack.configs_secrets import StackConfigOrSecret
+from swarmpy.stack.diagnostics import StackDiagnostic, format_diagnostics
+from swarmpy.stack.files.limits import MAX_ERRORS
+from swarmpy.stack.files.tree import YamlNode
+from swarmpy.stack.key_paths import compose_key, node_at
+from swarmpy.stack.networks import StackNetwork, network_key
+from swarmpy.stack.order import StackService
+
+Declaration: TypeAlias = StackService | StackNetwork | StackConfigOrSecret
+
+
+def locate(origin: Declaration, problems: Iterable[Problem]) -> Iterator[StackDiagnostic]:
+    """Yield a diagnostic at the Compose key of each problem, whose path is a field of the spec made from `origin`."""
+    for problem in problems:
+        node = origin.node
+        assert node is not None, "everything in a converted stack has its node"
+        if isinstance(origin, StackService):
+            path, key = f"services.{origin.short}", _service_key(origin, node, problem.path)
+        else:
+            path, key = origin.path, network_key(problem.path) if isinstance(origin, StackNetwork) else "name"
+        yield StackDiagnostic(node_at(node, key).place, f"{path}.{key}".rstrip("."), f": {problem.message}")
+
+
+def _service_key(service: StackService, node: YamlNode, field: str) -> str:
+    if field.startswith("task.networks") and "networks" not in node.mapping:
+        return "network_mode" if "network_mode" in node.mapping else ""
+    return compose_key(field, service.spec, service.source_keys)
+
+
+def refusal_error(user: str, stack: str, diagnostics: Iterable[StackDiagnostic]) -> SwarmError:
+    """Return the PERMISSION_DENIED error that lists all refusals by file and line."""
+    lines = list(format_diagnostics(diagnostics))
+    if len(lines) > MAX_ERRORS:
+        lines[MAX_ERRORS:] = [f"and {len(lines) - MAX_ERRORS} more"]
+    heading = f"{user} may not deploy stack {stack} without more permissions from an admin, so nothing was changed:"
+    return SwarmError(Code.PERMISSION_DENIED, "\n  ".join((heading, *lines)))
