@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
@@ -21,6 +22,7 @@ from swarmpy.manager.api.jobs import update_job_runs
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
 from swarmpy.manager.api.ports import check_ports
+from swarmpy.manager.api.releases import control_update
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.retries import resume_update
 from swarmpy.manager.api.routes import check_routes
@@ -30,7 +32,7 @@ from swarmpy.manager.api.warnings import service_warnings
 from swarmpy.manager.policy.history import archive_version, earlier_versions, version_origin
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
 from swarmpy.manager.policy.task_template import find_matching_version
-from swarmpy.manager.policy.update_policy import is_rollback_target
+from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
@@ -146,6 +148,10 @@ class ServicesApi:
 
         service = await self._store.update(change, request_id=request_id)
         return service, service_warnings(self._store.view(), service.spec)
+
+    async def control_update(self, ref: str, action: int, request_id: str) -> Service:
+        """Request a `ReleaseAction` for the service's update; see `releases.control_update`."""
+        return await self._store.update(partial(control_update, ref, action, self._clock.now()), request_id=request_id)
 
     async def rebalance(self, ref: str, plan: Callable[[Service], RebalancePlan], request_id: str) -> Service:
         """Start moving tasks to spread them more evenly. The returned service lists the moves.
@@ -292,7 +298,7 @@ def _replace_spec(
         raise invalid(f"the mode of service {service.name} cannot be changed: create a new service instead")
     check_ports(tx, spec, service.id)
     check_routes(tx, spec, service.id, now_s)
-    before = _rollback_target(service, spec)
+    before = rollback_target(service, spec)
     changed = msgspec.structs.replace(
         service, spec=spec, previous_spec=before, updated_at=now_s, spec_revision=tx.revision
     )
@@ -318,22 +324,6 @@ def _relabel(tx: Transaction, service: Service) -> None:
     version = tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
     assert version is not None, "each service has its version"
     tx.update(SERVICE_VERSIONS, msgspec.structs.replace(version, labels=service.spec.labels))
-
-
-def _rollback_target(service: Service, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec that a rollback should restore after `spec` replaces the current one.
-
-    If the current template's update has not finished, the new spec may be a fix for it, so the older rollback target is
-    kept. If only the mode changes meanwhile, such as the replica count, that change is applied to the target too.
-    """
-    before = service.previous_spec
-    if before is None or spec == before or service.spec.mode.kind.is_job or is_rollback_target(service):
-        return service.spec
-    return (
-        msgspec.structs.replace(before, mode=spec.mode)
-        if task_template(spec) == task_template(service.spec)
-        else before
-    )
 
 
 def _mark_rolling_back(service: Service) -> Service:

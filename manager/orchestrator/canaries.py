@@ -91,6 +91,8 @@ class CanarySlots:
 
     def failure(self, service: Service, now: float) -> str:
         """Return why the canaries have failed, or an empty string."""
+        if self._all and not self._vacant and not len(self):
+            return "no canary can start: no node with a task meets the new placement; update without a canary"
         if self._crashed and len(self._crashed) / len(self) > service.spec.update.max_failure_ratio:
             task = self._crashed[min(self._crashed)]
             return _with_detail(f"canary task {task.id} failed", task.error or task.message)

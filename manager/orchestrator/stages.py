@@ -124,10 +124,10 @@ def _plan_canaries(context: ServiceContext, canaries: CanarySlots) -> UpdatePlan
         return _roll_back(context, failure) if rolls_back else _pause(service, failure)
     start, stop = canaries.resize(service)
     if start or stop or not canaries.are_ready:
+        # Also when canaries are added or replaced later: no promotion happens until they are ready.
+        status = _in_progress(replace(service, release=replace(service.release, stage=ReleaseStage.CANARY)))
         wake_at = canaries.next_deadline(service)
-        return UpdatePlan(
-            status=_in_progress(service), wake_at=wake_at, start_canaries=tuple(start), stop_canaries=tuple(stop)
-        )
+        return UpdatePlan(status=status, wake_at=wake_at, start_canaries=tuple(start), stop_canaries=tuple(stop))
     if context.stage is ReleaseStage.CANARY:
         return _enter(context, service.release, ReleaseStage.AWAITING_PROMOTION)
     if requested_action(service) is ReleaseAction.PROMOTE:

@@ -7,6 +7,8 @@ from typing import Final
 
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import describe_release, release_stage
+from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
@@ -69,7 +71,7 @@ def node_events(before: Node, after: Node, at: float) -> Iterator[NodeEvent]:
 
 
 def service_events(before: Service, after: Service, at: float) -> Iterator[NodeEvent]:
-    """Yield the events for a new state of a service's rollout, and for job runs that ended."""
+    """Yield the events for a service's new rollout state or release stage, and for job runs that ended."""
     status = after.update_status
     if status.state not in (before.update_status.state, UpdateState.NONE):
         action = f"rollout: {enum_name(status.state)}"
@@ -78,6 +80,11 @@ def service_events(before: Service, after: Service, at: float) -> Iterator[NodeE
     if hook is not None and hook != before.hook_run:
         attributes = {"name": after.name, "version": str(hook.spec_version), "task": hook.task_id}
         yield _event("service", f"hook: {enum_name(hook.state)}", after.id, at, attributes, hook.message)
+    stage = release_stage(after)
+    is_new_stage = (stage, after.release.spec_version) != (before.release.stage, before.release.spec_version)
+    if stage is not ReleaseStage.NONE and is_new_stage:
+        attributes = {"name": after.name, "version": str(after.spec_version)}
+        yield _event("service", f"release: {enum_name(stage)}", after.id, at, attributes, describe_release(after))
     active = {run.iteration for run in before.runs if run.is_active}
     for run in after.runs:
         if run.iteration in active and not run.is_active:
