@@ -23,6 +23,7 @@ nav:
       - Services:
           - stack-files.md
           - tasks.md
+          - autoscaling.md
           - modes.md
           - placement.md
           - logs.md

@@ -67,6 +67,7 @@ from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
 from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
 from swarmpy.manager.api.users import AccessServicer
 from swarmpy.manager.autolock import AutolockKeyEncryptor
+from swarmpy.manager.autoscaler.loop import Autoscaler
 from swarmpy.manager.ca.authority import CertificateAuthority
 from swarmpy.manager.ca.bootstrap import BootstrapServer, admit_node
 from swarmpy.manager.ca.rotations import KeyRotationReconciler
@@ -207,6 +208,7 @@ class Manager:
         self._leader_tracker = LeaderTracker(self._store, self._raft.read_barrier, self._raft.status, self._address)
         self._events = EventHistory(self._store, clock, self._leader_tracker.read_barrier)
         self._stats = ClusterStats(self._store, clock)
+        self._autoscaler = Autoscaler(self._store, clock, self._stats)
         self._analyzer = ReleaseAnalyzer(self._store, clock)
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._dispatcher = Dispatcher(
@@ -363,6 +365,7 @@ class Manager:
             "hooks": HookRunner(store, clock, self._random_bytes, partial(read_last_lines, store, self._broker)),
             "enforcer": ConstraintEnforcer(store, throttle),
             "stats": self._stats,
+            "autoscaler": self._autoscaler,
             "release analysis": self._analyzer,
             "reaper": TaskReaper(store),
             "payload reaper": SecretAndConfigDataReaper(store, clock),
@@ -424,6 +427,7 @@ class Manager:
             random_bytes=self._random_bytes,
             peer=peer_name,
             stats=self._stats,
+            wake=self._autoscaler.wake,
             on_version_sample=self._analyzer.receive,
         )
         dispatcher_pb2_grpc.add_DispatcherServicer_to_server(dispatcher, server)

@@ -37,6 +37,7 @@ LAYERS: Final = {
         ("aio", "api", "archive", "linux", "template"),
     ),
     "manager": (
+        ("autoscaler",),
         ("analysis", "stats"),
         (*CONTROL_PLANE, "leadership", "recovery"),
         ("access",),
@@ -85,7 +86,10 @@ PURE: Final = (
     "manager/analysis/comparison.py",
     "manager/analysis/judge.py",
     "manager/api/deploy_records.py",
+    "manager/api/autoscaling.py",
     "manager/api/event_buffer.py",
+    "manager/autoscaler/decide.py",
+    "manager/autoscaler/load.py",
     "manager/hooks/jobs.py",
     "manager/allocator/addresses.py",
     "manager/allocator/networks.py",

@@ -43,6 +43,7 @@ HELPER_MODULES: Final = frozenset(
 """Modules in this directory that are not benchmarks."""
 
 REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
+    "autoscaling": {"busybox": "busybox-static", "haproxy": "haproxy"},
     "dns": {"dnsperf": "dnsperf", "dnsmasq": "dnsmasq-base"},
     "growth": {"busybox": "busybox-static"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from swarmpy.errors import Code, SwarmError
     from swarmpy.model.access import Grant, Role
     from swarmpy.model.alerts import ReceiverKind, ReceiverStatus
+    from swarmpy.model.autoscaling import AutoscalingPolicy
     from swarmpy.model.config import ConfigSpec
     from swarmpy.model.issues import ClusterIssue
     from swarmpy.model.network import NetworkSpec
@@ -77,6 +78,7 @@ if TYPE_CHECKING:
     from swarmpy.reasons import Reason
 
 __all__ = [
+    "AutoscalingPolicy",
     "BlockingClient",
     "Change",
     "Changes",
@@ -157,6 +159,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.reasons": "Reason",
     "swarmpy.model.access": "Grant Role",
     "swarmpy.model.alerts": "ReceiverKind ReceiverStatus",
+    "swarmpy.model.autoscaling": "AutoscalingPolicy",
     "swarmpy.model.config": "ConfigSpec",
     "swarmpy.model.issues": "ClusterIssue",
     "swarmpy.model.network": "NetworkSpec",

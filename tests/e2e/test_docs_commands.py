@@ -21,6 +21,7 @@ pytestmark = [
 
 PAGES: Final = (
     "cli",
+    "autoscaling",
     "modes",
     "networks",
     "containers",

@@ -1,0 +1,129 @@
+"""The choice of a service's replica count. Pure: the load and the time are arguments.
+
+The count follows from the total load and the target for one task, never from the present count. Tasks that are
+starting, failing or being replaced therefore cannot make it run away.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from swarmpy.manager.autoscaler.load import CpuLoad, ServiceLoad, TrafficLoad
+from swarmpy.manager.policy.update_policy import IN_PROGRESS
+from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.service import Service
+from swarmpy.units import format_duration
+
+TOLERANCE: Final = 0.1
+"""How far the load may exceed the target before replicas are added."""
+SATURATION: Final = 0.9
+"""The share of their CPU limit from which tasks count as throttled, so that their use understates the load."""
+_ROUNDING_ERROR: Final = 1e-9
+
+
+class Change(NamedTuple):
+    """A new replica count, 0 for idle, and the arithmetic behind it."""
+
+    replicas: int
+    reason: str
+
+
+class _Need(NamedTuple):
+    """The tasks, as a fraction, that would carry one kind of load at its target."""
+
+    tasks: float
+    arithmetic: str
+
+    @property
+    def replicas(self) -> int:
+        return math.ceil(self.tasks - _ROUNDING_ERROR)
+
+
+class ServiceScaler:
+    """Decides for one service. It remembers the recent load, so a new leader waits a whole window before scaling down.
+
+    Times are monotonic.
+    """
+
+    def __init__(self, now_s: float) -> None:
+        self._since_s = self._active_s = now_s
+        self._spec_revision = 0
+        self._peaks: deque[tuple[float, _Need]] = deque()  # the needs that no later one has reached, oldest first
+
+    def decide(self, service: Service, load: ServiceLoad, now_s: float) -> Change | None:
+        """Record the current load, and return the change that it calls for, if any."""
+        policy = service.spec.autoscaling
+        assert policy is not None, "only services with a policy have a scaler"
+        if service.is_idle:
+            return self.wake(service, now_s) if load.traffic.is_active else None
+        is_updating = service.update_status.state in IN_PROGRESS
+        # A service that cannot start stays up, so that its failure is noticed before a client needs it.
+        is_busy = load.traffic.is_active or is_updating or not load.has_ready_task
+        if is_busy or service.spec_revision != self._spec_revision:
+            self._active_s, self._spec_revision = now_s, service.spec_revision
+        idle_after_s = max(policy.idle_after_s, 2 * load.period_s)
+        if service.scales_to_zero and load.all_nodes_reported and now_s - self._active_s >= idle_after_s:
+            return Change(0, f"no traffic for {format_duration(idle_after_s)}")
+        current, need = service.desired_replicas, max(_needs(service, policy, load.traffic, load.cpu), default=None)
+        if need is None:
+            return None
+        window_s = policy.scale_down_after_s
+        peak = self._record(need, now_s, window_s)
+        if need.tasks > current * (1 + TOLERANCE) and current < policy.max_replicas:
+            return _bounded(policy, need, need.arithmetic)
+        may_shrink = not is_updating and _is_complete(policy, load) and now_s - self._since_s >= window_s
+        if may_shrink and policy.clamp(peak.replicas) < current:
+            return _bounded(policy, peak, f"peak of the last {format_duration(window_s)}: {peak.arithmetic}")
+        return None
+
+    def wake(self, service: Service, now_s: float) -> Change | None:
+        """Record that a client is waiting, and return the change that starts the service if it is idle."""
+        self._active_s = now_s
+        policy = service.spec.autoscaling
+        if policy is None or not service.is_idle:
+            return None
+        self._peaks.clear()
+        return Change(policy.clamp(1) if policy.has_targets else service.spec.mode.replicas, "a client is waiting")
+
+    def _record(self, need: _Need, now_s: float, window_s: float) -> _Need:
+        """Add a need to the window, and return the window's largest."""
+        while self._peaks and self._peaks[-1][1].replicas <= need.replicas:
+            self._peaks.pop()
+        self._peaks.append((now_s, need))
+        while self._peaks[0][0] < now_s - window_s:
+            self._peaks.popleft()
+        return self._peaks[0][1]
+
+
+def _is_complete(policy: AutoscalingPolicy, load: ServiceLoad) -> bool:
+    """Return whether all of the load was measured. Otherwise it is a lower bound, which can only justify more tasks."""
+    needs_traffic = policy.requests_per_s or policy.connections
+    return (load.cpu.is_complete or not policy.cpu_ratio) and (load.all_nodes_reported or not needs_traffic)
+
+
+def _needs(service: Service, policy: AutoscalingPolicy, traffic: TrafficLoad, cpu: CpuLoad) -> Iterator[_Need]:
+    if policy.requests_per_s:
+        yield _divide(traffic.requests_per_s, policy.requests_per_s, f"{traffic.requests_per_s:.1f} requests/s")
+    if policy.connections:
+        yield _divide(traffic.connections, policy.connections, f"{traffic.connections} connections")
+    task = service.spec.task
+    limit, share = task.limits.nano_cpus / 1e9, (task.reservations.nano_cpus or task.limits.nano_cpus) / 1e9
+    if target := policy.cpu_ratio * share:
+        is_throttled = bool(limit) and cpu.cores > max(SATURATION * limit, target) * cpu.tasks
+        tasks = cpu.cores * (2 if is_throttled else 1) / target
+        used = f"{cpu.cores:.2f} CPUs{' x 2 (tasks are at their limit)' if is_throttled else ''}"
+        yield _Need(tasks, f"{used} / {target:.3g} per task = {tasks:.1f}")
+
+
+def _divide(total: float, target: float, description: str) -> _Need:
+    return _Need(total / target, f"{description} / {target:g} per task = {total / target:.1f}")
+
+
+def _bounded(policy: AutoscalingPolicy, need: _Need, reason: str) -> Change:
+    replicas = policy.clamp(need.replicas)
+    if replicas != need.replicas:
+        reason += f"; the {'maximum' if replicas < need.replicas else 'minimum'} is {replicas}"
+    return Change(replicas, reason)
