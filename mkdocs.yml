@@ -24,6 +24,7 @@ nav:
           - stack-files.md
           - tasks.md
           - autoscaling.md
+          - history.md
           - modes.md
           - placement.md
           - logs.md

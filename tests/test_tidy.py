@@ -142,6 +142,7 @@ PURE: Final = (
     "manager/raft/replication.py",
     "manager/raft/types.py",
     "manager/raft/waiters.py",
+    "manager/policy/history.py",
     "manager/policy/rebalance.py",
     "manager/policy/release_traffic.py",
     "manager/policy/update_policy.py",

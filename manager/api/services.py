@@ -112,6 +112,7 @@ class ServicesApi:
             SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`, INVALID_ARGUMENT, NOT_FOUND.
         """
         if spec is not None:
+            _refuse_hook_job(spec.name)
             _validate(spec)
         now_s = self._clock.now()
 
@@ -261,6 +262,11 @@ def _validate(spec: ServiceSpec) -> None:
         raise InvalidSpecError(problems)
 
 
+def _refuse_hook_job(name: str) -> None:
+    if is_hook_job(name):
+        raise precondition(f"job {name} runs a hook and cannot be changed: update service {owner_name(name)} instead")
+
+
 def _check_name(tx: Transaction, spec: ServiceSpec) -> None:
     taken = tx.find(SERVICES, "name", spec.name)
     for other in taken:
@@ -288,10 +294,7 @@ def _replace_spec(
     now_s: float,
     restored_from: int = 0,
 ) -> Service:
-    if is_hook_job(service.name):
-        raise precondition(
-            f"{service.name} runs a hook and cannot be changed: update service {owner_name(service.name)}"
-        )
+    _refuse_hook_job(service.name)
     if spec.name != service.name:
         raise invalid(f"service {service.name} cannot be renamed to {spec.name!r}: create a new service instead")
     if spec.mode.kind is not service.spec.mode.kind:

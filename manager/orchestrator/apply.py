@@ -140,7 +140,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
     copy = msgspec.structs.replace(
         previous, id=version_id(service.id, number), number=number, labels=before.labels, created_at=now
     )
-    archive_version(tx, service, rollback_reason=service.update_status.message)
+    archive_version(tx, service, rollback_reason=service.release.rollback_reason or service.update_status.message)
     tx.create(SERVICE_VERSIONS, copy)
     at = max(now, service.updated_at + _CREATION_STEP_S)
     status = msgspec.structs.replace(service.update_status, started_at=at)

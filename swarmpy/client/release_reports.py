@@ -36,7 +36,8 @@ def hook_output(service: Service, spec_version: int) -> str:
 def rollback_message(service: Service, spec_version: int) -> str:
     """Return why the release of `spec_version` was rolled back, and to which version; empty if none was."""
     release = service.release
-    if release.spec_version != service.spec_version or not release.rollback_reason:
+    # The transaction that rolls back still leaves the failed version's number in the release.
+    if release.spec_version < spec_version or not release.rollback_reason:
         return ""
     cause = f"{release.rollback_reason}{hook_output(service, spec_version)}"
     return f"service {service.name}: {cause}\nrolled back to version {release.stable_version}"

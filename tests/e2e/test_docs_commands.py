@@ -35,11 +35,13 @@ PAGES: Final = (
     "ports",
     "https",
     "tasks",
+    "history",
     "stack-files",
 )
 
 TAKEN_FOR_GRANTED: Final = {
     "placement": ("swarmpy service create -d --name web nginx", "swarmpy service create -d --name api nginx"),
+    "history": ("swarmpy service create -d --name web nginx",),
     "tasks": ("swarmpy service create -d --name web nginx",),
     "logs": ("swarmpy service create -d --name web nginx", "swarmpy run -d --name db nginx"),
 }

@@ -19,7 +19,7 @@ from swarmpy.cli.output.sorting import natural_sort_key
 from swarmpy.cli.output.tasks import TaskListing, TaskTableOptions, show_tasks, task_options
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.node import node_document
-from swarmpy.errors import SwarmError, invalid
+from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.model.cluster import RootCA
 from swarmpy.model.labels import has_labels, parse_label_filters
 from swarmpy.model.node import Node, NodeSpec
@@ -31,6 +31,7 @@ from swarmpy.template.optional_fields import sorted_by_key
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ConsensusMember, NodeFilter
+    from swarmpy.model.service import Service
 
 FILTERS = ("id", "label", "membership", "name", "node.label", "role", "availability")
 _MEMBERSHIPS = ("accepted", "pending")
@@ -93,9 +94,8 @@ def ps(session: Session, /, refs: Sequence[str], **view: Any) -> int:
             return None, failed
         nodes = [one for _, one in resolved]
         tasks = await client.tasks.list(TaskFilter(node_ids=tuple(one.id for one in nodes)))
-        services = [listed.service for listed in await client.services.list()]
-        used = {task.service_id for task in tasks}
-        return await TaskListing.fetch(client, tasks, [s for s in services if s.id in used], nodes), failed
+        services = await _services_with_ids(client, {task.service_id for task in tasks})
+        return await TaskListing.fetch(client, tasks, services, nodes), failed
 
     listing, failed = session.run(work)
     if listing is not None:
@@ -256,3 +256,16 @@ def _build_filter(wanted: dict[str, tuple[str, ...]]) -> NodeFilter:
         roles=tuple(parse_choice(text, NodeRole) for text in wanted["role"]),
         availabilities=tuple(parse_choice(text, Availability) for text in wanted["availability"]),
     )
+
+
+async def _services_with_ids(client: Client, ids: set[str]) -> list[Service]:
+    """Return those of the services that still exist, including the jobs of hooks, which lists leave out."""
+    listed = [one.service for one in await client.services.list()]
+    services = [service for service in listed if service.id in ids]
+    for job_id in ids & {service.hook_run.job_id for service in listed if service.hook_run is not None}:
+        try:
+            services.append((await client.services.get(job_id)).service)
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND:
+                raise
+    return services

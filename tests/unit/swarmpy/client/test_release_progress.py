@@ -80,6 +80,8 @@ def test_a_rollback_reports_its_reason_and_only_this_releases_hook():
         "rolled back to version 1",
     ]
     assert "one" not in progress_of(replace(service, hook_run=replace(run, spec_version=1))).failure
+    just_rolled_back = replace(service, hook_run=run, release=replace(service.release, spec_version=2))
+    assert "  | two" in progress_of(just_rolled_back).failure
 
 
 def test_docker_sees_a_waiting_canary_as_paused():
