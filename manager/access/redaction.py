@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from swarmpy.model.config import Config
-from swarmpy.model.history import DeployRecord, HistoryEntry
+from swarmpy.model.history import HistoryEntry
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import ContainerSpec, Healthcheck, ServiceSpec, TaskSpec
 
@@ -26,8 +26,6 @@ def redact(row: Any) -> Any:
             return replace(row, task=_redact_task(row.task))
         case HistoryEntry():
             return replace(row, spec=_redact_spec(row.spec))
-        case DeployRecord():
-            return replace(row, before=row.before and _redact_spec(row.before))
         case Config():
             return replace(row, spec=replace(row.spec, data=b""))
     return row

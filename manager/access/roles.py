@@ -59,7 +59,8 @@ def _check_other(view: StoreView, caller: Caller, change: RowChange[Any]) -> Non
     stack = owning_stack(view, table, after or before)
     if stack is None:
         raise caller.denied(f"change the cluster's {table.name.replace('_', ' ')}", Role.ADMIN)
-    role, action = Role.OPERATOR if table in SERVICE_ID_OF else Role.DEPLOYER, rule_for(caller.method).action
+    follows_service = table in SERVICE_ID_OF or table is tables.DEPLOY_RECORDS
+    role, action = Role.OPERATOR if follows_service else Role.DEPLOYER, rule_for(caller.method).action
     if table is tables.SERVICE_VERSIONS and before and after and before.pull_auth != after.pull_auth:
         role, action = Role.DEPLOYER, f"change the registry credentials of service {after.name}"
     if not caller.may(role, stack):

@@ -9,6 +9,7 @@ from swarmpy.manager.store import tables
 from swarmpy.manager.store.tables import Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.config import Config
+from swarmpy.model.history import DeployRecord
 from swarmpy.model.network import Network
 from swarmpy.model.payloads import Payload
 from swarmpy.model.secret import Secret
@@ -25,7 +26,6 @@ SERVICE_ID_OF: Final[Mapping[Table[Any], Callable[[Any], str]]] = {
     tables.TASKS: lambda task: task.service_id,
     tables.SERVICE_VERSIONS: lambda version: version.service_id,
     tables.SERVICE_HISTORY: lambda entry: entry.service_id,
-    tables.DEPLOY_RECORDS: lambda record: record.id,
 }
 """Tables whose rows belong to a service, each with the function that returns the service's id."""
 
@@ -51,6 +51,8 @@ def owning_stack(view: StoreView, table: Table[Any], row: Any) -> str | None:
         return stack_of(row)
     if table in SERVICE_ID_OF:
         return stack_of_service(view, SERVICE_ID_OF[table](row))
+    if isinstance(row, DeployRecord):
+        return row.stack
     owner: Service | Config | Secret | None = None
     if isinstance(row, Payload):
         object_id = row.id.rpartition(".")[0]

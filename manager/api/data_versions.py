@@ -16,6 +16,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid
 from swarmpy.ids import RandomBytes
+from swarmpy.manager.access.visibility import may_see, unfiltered
 from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.configs_secrets import ConfigOrSecretKind, without_data
 from swarmpy.manager.api.payloads import encrypt_if_secret, read_plaintext, uses_object
@@ -127,9 +128,11 @@ class ConfigOrSecretUpdater(Generic[T]):
 
     async def _roll_out(self, row: T, excluded: frozenset[str], request_id: str) -> ConfigOrSecretUpdateResult[T]:
         """Update the services that use a config or secret to its current version."""
-        users = [s for s in self._store.view().all(SERVICES) if uses_object(s.spec.task, row.id)]
+        users = [s for s in unfiltered(self._store.view()).all(SERVICES) if uses_object(s.spec.task, row.id)]
         updated_ids, warnings = [], []
-        for service in sorted(users, key=lambda one: one.name):
+        if not all(map(may_see, users)):
+            warnings.append("services of other stacks keep their current version until an admin updates them")
+        for service in sorted(filter(may_see, users), key=lambda one: one.name):
             if service.name in excluded or is_hook_job(service.name):
                 continue
             # An update would run a job at once, unless it has a schedule.

@@ -13,6 +13,8 @@ from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.ids import RandomBytes
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.api.cluster_keys import ClusterKeysApi
@@ -33,6 +35,8 @@ from swarmpy.manager.api.volume_claims import release_claims
 from swarmpy.manager.api.watch import watch
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.tables import SERVICES
+from swarmpy.model.access import Role
 from swarmpy.model.base import Model
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.config import Config, ConfigSpec
@@ -179,7 +183,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         return pb.GetServiceResponse(service=_service_to_proto(service), status=self._services.status(service))
 
     async def CheckSpec(self, request: pb.CheckSpecRequest, context: Any) -> pb.CheckSpecResponse:
-        return dry_run(self._store.view(), request)
+        return dry_run(unfiltered(self._store.view()), request)
 
     async def ExplainService(self, request: pb.ExplainServiceRequest, context: Any) -> pb.ExplainServiceResponse:
         service = self._services.get(request.ref)
@@ -334,8 +338,11 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         return pb.AskNameServerResponse(answer=answer, server=server)
 
     async def ListIssues(self, request: pb.ListIssuesRequest, context: Any) -> pb.ListIssuesResponse:
-        findings = find_issues(self._store.view(), self._disk_usage(), self._clock.now(), self._route_problems())
-        issues = findings.issues[:MAX_ISSUES]
+        view = self._store.view()
+        issues = find_issues(unfiltered(view), self._disk_usage(), self._clock.now(), self._route_problems()).issues
+        if not current_caller().may(Role.VIEWER, ""):  # a node's issue may name the ports and routes of any stack
+            issues = [issue for issue in issues if view.get(SERVICES, issue.object_id)]
+        del issues[MAX_ISSUES:]
         return pb.ListIssuesResponse(issues=[cast(types.ClusterIssue, to_proto(issue)) for issue in issues])
 
     async def GetConsensus(self, request: pb.GetConsensusRequest, context: Any) -> pb.GetConsensusResponse:

@@ -149,6 +149,15 @@ async def test_a_deployer_can_create_and_rotate_the_first_secret(api):
     await client.secrets.remove("shop_key")
 
 
+async def test_a_rotation_skips_hidden_services_and_says_so(api):
+    client, secret = await api.user(grant("deployer", "shop")), in_stack("shop", SecretSpec(name="key", data=b"1"))
+    await client.secrets.create(secret)
+    service = await deploy(api, image_spec("blog", secrets=(FileReference(source="shop_key"),)))
+    updated = await client.secrets.update("shop_key", replace(secret, data=b"2"))
+    assert updated.warnings == ("services of other stacks keep their current version until an admin updates them",)
+    assert (await api.admin.services.get("blog_web")).service == service
+
+
 async def test_a_dry_run_does_not_confirm_a_guess_of_a_shared_secret(api):
     secret = in_stack("blog", SecretSpec(name="key", data=b"1234"))
     await api.admin.secrets.create(secret)
@@ -244,6 +253,7 @@ async def test_a_viewer_gets_no_values_that_may_hold_passwords(api):
     task = replace(spec.task, log_driver=LogDriver(name="syslog", options={"tag": "hunter2"}))
     spec = replace(spec, task=task, release=ReleasePolicy(before_update=UpdateHook(command=("hunter2",))))
     await deploy(api, spec)
+    await api.admin.services.restart("shop_web")
     await api.admin.configs.create(in_stack("shop", ConfigSpec(name="conf", data=b"hunter2")))
 
     async def read_all(client):
@@ -251,7 +261,10 @@ async def test_a_viewer_gets_no_values_that_may_hold_passwords(api):
             await anext(changes)
             await api.admin.services.scale("shop_web", 2)
             reads = (client.services.get("shop_web"), client.tasks.get("task-shop"), client.configs.get("shop_conf"))
-            return [repr(await read) for read in (*reads, client.services.list(), anext(changes))]
+            return [
+                repr(await read)
+                for read in (*reads, client.services.list(), client.services.history("shop_web"), anext(changes))
+            ]
 
     as_viewer = await read_all(await api.user(grant("viewer", "shop"), grant("deployer", "blog")))
     assert [text for text in as_viewer if "hunter2" in text] == []

@@ -15,7 +15,7 @@ METHODS = {
     for method in service.methods
 }
 ADMIN_TABLES = {"attachments", "alert_receivers", "alerts", "certificates", "issuer_keys", "join_tokens", "users"}
-TABLES_WITH_OWN_CHECK = {"payloads", "volume_claims", "tokens"}
+TABLES_WITH_OWN_CHECK = {"payloads", "volume_claims", "deploy_records", "tokens"}
 
 
 def test_every_method_has_a_rule():
