@@ -20,6 +20,7 @@ from swarmpy.api.v1 import (
     access_pb2_grpc,
     alerts_pb2_grpc,
     attachments_pb2_grpc,
+    audit_pb2_grpc,
     control_pb2_grpc,
     dispatcher_pb2_grpc,
     edge_pb2_grpc,
@@ -39,6 +40,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import RandomBytes
 from swarmpy.manager import gc_tuning
 from swarmpy.manager.access.admission import check_changes
+from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
 from swarmpy.manager.access.roles import check_roles
@@ -49,6 +51,7 @@ from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.keys import NetworkKeyRotator
 from swarmpy.manager.analysis.loop import ReleaseAnalyzer
 from swarmpy.manager.api.alerts import AlertsServicer
+from swarmpy.manager.api.audit import AuditServicer, AuditWriter
 from swarmpy.manager.api.authorization import Authorizer, caller_node_id, peer_name
 from swarmpy.manager.api.cluster_reads import RedactionInterceptor
 from swarmpy.manager.api.containers import ContainerAttachments
@@ -197,7 +200,6 @@ class Manager:
         self._stall_detector = RaftStallDetector(self._set_leadership, clock, config.slowdown)
         self._raft: RaftThread = self._create_raft(config, sealer)
         self._store = Store(self._raft)
-        self._api_store = GuardedStore(self._store, checks=(check_roles, check_changes), recorders=())
         log_key = key_file_path(settings.directory / LOG_DIRECTORY)
         self._lock = AutolockKeyEncryptor(
             self._store, settings.state_dir, identity.node_id, log_key, settings.node_key, clock, random_bytes
@@ -211,6 +213,9 @@ class Manager:
         self._autoscaler = Autoscaler(self._store, clock, self._stats)
         self._analyzer = ReleaseAnalyzer(self._store, clock)
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
+        self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
+        self._audit = AuditTrail(self._store, clock, self._audit_writer.append)
+        self._api_store = GuardedStore(self._store, (check_roles, check_changes), (self._audit.record_changes,))
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
         )
@@ -231,8 +236,11 @@ class Manager:
         self._members_lock = asyncio.Lock()  # Raft allows one membership change at a time
         self._member_admission = RaftMembershipApi(self._store, self._raft, clock, self._members_lock)
         self._scheduler: Scheduler | None = None  # of the current term, or the last one that this manager led
-        failure_handler = LoopFailureHandler(self._raft, clock)
-        self._supervisor = ControlLoopSupervisor(
+        self._supervisor = self._create_supervisor()
+
+    def _create_supervisor(self) -> ControlLoopSupervisor:
+        failure_handler = LoopFailureHandler(self._raft, self._clock)
+        return ControlLoopSupervisor(
             self._create_initial_state,
             self._create_loops,
             failure_handler.transfer_leadership,
@@ -383,17 +391,20 @@ class Manager:
         path.unlink(missing_ok=True)
         interceptors = (
             AuthAndErrorInterceptor(),
-            self._create_caller_interceptor(),
+            self._create_caller_interceptor(self._audit),
             self._create_forwarding_interceptor(),
         )
         server = grpc.aio.server(interceptors=interceptors, options=SERVER)
         self._add_control(server)
         events_pb2_grpc.add_EventHistoryServicer_to_server(self._events, server)
+        audit_pb2_grpc.add_AuditServicer_to_server(AuditServicer(self._store, self._clock), server)
         # Managers with expired certificates cannot reach each other, so each renews its own from its local store.
         renewals = CAServicer(self._authority, lambda _: self._settings.identity.name, _no_read_barrier)
         node_pb2_grpc.add_CAServicer_to_server(renewals, server)
         request_tunnel, read_barrier = self._create_tunnel_broker().request, self._leader_tracker.read_barrier
-        proxy = NodeCallProxy(self._tunnels, request_tunnel, self._store, read_barrier, self._address, self._clock)
+        proxy = NodeCallProxy(
+            self._tunnels, request_tunnel, self._store, read_barrier, self._address, self._clock, self._audit
+        )
         server.add_generic_rpc_handlers((proxy,))
         server.add_insecure_port(f"unix:{path}")
         async with serving(server, STOP_GRACE_S):
@@ -413,7 +424,7 @@ class Manager:
         options = server_options(self._settings.open_files)
         interceptors = (
             AuthAndErrorInterceptor(admission.authorize),
-            self._create_caller_interceptor(),
+            self._create_caller_interceptor(None),
             RedactionInterceptor(),
             self._create_forwarding_interceptor(),
         )
@@ -441,6 +452,7 @@ class Manager:
         attachments_pb2_grpc.add_AttachmentsServicer_to_server(attachments, server)
         payloads = PayloadsServicer(SecretAndConfigDataProvider(self._store), self._caller)
         payloads_pb2_grpc.add_PayloadsServicer_to_server(payloads, server)
+        audit_pb2_grpc.add_AuditWriterServicer_to_server(self._audit_writer, server)
         tunnels_pb2_grpc.add_TunnelBrokerServicer_to_server(self._create_tunnel_broker(), server)
         tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self._tunnels, peer_name), server)
         level = self._settings.feature_level
@@ -495,8 +507,8 @@ class Manager:
     def _create_tunnel_broker(self) -> TunnelBroker:
         return TunnelBroker(self._store, self._dispatcher.get_session, self._forwarder)
 
-    def _create_caller_interceptor(self) -> CallerInterceptor:
-        return CallerInterceptor(self._store, self._clock, self._leader_tracker.read_barrier)
+    def _create_caller_interceptor(self, audit: AuditTrail | None) -> CallerInterceptor:
+        return CallerInterceptor(self._store, self._clock, self._leader_tracker.read_barrier, audit)
 
     def _create_forwarding_interceptor(self) -> ForwardingInterceptor:
         node_id = self._settings.identity.node_id

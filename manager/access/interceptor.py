@@ -14,6 +14,7 @@ import grpc.aio
 from swarmpy.aio.race import race
 from swarmpy.clock import Clock, next_poll_time_s
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.audit.trail import SENSITIVE_READS, AuditTrail
 from swarmpy.manager.access.authentication import authenticate, check_rule, check_unchanged
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Caller, acting_as
 from swarmpy.manager.access.rules import INTERNAL_SERVICES, service_of
@@ -36,10 +37,13 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
 
     Args:
         read_barrier: waits until the store is up to date.
+        audit: None on the nodes' port, since the manager that forwards a call records its failure.
     """
 
-    def __init__(self, store: Store, clock: Clock, read_barrier: Callable[[], Awaitable[None]]) -> None:
-        self._store, self._clock, self._read_barrier = store, clock, read_barrier
+    def __init__(
+        self, store: Store, clock: Clock, read_barrier: Callable[[], Awaitable[None]], audit: AuditTrail | None = None
+    ) -> None:
+        self._store, self._clock, self._read_barrier, self._audit = store, clock, read_barrier, audit
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
         """Return the wrapped handler of `details.method`. Calls between nodes, such as heartbeats, are not wrapped."""
@@ -64,8 +68,15 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
     ) -> Any:
         caller = await self._identify(method, metadata, context)
         with acting_as(caller):
-            check_rule(caller)
-            return await handle(caller, request, context)
+            try:
+                check_rule(caller)
+                if self._audit is not None and method in SENSITIVE_READS:
+                    await self._audit.record_access(caller)
+                return await handle(caller, request, context)
+            except SwarmError as error:
+                if self._audit is not None:
+                    await self._audit.record_failure(caller, error, request)
+                raise
 
     async def _identify(self, method: str, metadata: Mapping[str, Any], context: Any) -> Caller:
         credential = metadata.get(CREDENTIAL_KEY)

@@ -58,6 +58,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **_each(Role.DEPLOYER, "copy files to or from tasks", "Containers", "CopyIn CopyOut"),
     **_each(Role.DEPLOYER, "inspect the containers of tasks", "Containers", "Get"),
     **_each(Role.ADMIN, "manage users", "Access", "CreateUser GetUser ListUsers UpdateUser RemoveUser"),
+    **_each(Role.ADMIN, "read the audit log", "Audit", "ReadAudit"),
     **_each(Role.ADMIN, "create tokens", "Access", "CreateToken"),
     **_each(Role.ADMIN, "manage alerts", "Alerts", "AddReceiver ListReceivers RemoveReceiver TestReceiver"),
     **_each(Role.ADMIN, "change the cluster's settings", "Control", "UpdateCluster"),
@@ -72,7 +73,18 @@ NODE_API_SERVICES: Final = frozenset({"Containers", "Images", "LocalNetworks", "
 """Services of a single node, which managers relay through tunnels. Their methods default to `NODE_API_RULE`."""
 
 INTERNAL_SERVICES: Final = frozenset(
-    {"Attachments", "CA", "Dispatcher", "Membership", "Payloads", "Raft", "ServiceImages", "TunnelBroker", "Tunnels"}
+    {
+        "Attachments",
+        "AuditWriter",
+        "CA",
+        "Dispatcher",
+        "Membership",
+        "Payloads",
+        "Raft",
+        "ServiceImages",
+        "TunnelBroker",
+        "Tunnels",
+    }
 )
 """Services that nodes call on managers. No user may call them, not even an admin."""
 

@@ -27,6 +27,7 @@ CALLER_KEY: Final = "swarmpy-caller"  # metadata of a relayed call: the node tha
 CONTROL_PREFIX: Final = "/swarmpy.api.v1.Control/"
 ALERTS_PREFIX: Final = "/swarmpy.api.v1.Alerts/"
 ROUTES_PREFIX: Final = "/swarmpy.api.v1.Routes/"
+AUDIT_PREFIX: Final = "/swarmpy.api.v1.Audit/"
 ACCESS_PREFIX: Final = "/swarmpy.api.v1.Access/"
 STATS_PREFIX: Final = "/swarmpy.api.v1.Stats/"
 NODE_SERVICE_PREFIXES: Final = (
@@ -40,6 +41,7 @@ FORWARDED_PREFIXES: Final = (
     ALERTS_PREFIX,
     ROUTES_PREFIX,
     ACCESS_PREFIX,
+    AUDIT_PREFIX,
     *NODE_SERVICE_PREFIXES,
 )
 # Calls that write nothing but need state that only the leader has.

@@ -13,6 +13,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from swarmpy.model.access import Token, User
 from swarmpy.model.alerts import Alert, AlertReceiver
 from swarmpy.model.attachment import ContainerAttachment
+from swarmpy.model.audit import AuditLogHead, AuditRecord
 from swarmpy.model.certificate import Certificate, IssuerKey
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
@@ -199,6 +200,10 @@ TOKENS: Final[Table[Token]] = Table(
         IndexDefinition("user_id", attrgetter("user_id")),
     ),
 )
+AUDIT_RECORDS: Final[Table[AuditRecord]] = Table(
+    20, "audit_records", "audit record", AuditRecord, shared_texts=("user", "token_id", "source", "call", "result")
+)
+AUDIT_LOG_HEAD: Final[Table[AuditLogHead]] = Table(23, "audit_log_head", "audit log head", AuditLogHead)
 JOIN_TOKENS: Final[Table[LimitedJoinToken]] = Table(21, "join_tokens", "join token", LimitedJoinToken)
 
 TABLES: Final[tuple[Table[Any], ...]] = (
@@ -222,4 +227,6 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     USERS,
     TOKENS,
     JOIN_TOKENS,
+    AUDIT_RECORDS,
+    AUDIT_LOG_HEAD,
 )

@@ -28,6 +28,7 @@ COMMANDS: Final = {
     "user": LazyCommandEntry("swarmpy.cli.access.user:user", "Manage users and their roles", SWARM_SECTION),
     "token": LazyCommandEntry("swarmpy.cli.access.token:token", "Manage tokens for users and CI", SWARM_SECTION),
     "whoami": LazyCommandEntry("swarmpy.cli.access.user:whoami", "Show your user and roles", SWARM_SECTION),
+    "audit": LazyCommandEntry("swarmpy.cli.access.audit:audit", "Show who did what", SWARM_SECTION),
     "run": LazyCommandEntry(
         "swarmpy.cli.container.run:run", "Create and run a new container from an image", CONTAINERS_SECTION
     ),

@@ -25,6 +25,7 @@ from swarmpy.reasons import Reason
 # Each object type's module is imported on first use, because a command needs only one or two.
 if TYPE_CHECKING:
     from swarmpy.client.alerts import Alerts
+    from swarmpy.client.audit import Audit
     from swarmpy.client.cluster import ClusterCalls
     from swarmpy.client.configs import Configs
     from swarmpy.client.containers import Containers
@@ -303,6 +304,13 @@ class Client:
         from swarmpy.client.users import UserTokens
 
         return UserTokens(self._transport.control(access_pb2, "Access"), self._call, self.cluster)
+
+    @cached_property
+    def audit(self) -> Audit:
+        from swarmpy.api.v1 import audit_pb2
+        from swarmpy.client.audit import Audit
+
+        return Audit(self._transport.control(audit_pb2, "Audit"), self._call)
 
     @cached_property
     def routes(self) -> Routes:

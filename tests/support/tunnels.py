@@ -18,6 +18,8 @@ from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import tunnels_pb2_grpc
 from swarmpy.clock import SystemClock
+from swarmpy.manager.access.audit.log import append
+from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.api.authorization import Authorizer, peer_name
 from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.api.tunnels.broker import TunnelBroker
@@ -146,8 +148,9 @@ class TunnelRig:
         tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self.registry, peer_name), network)
         credentials = live_server_credentials(lambda: self.founding.identity)
         self.address = f"127.0.0.1:{network.add_secure_port('127.0.0.1:0', credentials)}"
+        audit = AuditTrail(self.store, self.clock, lambda record: self.store.update(lambda tx: append(tx, record)))
         proxy = NodeCallProxy(
-            self.registry, broker.request, self.store, consensus.read_barrier, self.address, self.clock
+            self.registry, broker.request, self.store, consensus.read_barrier, self.address, self.clock, audit
         )
         return [network, self._local_server("control.sock", proxy), self._local_server("node.sock", self.api)]
 

@@ -13,10 +13,11 @@ from swarmpy.aio.race import race
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.manager.access.audit.trail import UNAUDITED_NODE_CALLS, AuditTrail
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
-from swarmpy.manager.api.tunnels.task_calls import authorize_task_call
+from swarmpy.manager.api.tunnels.task_calls import audit_targets, authorize_task_call
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.node import Node
@@ -48,7 +49,9 @@ class NodeCallProxy(grpc.GenericRpcHandler):
         read_barrier: Callable[[], Awaitable[None]],
         address: str,
         clock: Clock,
+        audit: AuditTrail,
     ) -> None:
+        self._audit = audit
         self._registry = registry
         self._request = request
         self._store = store
@@ -79,10 +82,16 @@ class NodeCallProxy(grpc.GenericRpcHandler):
 
     async def _authorized(self, method: str, node: Node, requests: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         """Yield a call's requests. Unless the caller is an admin, the first must name a task of its stacks."""
-        is_authorized = current_caller().is_admin
+        caller, first = current_caller(), await anext(requests, None)
+        if first is None:
+            return
+        if not caller.is_admin:
+            _, first = authorize_task_call(self._store.view(), method, first, node.id)
+        if method not in UNAUDITED_NODE_CALLS:
+            await self._audit.record_access(caller, audit_targets(self._store.view(), method, first, node))
+        yield first
         async for data in requests:
-            yield data if is_authorized else authorize_task_call(self._store.view(), method, data, node.id)[1]
-            is_authorized = True
+            yield data
 
     async def _find_node(self, ref: str) -> Node:
         """Return the node that a call is addressed to.

@@ -13,13 +13,17 @@ from swarmpy.manager.access.admission import check_exec
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.rules import PACKAGE
 from swarmpy.manager.api.resolve import find_task
+from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
+from swarmpy.model.audit import AuditTarget
+from swarmpy.model.node import Node
 from swarmpy.model.task import Task
 
 _TARGETS: Final[Mapping[str, tuple[Any, str, str]]] = {
     f"{PACKAGE}TaskAccess/Exec": (containers_pb2.StreamRequest, "exec", "ref"),
     f"{PACKAGE}TaskAccess/Dial": (task_access_pb2.DialMessage, "target", "task_id"),
+    f"{PACKAGE}Containers/Attach": (containers_pb2.StreamRequest, "exec", "ref"),
     f"{PACKAGE}Containers/CopyIn": (containers_pb2.CopyInRequest, "begin", "ref"),
     f"{PACKAGE}Containers/CopyOut": (containers_pb2.CopyOutRequest, "", "ref"),
     f"{PACKAGE}Containers/Get": (containers_pb2.GetContainerRequest, "", "ref"),
@@ -36,12 +40,7 @@ def authorize_task_call(view: StoreView, method: str, data: bytes, node_id: str)
     Raises:
         SwarmError: NOT_FOUND if the node has no such task that the caller may see; PERMISSION_DENIED.
     """
-    kind, part, field = _TARGETS[method]
-    try:
-        request = kind.FromString(data)
-    except DecodeError as error:
-        raise invalid(f"the request is malformed: {error}") from error
-    target = getattr(request, part) if part else request
+    request, target, field = _decode(method, data)
     ref = getattr(target, field)
     task = find_task(view, ref)
     if task.node_id != node_id:
@@ -51,3 +50,28 @@ def authorize_task_call(view: StoreView, method: str, data: bytes, node_id: str)
     check_exec(view, current_caller(), task)
     setattr(target, field, task.id)
     return task, request.SerializeToString()
+
+
+def audit_targets(view: StoreView, method: str, data: bytes, node: Node) -> list[AuditTarget]:
+    """Return the node of a call and, if its first request names a task, that task and its service."""
+    on_node = AuditTarget("node", node.name)
+    if method not in _TARGETS:
+        return [on_node]
+    _, target, field = _decode(method, data)
+    ref = getattr(target, field)
+    task = view.get(TASKS, ref)
+    service = None if task is None else view.get(SERVICES, task.service_id)
+    if service is None:
+        return [AuditTarget("container", ref), on_node]
+    stack = service.stack
+    return [AuditTarget("service", service.name, stack), AuditTarget("task", ref, stack), on_node]
+
+
+def _decode(method: str, data: bytes) -> tuple[Any, Any, str]:
+    """Return a first request, the message in it that names the task, and the name of that field."""
+    kind, part, field = _TARGETS[method]
+    try:
+        request = kind.FromString(data)
+    except DecodeError as error:
+        raise invalid(f"the request is malformed: {error}") from error
+    return request, getattr(request, part) if part else request, field

@@ -1,0 +1,118 @@
+"""Decides which calls are audited, and writes their records."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final
+
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.audit import log as audit_log
+from swarmpy.manager.access.audit.records import call_record, changed_targets, request_targets
+from swarmpy.manager.access.caller import Caller
+from swarmpy.manager.access.rules import PACKAGE
+from swarmpy.manager.store.commit import RowChange
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import TOKENS, USERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.audit import AuditRecord, AuditTarget
+from swarmpy.rate_limit import RateLimiter
+
+log = structlog.get_logger()
+
+SENSITIVE_READS: Final = frozenset(
+    f"{PACKAGE}Control/{name}" for name in ("GetJoinTokens", "GetUnlockKey", "SaveSnapshot")
+)
+"""Reads that return the cluster's keys."""
+UNAUDITED_NODE_CALLS: Final = frozenset(
+    f"{PACKAGE}{service}/{name}"
+    for service in ("Containers", "Images", "LocalNetworks", "Volumes")
+    for name in ("List", "Get", "Stats", "Events", "Top", "Diff", "Logs")
+) | {f"{PACKAGE}LocalNode/Info"}
+"""Calls to a node that only look at it. All others are audited."""
+
+_DIAL: Final = f"{PACKAGE}TaskAccess/Dial"
+DIAL_INTERVAL_S: Final = 60.0
+"""A forwarded port makes one call per connection. Those of one caller to one task get one record in this time."""
+
+FAILURE_BURST: Final = 30
+FAILURES_PER_S: Final = 0.1
+"""Failed calls cost their caller nothing, so without a limit any user could push all changes out of the log."""
+
+
+class AuditTrail:
+    """Records changes in their own transaction, and other calls through the leader.
+
+    Args:
+        append: stores a record on the leader; raises SwarmError if that takes more than a few seconds.
+    """
+
+    def __init__(self, store: Store, clock: Clock, append: Callable[[AuditRecord], Awaitable[None]]) -> None:
+        self._store, self._clock, self._append = store, clock, append
+        self._failure_limit = RateLimiter(clock, per_second=FAILURES_PER_S, burst=FAILURE_BURST)
+        self._recent_dials: dict[AuditRecord, float] = {}
+
+    def record_changes(self, tx: Transaction, caller: Caller, changes: Sequence[RowChange[Any]]) -> None:
+        """Add the record of a transaction to that transaction. This is a `WriteHook`."""
+        if audit_log.is_enabled(tx) or any(change.table in (USERS, TOKENS) for change in changes):
+            targets = changed_targets(changes)
+            if targets:
+                audit_log.append(tx, call_record(caller, self._clock.now(), targets))
+
+    async def record_access(self, caller: Caller, targets: Sequence[AuditTarget] = ()) -> None:
+        """Record a sensitive call that changes no row, such as an exec, before it runs.
+
+        Raises:
+            SwarmError: UNAVAILABLE if the record cannot be stored. A caller on the local socket proceeds anyway, since
+                that is how a cluster without a quorum is repaired.
+        """
+        if not audit_log.is_enabled(self._store.view()):
+            return
+        now_s, key = self._clock.monotonic(), call_record(caller, 0.0, targets)
+        self._recent_dials = {one: at_s for one, at_s in self._recent_dials.items() if now_s < at_s + DIAL_INTERVAL_S}
+        if key in self._recent_dials:
+            return
+        is_stored = await self._store_or_log(call_record(caller, self._clock.now(), targets))
+        if not is_stored and caller.token_id:
+            raise SwarmError(
+                Code.UNAVAILABLE, "this call must be audited, but the audit log cannot be written: try again"
+            )
+        if is_stored and caller.method == _DIAL:
+            self._recent_dials[key] = now_s
+
+    async def record_failure(self, caller: Caller, error: SwarmError, request: object = None) -> None:
+        """Record a refused call or a failed write. Only a refusal's message is kept, as others may quote values."""
+        is_failed_write = hasattr(request, "request_id") and not error.retryable
+        if not (error.code is Code.PERMISSION_DENIED or is_failed_write) or not audit_log.is_enabled(
+            self._store.view()
+        ):
+            return
+        detail = error.message if error.code is Code.PERMISSION_DENIED else ""
+        targets = request_targets(self._store.view(), request)
+        record = call_record(caller, self._clock.now(), targets, result=error.code.name.lower(), detail=detail)
+        if self._failure_limit.allows(caller.user):
+            await self._store_or_log(record)
+        else:
+            _log_unstored(record, "too many failed calls")
+
+    async def _store_or_log(self, record: AuditRecord) -> bool:
+        try:
+            await self._append(record)
+        except SwarmError as error:
+            _log_unstored(record, error.message)
+            return False
+        return True
+
+
+def _log_unstored(record: AuditRecord, reason: str) -> None:
+    log.warning(
+        "audit_record_not_stored",
+        reason=reason,
+        user=record.user,
+        source=record.source,
+        call=record.call,
+        objects=[target.name for target in record.targets],
+        result=record.result,
+    )

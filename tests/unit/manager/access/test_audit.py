@@ -1,0 +1,133 @@
+"""The audit log: its size limit, what its records contain, and which calls get one."""
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import control_pb2 as pb
+from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.manager.access.audit import log, trail
+from swarmpy.manager.access.audit.records import changed_keys
+from swarmpy.manager.access.caller import LOCAL_ADMIN, Caller, acting_as
+from swarmpy.manager.access.guarded_store import GuardedStore
+from swarmpy.manager.store.tables import AUDIT_RECORDS, SERVICES, TOKENS, USERS
+from swarmpy.model.access import Grant, Role, Token, User
+from swarmpy.model.audit import AuditRecord, AuditTarget
+from swarmpy.model.service import Service
+from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
+from tests.support.clock import FakeClock
+from tests.support.store import running_store
+
+ADA = Caller("ada", (Grant(role=Role.ADMIN),), "t1", source="192.0.2.7", method="/swarmpy.api.v1.Control/UpdateService")
+
+
+def service(**container):
+    task = TaskSpec(container=ContainerSpec(**container))
+    return Service(id="s", spec=ServiceSpec(name="shop_web", labels={STACK_LABEL: "shop"}, task=task))
+
+
+class Audited:
+    def __init__(self, store):
+        self.store, self.clock, self.has_leader = store, FakeClock(), True
+        self.trail = trail.AuditTrail(store, self.clock, self._append)
+        self.api = GuardedStore(store, recorders=[self.trail.record_changes])
+
+    async def _append(self, record):
+        if not self.has_leader:
+            raise SwarmError(Code.UNAVAILABLE, "no leader")
+        await self.store.update(lambda tx: log.append(tx, record))
+
+    async def start(self):
+        await self.api.update(lambda tx: tx.create(USERS, User(id="u", name="ada", grants=ADA.grants)))
+        await self.store.update(lambda tx: tx.create(TOKENS, Token(id="t1", name="laptop", user_id="u")))
+
+    @property
+    def records(self):
+        return log.read(self.store.view()).records
+
+
+@pytest.fixture
+async def audited():
+    async with running_store() as store:
+        yield Audited(store)
+
+
+async def test_nothing_is_recorded_before_the_first_user(audited):
+    await audited.api.update(lambda tx: tx.create(SERVICES, service()))
+    await audited.trail.record_access(LOCAL_ADMIN)
+    assert not log.read(audited.store.view()).is_enabled
+    await audited.start()
+    assert [record.targets for record in audited.records] == [(AuditTarget("user", "ada", action="create"),)]
+
+
+async def test_a_change_is_recorded_in_its_transaction_without_values(audited):
+    await audited.start()
+    old = await audited.api.update(lambda tx: tx.create(SERVICES, service(image="a", env=("KEEP=1", "KEY=old-secret"))))
+    spec = service(image="b", env=("KEEP=1", "KEY=new-secret")).spec
+    with acting_as(ADA):
+        new = await audited.api.update(lambda tx: tx.update(SERVICES, replace(old, spec=spec)), request_id="r")
+        await audited.api.update(lambda tx: tx.update(SERVICES, replace(old, spec=spec)), request_id="r")
+    _, _, record = audited.records
+    assert (record.user, record.source, record.call) == ("ada", "192.0.2.7", "Control.UpdateService")
+    keys = ("task.container.image", "task.container.env.KEY")
+    assert record.targets == (AuditTarget("service", "shop_web", "shop", "update", keys),)
+    assert record.version == new.version
+    assert b"secret" not in msgspec.msgpack.encode(record)
+
+
+def test_many_changed_variables_do_not_hide_other_keys():
+    new = service(env=tuple(f"A{n}=1" for n in range(1000)), user="root")
+    assert list(changed_keys(service(), new)) == ["task.container.env.*", "task.container.user"]
+
+
+async def test_the_oldest_records_make_room_and_readers_learn_how_many(audited):
+    for n in range(100):
+        record = AuditRecord(at=float(n), user="ada", detail="x" * (n % 7 * 30))
+        await audited.store.update(lambda tx, record=record: log.append(tx, record, max_bytes=2000))
+        assert sum(len(msgspec.msgpack.encode(row)) for row in audited.store.view().all(AUDIT_RECORDS)) <= 2000
+    view = audited.store.view()
+    page = log.read(view, after=10)
+    assert [int(record.id) for record in page.records] == list(range(11 + page.missed, 101))
+    assert page.missed > 70
+    recent = log.read(view, since=97)
+    assert (len(recent.records), recent.missed) == (3, 0)
+    assert log.read(view, after=500).position == 100, "a reader ahead of a restored log continues at its end"
+
+
+async def test_pages_continue_without_gaps(audited):
+    await audited.store.update_each(range(700), lambda tx, n: log.append(tx, AuditRecord(user=f"u{n % 2}")))
+    first = log.read(audited.store.view())
+    second = log.read(audited.store.view(), after=first.position)
+    assert [int(record.id) for record in first.records + second.records] == list(range(1, 701))
+    assert len(log.read(audited.store.view(), user="u1").records) == 350
+
+
+async def test_failures_are_limited_per_user_and_keep_only_the_text_of_refusals(audited):
+    await audited.start()
+    for _ in range(trail.FAILURE_BURST * 2):
+        await audited.trail.record_failure(ADA, SwarmError(Code.PERMISSION_DENIED, "ada may not"))
+    await audited.trail.record_failure(LOCAL_ADMIN, invalid("bad value hunter2"), pb.RemoveServiceRequest(ref="web"))
+    await audited.trail.record_failure(LOCAL_ADMIN, invalid("a failed read"), pb.GetServiceRequest(ref="web"))
+    *refusals, failed = audited.records[1:]
+    assert [(one.result, one.detail) for one in refusals] == [
+        ("permission_denied", "ada may not")
+    ] * trail.FAILURE_BURST
+    assert (failed.result, failed.detail, failed.targets[0].name) == ("invalid_argument", "", "web")
+
+
+async def test_without_a_leader_only_the_local_socket_may_make_audited_calls(audited):
+    await audited.start()
+    audited.has_leader = False
+    await audited.trail.record_access(LOCAL_ADMIN)
+    with pytest.raises(SwarmError, match="must be audited"):
+        await audited.trail.record_access(ADA)
+
+
+async def test_connections_of_a_forwarded_port_get_one_record_a_minute(audited):
+    await audited.start()
+    dialing = Caller("ada", (), "t1", method="/swarmpy.api.v1.TaskAccess/Dial")
+    for task in "aaab":
+        await audited.trail.record_access(dialing, [AuditTarget("task", task)])
+    await audited.clock.advance(trail.DIAL_INTERVAL_S)
+    await audited.trail.record_access(dialing, [AuditTarget("task", "a")])
+    assert [record.targets[0].name for record in audited.records[1:]] == ["a", "b", "a"]
