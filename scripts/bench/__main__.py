@@ -49,6 +49,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
     "overlay": {"wrk": "wrk", "nginx": "nginx-light", "curl": "curl"},
     "proxy": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
+    "release": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
     "routes": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
 }
 """The external programs that each benchmark needs, with their Debian packages."""
