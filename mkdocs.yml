@@ -23,6 +23,7 @@ nav:
       - Services:
           - stack-files.md
           - tasks.md
+          - release-analysis.md
           - autoscaling.md
           - history.md
           - modes.md

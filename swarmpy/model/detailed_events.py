@@ -85,6 +85,9 @@ def service_events(before: Service, after: Service, at: float) -> Iterator[NodeE
     if stage is not ReleaseStage.NONE and is_new_stage:
         attributes = {"name": after.name, "version": str(after.spec_version)}
         yield _event("service", f"release: {enum_name(stage)}", after.id, at, attributes, describe_release(after))
+    if (analysis := after.analysis) is not None and analysis != before.analysis:
+        attributes = {"name": after.name, "version": str(analysis.spec_version)}
+        yield _event("service", f"analysis: {enum_name(analysis.verdict)}", after.id, at, attributes, analysis.message)
     active = {run.iteration for run in before.runs if run.is_active}
     for run in after.runs:
         if run.iteration in active and not run.is_active:
