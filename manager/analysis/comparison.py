@@ -26,7 +26,7 @@ _WORSE_EVIDENCE: Final = math.log(1e7)
 _OUTAGE_RATIO: Final = 0.5
 _STRATUM_REQUESTS: Final = 5
 _MAX_STRATA: Final = 300
-_BASELINE_SAMPLES: Final = 30
+_BASELINE_REQUESTS: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,12 +77,13 @@ def evidence_above(observed: Proportion, probability: float) -> float:
 class Comparison:
     """The test for one kind of bad request. `total` has all requests of both versions since the new one's first."""
 
-    def __init__(self) -> None:
+    def __init__(self, before: Proportion) -> None:
+        """Start with the service's requests from just `before` the release, which may be none."""
         self.total = Window()
         self._strata: deque[Window] = deque(maxlen=_MAX_STRATA)
         self._is_open = False
         self._is_alone = False
-        self._baseline: deque[Proportion] = deque(maxlen=_BASELINE_SAMPLES)
+        self._baseline: deque[Proportion] = deque([before], maxlen=_BASELINE_REQUESTS)
 
     def add(self, now_s: float, new: Proportion, old: Proportion, *, is_alone: bool) -> None:
         """Record the requests since the previous call.
@@ -106,8 +107,12 @@ class Comparison:
 
     @property
     def baseline(self) -> Proportion:
-        """The old version's latest requests."""
-        return sum(self._baseline, Proportion())
+        """The old version's latest requests: just enough for a ratio, so that an outage that has begun shows in it."""
+        total = Proportion()
+        for sample in reversed(self._baseline):
+            if total.total < _BASELINE_REQUESTS:
+                total += sample
+        return total
 
     def find_regression(self, limit: float, now_s: float, min_requests: int) -> Window | None:
         """Return the longest window that proves the new version to be above `limit` and worse than the old one."""

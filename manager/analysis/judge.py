@@ -22,6 +22,7 @@ MAX_WAIT_S: Final = 300.0
 """How long a doubtful version delays the update."""
 WARM_UP_S: Final = 10.0
 """Latency is ignored for this long after a version's first request, while it fills caches and opens connections."""
+_NO_REQUESTS: Final = Proportion()
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +53,15 @@ class _Metric(NamedTuple):
 
 
 class ReleaseJudge:
-    """Accumulates the requests of one release. Times are monotonic."""
+    """Accumulates the requests of one release. Times are monotonic.
 
-    def __init__(self) -> None:
-        self._errors, self._latency = Comparison(), Comparison()
+    Args:
+        errors_before: the service's last requests before the release. They are the baseline if the old version stops
+            before any were counted by version, as with a single replica.
+    """
+
+    def __init__(self, errors_before: Proportion = _NO_REQUESTS) -> None:
+        self._errors, self._latency = Comparison(errors_before), Comparison(_NO_REQUESTS)
         self._ready_s: float | None = None
         self._first_request_s: float | None = None
 
@@ -71,7 +77,7 @@ class ReleaseJudge:
         is_warm = self._first_request_s is not None and now_s - self._first_request_s >= warm_up_s
         is_alone = contenders.is_alone
         self._errors.add(now_s, _errors(new), _errors(old), is_alone=is_alone)
-        self._latency.add(now_s, _slow(new) if is_warm else Proportion(), _slow(old), is_alone=is_alone)
+        self._latency.add(now_s, _slow(new) if is_warm else _NO_REQUESTS, _slow(old), is_alone=is_alone)
         return self._judge(policy, contenders, now_s)
 
     def _metrics(self, policy: ReleasePolicy) -> Iterator[_Metric]:

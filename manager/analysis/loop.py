@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -10,6 +11,7 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.manager.analysis.comparison import Proportion
 from swarmpy.manager.analysis.judge import Contenders, ReleaseJudge
 from swarmpy.manager.policy.release_traffic import is_under_analysis
 from swarmpy.manager.store.store import Store
@@ -20,7 +22,8 @@ from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.release_progress import is_canary, is_withheld, stable_version
 from swarmpy.model.service import Service
-from swarmpy.model.stats_report import MAX_REPORT_BYTES
+from swarmpy.model.stats import StatsPoint, Usage
+from swarmpy.model.stats_report import MAX_PERIOD_S, MAX_REPORT_BYTES, MIN_PERIOD_S
 from swarmpy.model.version_counts import REPORT_INTERVAL_S, VersionCounts, VersionReport, add_counts
 
 log = structlog.get_logger()
@@ -41,16 +44,23 @@ class _Release:
     """A release under analysis. `new` and `old` are the counts that the judge has not seen yet."""
 
     service: Service
-    judge: ReleaseJudge = field(default_factory=ReleaseJudge)
+    judge: ReleaseJudge
     new: VersionCounts = _NO_COUNTS
     old: VersionCounts = _NO_COUNTS
 
 
 class ReleaseAnalyzer:
-    """Judges the releases that have limits, once a second. Counts are not stored, so a new leader starts over."""
+    """Judges the releases that have limits, once a second. Counts are not stored, so a new leader starts over.
 
-    def __init__(self, store: Store, clock: Clock) -> None:
+    Args:
+        usage_history: returns a service's usage during the given number of seconds, oldest first.
+    """
+
+    def __init__(
+        self, store: Store, clock: Clock, usage_history: Callable[[Service, float], Sequence[StatsPoint]]
+    ) -> None:
         self._store = store
+        self._usage_history = usage_history
         self._clock = clock
         self._releases: dict[str, _Release] = {}
 
@@ -99,7 +109,10 @@ class ReleaseAnalyzer:
         elif known is not None and known.service.spec_version == service.spec_version:
             known.service = service
         else:
-            self._releases[service_id] = _Release(service)
+            points = self._usage_history(service, MAX_PERIOD_S)
+            self._releases[service_id] = _Release(
+                service, ReleaseJudge(_errors(points[-1].usage if points else Usage()))
+            )
 
     async def _step(self, release: _Release) -> None:
         service, new, old = release.service, release.new, release.old
@@ -123,6 +136,11 @@ def find_contenders(view: StoreView, service: Service) -> Contenders:
         is_ready=bool(new),
         is_alone=all(task.spec_version == service.spec_version or is_withheld(service, task) for task in ready),
     )
+
+
+def _errors(usage: Usage) -> Proportion:
+    requests, errors = (round((rate or 0.0) * MIN_PERIOD_S) for rate in (usage.requests_per_s, usage.errors_per_s))
+    return Proportion(max(requests, errors), errors)
 
 
 def _is_stronger(verdict: AnalysisVerdict, service: Service) -> bool:

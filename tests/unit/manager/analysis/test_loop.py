@@ -18,6 +18,7 @@ from swarmpy.model.release_status import ReleaseStage, ReleaseStatus
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec, TaskSpec
 from swarmpy.model.states import TaskState
+from swarmpy.model.stats import StatsPoint, Usage
 from swarmpy.model.task import Task
 from swarmpy.model.version_counts import VersionCounts
 from tests.support.clock import FakeClock, settle
@@ -38,10 +39,10 @@ async def store_with(service):
 
 
 @contextlib.asynccontextmanager
-async def leader(store):
+async def leader(store, history=()):
     """Yield a function that reports the same rows each second, and returns the service afterwards."""
     clock = FakeClock()
-    analyzer = ReleaseAnalyzer(store, clock)
+    analyzer = ReleaseAnalyzer(store, clock, lambda *_: history)
 
     async def report(seconds, *rows):
         for _ in range(seconds):
@@ -80,6 +81,14 @@ async def test_a_new_leader_keeps_a_passed_verdict_until_the_version_fails():
             assert (await report(4, (8, 5, 5), (7, 95, 0))).analysis_verdict is AnalysisVerdict.FAILED
 
 
+@pytest.mark.parametrize(("errors_per_s", "verdict"), [(0, AnalysisVerdict.FAILED), (50, AnalysisVerdict.PENDING)])
+async def test_a_single_replica_is_compared_with_the_stats_from_before_its_update(errors_per_s, verdict):
+    history = [StatsPoint(at=1, usage=Usage(requests_per_s=50, errors_per_s=errors_per_s))]
+    async with store_with(SHOP) as store, leader(store, history) as report:
+        await store.update(lambda tx: tx.delete(TASKS, "v7"))
+        assert (await report(10, (8, 50, 50))).analysis_verdict is verdict
+
+
 async def test_a_service_without_a_release_in_progress_gets_no_verdict():
     async with store_with(replace(SHOP, release=ReleaseStatus())) as store, leader(store) as report:
         assert (await report(10, (8, 50, 50), (7, 95, 0))).analysis is None
@@ -89,7 +98,7 @@ async def test_a_service_without_a_release_in_progress_gets_no_verdict():
 async def test_an_invalid_report_is_rejected(data):
     async with running_store() as store:
         with pytest.raises(ValueError, match=r"MessagePack|>= 0"):
-            ReleaseAnalyzer(store, FakeClock()).receive(data)
+            ReleaseAnalyzer(store, FakeClock(), lambda *_: ()).receive(data)
 
 
 async def test_blue_green_hides_its_tasks_from_earlier_releases_and_switches_in_one_update():
