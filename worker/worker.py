@@ -9,6 +9,8 @@ import random
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
 from typing import Final
 
 import grpc.aio
@@ -133,7 +135,8 @@ class Worker:
         tasks = self._runtime.tasks
         network_api = NetworkApi(local, api.manager, networks, tasks, self._runtime.events, self._clock)
         local_networks_pb2_grpc.add_LocalNetworksServicer_to_server(LocalNetworksServicer(network_api), server)
-        volumes_pb2_grpc.add_VolumesServicer_to_server(VolumesServicer(VolumeApi(parts.volume_catalog)), server)
+        volumes = VolumeApi(parts.volume_catalog, reserved=partial(_volumes_of_idle_services, state_dir))
+        volumes_pb2_grpc.add_VolumesServicer_to_server(VolumesServicer(volumes), server)
 
     def _serve_task_access(self, server: grpc.aio.Server) -> None:
         runtime, directories = self._runtime, TaskDirectories(self._node_env.state_dir / "tasks")
@@ -168,3 +171,10 @@ class Worker:
             access.set_socket_group(str(path))
             path.chmod(0o660)
             yield
+
+
+def _volumes_of_idle_services(state_dir: Path) -> list[str]:
+    """Return the volumes of services that scale to zero. The saved endpoints have them even without a manager."""
+    from swarmpy.worker.dataplane.store import load_endpoints
+
+    return [pattern for service in load_endpoints(state_dir).services for pattern in service.volumes]

@@ -24,6 +24,8 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
     ]
     if spec.mode.kind.is_global and not desired_node_ids(spec.task.placement, nodes):
         warnings.append("no node is currently eligible for the service: its tasks start as soon as one is")
+    if spec.autoscaling is not None and not spec.mode.replicas:
+        warnings.append("with 0 replicas the service is stopped, and neither load nor clients start it: scale it to 1")
     reserved = spec.task.reservations
     if not any(_has_capacity(n, reserved.nano_cpus, reserved.memory_bytes) for n in nodes):
         warnings.append(

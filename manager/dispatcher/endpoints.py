@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
@@ -30,7 +31,7 @@ from swarmpy.model.hostnames import task_hostname
 from swarmpy.model.network import PREDEFINED, to_network_row
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
-from swarmpy.model.states import EndpointMode
+from swarmpy.model.states import EndpointMode, MountType
 from swarmpy.model.task import Task
 
 MAX_HISTORY_UPDATES: Final = 256
@@ -57,10 +58,16 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
         ),
         counts_connections=policy is not None and bool(policy.connections or policy.idle_after_s),
         scales_to_zero=service.scales_to_zero,
+        volumes=_volume_patterns(service) if service.scales_to_zero else (),
     )
 
 
-def task_backend(task: Task, node: Node) -> Backend:
+def _volume_patterns(service: Service) -> tuple[str, ...]:
+    names = (mount.source for mount in service.spec.task.container.mounts if mount.type is MountType.VOLUME)
+    return tuple(re.sub(r"\{\{.*\}\}", "*", name, flags=re.DOTALL) for name in names if name)
+
+
+def task_backend(task: Task, node: Node, *, autoscaled: bool = False) -> Backend:
     """Return the load balancer backend for a task."""
     return Backend(
         task_id=task.id,
@@ -71,6 +78,7 @@ def task_backend(task: Task, node: Node) -> Backend:
         ports=task.host_ports,
         closed_ports=task.closed_ports,
         starting=not task.ready,
+        autoscaled=autoscaled,
     )
 
 
@@ -134,6 +142,7 @@ class EndpointSet:
         self._networks = EndpointRowChangeTracker({n.id: to_network_row(n) for n in view.all(NETWORKS) if n.subnet})
         self._releasing = {s.id: s for s in view.all(SERVICES) if traffic_settings(s) is not None}
         self._analyzed = {s.id for s in self._releasing.values() if is_under_analysis(s)}
+        self._autoscaled = {s.id for s in view.all(SERVICES) if s.spec.follows_load}
         backends: dict[str, Backend] = {}
         neighbours: dict[str, Neighbour] = {}
         for task in view.all(TASKS):
@@ -194,6 +203,9 @@ class EndpointSet:
             if service is not None and service.spec.task.container.hostname:
                 self._services_with_hostname[service.id] = service
             self._track_release(service_change.id, service)
+            self._autoscaled.discard(service_change.id)
+            if service is not None and service.spec.follows_load:
+                self._autoscaled.add(service.id)
             endpoint = service_endpoint(service) if service is not None else None
             changed |= self._services.put(service_change.id, endpoint)
         for container_id, container in self._affected_containers(commit).items():
@@ -312,7 +324,8 @@ class EndpointSet:
         node = self._nodes.get(task.node_id)
         if node is None:
             return None
-        backend, service = task_backend(task, node), self._releasing.get(task.service_id)
+        backend = task_backend(task, node, autoscaled=task.service_id in self._autoscaled)
+        service = self._releasing.get(task.service_id)
         return backend if service is None else release_backend(service, task, backend)
 
     def _neighbour_of(self, task: Task | None) -> Neighbour | None:

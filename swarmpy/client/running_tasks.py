@@ -65,6 +65,8 @@ async def find_running_tasks(services: Services, tasks: Tasks, ref: str) -> list
     if not ranked:
         where = f" in slot {slot}" if slot else ""
         message = f"service {name} has no running task{where}; `swarmpy service ps {name}` shows its tasks"
+        if service.is_idle:
+            message = f"service {name} is idle, so it has no tasks: send it a request, which starts one"
         raise precondition(message, Reason.NO_RUNNING_TASK)
     return [RunningTask(task=task, name=f"{name}.{task.place}") for task in ranked]
 

@@ -140,7 +140,8 @@ class ServiceEndpoint(Model, frozen=True):
     `networks`; tasks without a network use `vip_index`.
 
     `counts_connections` keeps the published ports out of the kernel, which counts nothing. With `scales_to_zero`, a
-    client that finds no backend is reported to the leader, and waits up to `WAKE_TIMEOUT_S`.
+    client that finds no backend is reported to the leader, and waits up to `WAKE_TIMEOUT_S`. Such a service has no
+    container while it is idle, so its named `volumes`, with `*` for templates, are listed for prune to skip.
     """
 
     service_id: str
@@ -152,6 +153,7 @@ class ServiceEndpoint(Model, frozen=True):
     networks: tuple[ServiceNetwork, ...] = ()
     counts_connections: bool = False
     scales_to_zero: bool = False
+    volumes: tuple[str, ...] = ()
 
 
 class Backend(Model, frozen=True):
@@ -165,6 +167,7 @@ class Backend(Model, frozen=True):
         standby: the canary gets none of the service's traffic; only the canaries' DNS name resolves to it.
         analyzed_version: the task's version while a release of its service is under analysis, otherwise 0.
         max_latency_s: the response time above which that analysis counts a request as slow; 0 for none.
+        autoscaled: the task may have been added to relieve the others, so persistent HTTP connections are spread again.
     """
 
     task_id: str
@@ -180,6 +183,7 @@ class Backend(Model, frozen=True):
     standby: bool = False
     analyzed_version: int = 0
     max_latency_s: float = 0.0
+    autoscaled: bool = False
 
 
 def backends_for(backends: Sequence[Backend], port: TargetPort) -> list[Backend]:

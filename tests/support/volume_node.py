@@ -28,4 +28,5 @@ class VolumeNode:
         self.tasks: list[Assignment] = []
         users = VolumeUsageReader(self.containerd.containers, lambda: self.tasks, lambda: facts)
         self.catalog = VolumeCatalog(self.volumes, self.drivers, users, clock)
-        self.api = VolumeApi(self.catalog)
+        self.reserved: list[str] = []
+        self.api = VolumeApi(self.catalog, reserved=lambda: self.reserved)

@@ -120,6 +120,11 @@ class EndpointStore:
                 self._last_written = number
 
 
+def load_endpoints(state_dir: Path) -> EndpointsUpdate:
+    """Return the endpoints that a node's data plane saved last."""
+    return load(state_dir / "dataplane" / "endpoints.msgpack").endpoints
+
+
 def load(path: Path) -> SavedDataPlaneState:
     """Return the saved state, or `EMPTY` if there is none. An unreadable file is renamed and logged."""
     try:

@@ -142,6 +142,6 @@ def _make_process(node_env: NodeEnvironment) -> HaproxyProcess:
 
 
 def _load_endpoints(state_dir: Path) -> EndpointsUpdate:
-    from swarmpy.worker.dataplane.store import load
+    from swarmpy.worker.dataplane.store import load_endpoints
 
-    return load(state_dir / "dataplane" / "endpoints.msgpack").endpoints
+    return load_endpoints(state_dir)

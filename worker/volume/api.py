@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -37,10 +38,20 @@ class PrunedVolumes:
 
 
 class VolumeApi:
-    """User operations on a node's volumes."""
+    """User operations on a node's volumes.
 
-    def __init__(self, catalog: VolumeCatalog, random_bytes: Callable[[int], bytes] = os.urandom) -> None:
+    Args:
+        reserved: returns glob patterns for the volumes of services that scale to zero. It may block.
+    """
+
+    def __init__(
+        self,
+        catalog: VolumeCatalog,
+        random_bytes: Callable[[int], bytes] = os.urandom,
+        reserved: Callable[[], Sequence[str]] = tuple,
+    ) -> None:
         self._catalog = catalog
+        self._reserved = reserved
         self._random_bytes = random_bytes
 
     async def create(
@@ -123,13 +134,15 @@ class VolumeApi:
     async def prune(self, asked: PruneFilter, *, every: bool) -> PrunedVolumes:
         """Delete unused anonymous volumes, with `every` also named ones.
 
-        Like Docker, skips plugin volumes and volumes with driver options.
+        Like Docker, skips plugin volumes and volumes with driver options. Also skips those of idle services.
         """
+        reserved = await asyncio.to_thread(self._reserved) if every else ()
         removed = []
         reclaimed_bytes = 0
         for volume in await self._list_local(await self._catalog.users.usage()):
             chosen = (every or ANONYMOUS in volume.labels) and asked.takes(volume.labels, volume.created_at)
-            if volume.options or volume.used_by or not chosen:
+            is_reserved = ANONYMOUS not in volume.labels and any(fnmatchcase(volume.name, one) for one in reserved)
+            if volume.options or volume.used_by or is_reserved or not chosen:
                 continue
             size_bytes = await run_tree_operation(_size_bytes, Path(volume.mountpoint))
             try:

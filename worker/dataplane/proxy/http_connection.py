@@ -61,7 +61,7 @@ class HttpProxySocket(ProxySocket):
 
 class HttpConnection(TcpConnection):
     """A proxied HTTP connection. It picks a backend on the first request, and keeps it until that closes or is
-    withdrawn, or a release gives another version its turn.
+    withdrawn, a release gives another version its turn, or the autoscaler adds a task.
 
     If the backend goes away between requests, the client does not notice: its next request goes to another one. After
     an upgrade, CONNECT or HTTP/2 preface it behaves like a plain TCP connection.
@@ -69,13 +69,14 @@ class HttpConnection(TcpConnection):
     Attributes:
         announced: a response carried `Connection: close`, so no further requests are expected.
         exchange: tracks the requests and responses so far.
+        generation: the pool's generation when the backend was connected.
         replay: the unanswered request, kept while it may need a retry on another backend.
         reused: the backend connection has served a response before, so it may be stale.
         finishing: pending data is being flushed to the client, and its input is ignored.
         timer: the tally that is timing the wait for the next response, if any.
     """
 
-    __slots__ = ("announced", "exchange", "finishing", "replay", "reused", "timer")
+    __slots__ = ("announced", "exchange", "finishing", "generation", "replay", "reused", "timer")
 
     def __init__(self, shared: BalancerState, pool: BackendPool, sock: Socket, preamble: bytes = b"") -> None:
         super().__init__(shared, pool, sock, preamble)
@@ -84,6 +85,7 @@ class HttpConnection(TcpConnection):
         self.replay = b""
         self.reused = False
         self.finishing = False
+        self.generation = 0
         self.timer: VersionTally | None = None
 
     def _make_socket(self, sock: Socket) -> ProxySocket:
@@ -106,8 +108,8 @@ class HttpConnection(TcpConnection):
         if fresh and self.shared.closing:
             self.shared.lingering.discard(self)
         exchange.request(data)
-        pacer = self.pool.pacer
-        if pacer is not None and fresh and not exchange.idle and self._should_switch(pacer):
+        pacer, is_outdated = self.pool.pacer, self.generation != self.pool.generation
+        if fresh and not exchange.idle and (is_outdated or (pacer is not None and self._should_switch(pacer))):
             self.drop_upstream()
             upstream = None
         if upstream is None:
@@ -166,6 +168,7 @@ class HttpConnection(TcpConnection):
 
     def _start_transfer(self, upstream: ProxySocket) -> None:
         self.reused = False
+        self.generation = self.pool.generation
         upstream.blocked = False
         self._start_timer()
         if upstream.write(self.preamble + self.replay):

@@ -279,6 +279,7 @@ class BackendPool:
         leaving: withdrawn backends that still have connections.
         waiting: clients waiting for a backend, in arrival order.
         pacer: set while the members are of several groups, between which persistent HTTP connections then switch.
+        generation: counts the autoscaled members that were added. Older HTTP connections pick a backend again.
     """
 
     __slots__ = (
@@ -290,6 +291,7 @@ class BackendPool:
         "bytes_out",
         "connections",
         "failed",
+        "generation",
         "held",
         "leaving",
         "members",
@@ -316,6 +318,7 @@ class BackendPool:
         self.leaving: set[PooledBackend] = set()
         self.waiting: dict[StreamClient, None] = {}
         self.pacer: SwitchPacer | None = None
+        self.generation = 0
         self.active = 0
         self.connections = 0
         self.failed = 0
@@ -343,6 +346,7 @@ class BackendPool:
             member = known.get(address)
             if member is None or member.task_id != backend.task_id:
                 member = PooledBackend(backend.task_id, address, self.service.source)
+                self.generation += backend.autoscaled
             member.group = (backend.canary, backend.analyzed_version)
             member.tally = self.service.tallies.get(backend.analyzed_version)
             desired[backend.task_id] = member

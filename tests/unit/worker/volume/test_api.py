@@ -118,3 +118,11 @@ async def test_anonymous_volumes_have_the_anonymous_label(node: Node) -> None:
     assert (await node.api.get("named")).labels == {"a": "b"}
     pruned = await node.api.prune(PruneFilter(labels={ANONYMOUS: ""}), every=True)
     assert (len(pruned.names), [volume.name for volume in node.volumes.list()]) == (2, ["named"])
+
+
+async def test_prune_skips_the_volumes_of_services_that_scale_to_zero(tmp_path) -> None:
+    node = VolumeNode(tmp_path)
+    node.reserved = ["wiki", "db-*"]
+    for name in ("wiki", "db-1", "other"):
+        await node.api.create(name, {}, {})
+    assert (await node.api.prune(PruneFilter(), every=True)).names == ("other",)

@@ -1,10 +1,15 @@
-"""Clients of a service that scales to zero."""
+"""Clients of a service that is autoscaled, or scales to zero."""
 
 import asyncio
 import socket
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
 
 from swarmpy.model.endpoints import (
     WAKE_TIMEOUT_S,
+    AppProtocol,
     Backend,
     HostPort,
     ServiceEndpoint,
@@ -13,6 +18,7 @@ from swarmpy.model.endpoints import (
 )
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from tests.support.balancer import SERVICE, TARGET, backend, eventually, rig
+from tests.support.http_peers import named_backend, read_response
 
 IDLE = {SERVICE: ServiceEndpoint(SERVICE, "web", scales_to_zero=True)}
 
@@ -64,3 +70,22 @@ async def test_datagram_wakes_the_service_and_is_delivered():
             port = HostPort(TARGET, task.getsockname()[1], Transport.UDP)
             made.set_ready_backends([Backend("task", SERVICE, 1, "node", "127.0.0.1", (port,))])
             assert await asyncio.get_running_loop().sock_recv(task, 100) == b"first"
+
+
+@pytest.mark.parametrize(("autoscaled", "expected"), [(True, {b"old 2": 2, b"new 2": 2}), (False, {b"old 2": 4})])
+async def test_persistent_connections_spread_to_a_task_that_the_autoscaler_adds(autoscaled, expected):
+    async def post_on_each(connections):
+        for _, writer in connections:
+            writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\nhi")
+        return Counter([(await read_response(reader)).body for reader, _ in connections])
+
+    async with rig(AppProtocol.HTTP) as made:
+        old, new = [await made.servers.start(name, named_backend(name.encode())) for name in ("old", "new")]
+        made.set_ready_backends([old])
+        connections = [await made.open() for _ in range(4)]
+        assert await post_on_each(connections) == {b"old 2": 4}
+        made.set_ready_backends([old, replace(new, autoscaled=autoscaled)])
+        assert await post_on_each(connections) == expected
+        opened = made.counters("old").connections
+        assert await post_on_each(connections) == expected
+        assert made.counters("old").connections == opened
