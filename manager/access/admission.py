@@ -88,7 +88,7 @@ def review(
         if is_scaling(before.spec, spec):
             return []
         if _is_rollback(view, before, spec, changes):
-            return _added(_excess(access, spec), _excess(access, before.spec))
+            return _added(access, spec, before.spec)
     needs = _except_name(access.refusals(spec))
     return [*needs, *_dependent_needs(view, access, before)] if is_new_data else needs
 
@@ -103,10 +103,7 @@ def check_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> No
         return
     stack = spec.labels.get(STACK_LABEL, "") if before is None else before.stack
     access = _access(view, caller, stack)
-    if before is None:
-        needs = access.refusals(access.confine(spec))
-    else:
-        needs = _added(_excess(access, spec), _excess(access, before.spec))
+    needs = access.refusals(access.confine(spec)) if before is None else _added(access, spec, before.spec)
     action = f"{'update' if before else 'create'} service {spec.name}"
     if (needs or before is None) and not caller.may(Role.DEPLOYER, stack):
         raise caller.denied(action, Role.DEPLOYER, stack)
@@ -195,8 +192,10 @@ def _except_name(needs: Iterable[Need]) -> list[Need]:
     return [need for need in needs if need.path != "name"]
 
 
-def _added(needs: Iterable[Need], existing: Iterable[Need]) -> list[Need]:
-    known = {(need.what, need.exception) for need in existing}
+def _added(access: StackAccess, spec: ServiceSpec, before: ServiceSpec) -> list[Need]:
+    """Return the excess of a spec that the service does not already have."""
+    needs = [] if differs_only_in(before, spec, SCALING_FIELDS) else _excess(access, spec)
+    known = {(need.what, need.exception) for need in _excess(access, before)} if needs else set()
     return [need for need in needs if (need.what, need.exception) not in known]
 
 
@@ -218,7 +217,9 @@ def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator
     for service in view.all(SERVICES):
         references = mounted_files(service.spec.task.container) if service.stack == access.stack else ()
         if any(reference.payload.startswith(f"{row.id}.") for _, reference in references):
-            for need in _excess(access, service.spec):
+            # Other services are confined when they get the new data, but a job gets it with any restart.
+            is_job = service.spec.mode.kind.is_job
+            for need in _except_name(access.refusals(service.spec)) if is_job else _excess(access, service.spec):
                 yield need._replace(path="", what=f"service {service.name} uses it, and {need.what}", hint="")
 
 
@@ -254,4 +255,5 @@ class _StoredNeighbors:
 
     @cached_property
     def _stacks(self) -> set[str]:
-        return {stack_of(row).casefold() for table in _CHECKED_TABLES for row in self._view.all(table)}
+        names = {row.spec.labels.get(STACK_LABEL, "") for table in _CHECKED_TABLES for row in self._view.all(table)}
+        return set(map(str.casefold, names))

@@ -47,7 +47,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **_each(Role.OPERATOR, "resolve names in tasks", "Control", "AskNameServer"),
     **_each(Role.OPERATOR, "update services", "Control", "UpdateService RestartService RebalanceService"),
     **_each(Role.OPERATOR, "roll back services", "Control", "RollbackService RollbackStack", restores=True),
-    **_each(Role.DEPLOYER, "create services", "Control", "CreateService"),
+    **_each(Role.DEPLOYER, "create services", "Control", "CreateService CheckSpec"),
     **_each(Role.DEPLOYER, "remove services", "Control", "RemoveService"),
     **_each(Role.DEPLOYER, "start tasks without their volumes", "Control", "ReleaseService"),
     **_each(Role.DEPLOYER, "change networks", "Control", "CreateNetwork RemoveNetwork"),

@@ -24,8 +24,10 @@ def locate(origin: Declaration, problems: Iterable[Problem]) -> Iterator[StackDi
         assert node is not None, "everything in a converted stack has its node"
         if isinstance(origin, StackService):
             path, key = f"services.{origin.short}", _service_key(origin, node, problem.path)
+        elif isinstance(origin, StackNetwork):
+            path, key = origin.path, network_key(problem.path)
         else:
-            path, key = origin.path, network_key(problem.path) if isinstance(origin, StackNetwork) else "name"
+            path, key = origin.path, problem.path
         yield StackDiagnostic(node_at(node, key).place, f"{path}.{key}".rstrip("."), f": {problem.message}")
 
 

@@ -10,6 +10,7 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretApi
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
 from swarmpy.manager.api.networks import NetworksApi
+from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model import features
@@ -62,6 +63,7 @@ class GuardedApis:
         parts = (self.guarded, FakeClock(), random_source())
         self.services, self.networks = ServicesApi(*parts), NetworksApi(*parts)
         self.secrets, self.configs = ConfigOrSecretApi(SECRET, *parts), ConfigOrSecretApi(CONFIG, *parts)
+        self.rollbacks = RollbacksApi(self.guarded, parts[1])
         self.config_versions = ConfigOrSecretUpdater(CONFIG, self.services, *parts)
 
     def service(self, name="shop_web"):

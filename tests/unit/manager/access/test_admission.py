@@ -29,7 +29,7 @@ from swarmpy.model.spec import (
     ServiceMode,
     Ulimit,
 )
-from swarmpy.model.states import MountType, NamespaceMode, NetworkDriver, Runtime
+from swarmpy.model.states import ModeKind, MountType, NamespaceMode, NetworkDriver, Runtime
 from swarmpy.model.task import Task
 from tests.support.api import expect_error
 from tests.support.deployers import acting, changed, deployer, in_stack, service_spec, two_stacks
@@ -275,6 +275,7 @@ async def test_a_swarm_without_workers_refuses_instead_of_leaving_tasks_pending(
 
 
 async def test_the_short_name_is_no_alias_on_a_shared_network(swarm):
+    """Otherwise it takes a share of other stacks' connections to that name (moby#40213, moby#41532)."""
     spec = service_spec(networks=(NetworkAttachment("shop_net", ("web",)), NetworkAttachment("bank_net", ("web",))))
     with acting("network=bank_net"):
         assert [one.aliases for one in (await swarm.create(spec)).spec.task.networks] == [("web",), ()]
@@ -302,6 +303,19 @@ async def test_a_rollback_cannot_restore_what_an_admin_removed(swarm):
             await refused(swarm.roll_back())
 
 
+async def test_history_restores_only_versions_that_add_nothing(swarm):
+    async def restore(number):
+        service = swarm.service()
+        return (await swarm.rollbacks.restore_version(service.id, service.version, number, ""))[0]
+
+    await swarm.create(changed(SOCKET, privileged=True))
+    for image in ("web:2", "web:3", "web:4"):
+        await swarm.update(changed(SOCKET, image=image))
+    with acting():
+        assert "`--allow privileged`" in await refused(restore(1))
+        assert (await restore(2)).spec == changed(SOCKET, image="web:2")
+
+
 async def test_an_operator_can_roll_back_a_service_that_keeps_its_port(swarm):
     await swarm.create(publishing(published=8080))
     with acting("port=8080"):
@@ -323,6 +337,16 @@ async def test_a_config_cannot_be_rotated_into_a_service_with_more_access(swarm)
     await swarm.update(changed(SOCKET, configs=configs))
     with acting():
         assert "service shop_web uses it" in await refused(rotate(b"3", excluded=["shop_web"]))
+
+
+async def test_a_config_cannot_be_rotated_into_a_job_that_may_run_on_managers(swarm):
+    mode = ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1)
+    await swarm.create(service_spec(configs=(FileReference("shop_conf"),), mode=mode))
+    spec = ConfigSpec(name="shop_conf", labels=in_stack("shop"), data=b"2")
+    with acting():
+        assert "`--allow managers`" in await refused(
+            swarm.config_versions.update(spec.name, 0, spec, pb.DataUpdate(), "")
+        )
 
 
 async def test_exec_is_refused_in_tasks_with_more_access(swarm):
