@@ -7,8 +7,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from swarmpy.manager.alerts.replicas import StuckSlot
+from swarmpy.model.hook import hook_job_name
 from swarmpy.model.job import Run
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import failed_hook
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.route_status import CertificateStatus
 from swarmpy.model.service import Service
@@ -146,11 +148,14 @@ def for_failed_update(service: Service, failed: Task | None) -> IssueAdvice:
     """Explain a paused or rolled back update. `failed` is the service's newest failed task."""
     status, name = service.update_status, service.name
     cause = _quote(status.message)
+    evidence = f"logs {hook_job_name(name)}" if failed_hook(service) else f"ps {name}"
     if service.release.spec_version == service.spec_version and service.release.rollback_reason:
         cause = _quote(service.release.rollback_reason)
+        if service.analysis is not None and service.analysis.spec_version == service.spec_version - 1:
+            evidence = f"logs {name}"
     elif status.state is UpdateState.ROLLBACK_COMPLETED:  # the message no longer has the cause
         cause = "the new tasks did not become ready" if failed is None else _for_stopped_task(service, failed).cause
-    fix = f"find the error in `swarmpy service ps {name}`, and deploy a corrected version"
+    fix = f"find the error in `swarmpy service {evidence}`, and deploy a corrected version"
     if status.state is UpdateState.PAUSED and service.previous_spec is not None:
         fix = f"{fix}, or run `swarmpy service rollback {name}`"
     elif status.state is UpdateState.ROLLBACK_COMPLETED:

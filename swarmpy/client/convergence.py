@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 from swarmpy.client.completion import run_progress, run_to_wait_for
@@ -12,7 +12,7 @@ from swarmpy.client.release_reports import awaits_verdict, hook_output, release_
 from swarmpy.client.results import Change
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
-from swarmpy.model.release_progress import awaited_action, release_stage, requested_action
+from swarmpy.model.release_progress import awaited_action, is_retired, release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.retries import is_retried
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
@@ -44,6 +44,7 @@ class Convergence:
         # A rollback already in progress was not caused by this mutation.
         self._rollback = rollback or service.update_status.state in _ROLLED_BACK
         self._spec_version = service.spec_version
+        self._submitted_at = service.updated_at
         self._was_paused_by_hand = requested_action(service) is ReleaseAction.PAUSE
         self._run = run_to_wait_for(service)
         self._removed = False
@@ -120,29 +121,24 @@ class Convergence:
             note=self._service.allocation_problem,
             held_up=self._service.allocation_problem or trouble(shown),
             release=release_lines(self._service),
-            awaits=self._awaited_action(shown, wanted, tasks_by_slot),
+            awaits=self._awaited_action(has_all_slots=len(shown) >= wanted),
         )
 
-    def _awaited_action(
-        self, slots: Sequence[SlotProgress], wanted: int, tasks_by_slot: Mapping[SlotId, list[Task]]
-    ) -> ReleaseAction:
+    def _awaited_action(self, *, has_all_slots: bool) -> ReleaseAction:
         """Return the instruction that the update needs, once added replicas are up and the canaries are judged."""
         action = awaited_action(self._service)
         if action is ReleaseAction.NONE or (action is ReleaseAction.PROMOTE and awaits_verdict(self._service)):
             return ReleaseAction.NONE
-        is_starting = any(
-            (slot.awaits_update or not slot.reason)
-            and not slot.done
-            and not any(task.is_endpoint or task.error for task in tasks_by_slot[slot.place])
-            for slot in slots
-        )
-        return ReleaseAction.NONE if is_starting or len(slots) < wanted else action
+        added = (task for task in self._tasks.values() if task.is_wanted and task.created_at >= self._submitted_at)
+        is_starting = any(not (task.is_endpoint or task.pending_reason or task.restarts) for task in added)
+        return action if has_all_slots and not is_starting else ReleaseAction.NONE
 
     def _group_by_slot(self) -> tuple[dict[SlotId, list[Task]], int]:
         """Return the service's tasks grouped by slot or node, and the desired number of groups."""
         tasks_by_slot: defaultdict[SlotId, list[Task]] = defaultdict(list)
         for task in self._tasks.values():
-            tasks_by_slot[task.place].append(task)
+            if task.is_wanted or not is_retired(self._service, task):
+                tasks_by_slot[task.place].append(task)
         if goes_by_nodes(self._service):
             # Tasks on other nodes are either being stopped or left alone.
             wanted = desired_node_ids(self._service.spec.task.placement, self._nodes.values())
@@ -221,7 +217,7 @@ class Convergence:
         if status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
             if self._was_paused_by_hand and awaited_action(self._service) is ReleaseAction.RESUME:
                 return ""
-            output = hook_output(self._service, self._spec_version)
+            output = hook_output(self._service)
             return f"service {self._service.name}: {status.message or 'the update is paused'}{output}"
         if status.state in _ROLLED_BACK and not self._rollback:
             return (

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.hook import HookState
-from swarmpy.model.release_progress import describe_release, release_stage
+from swarmpy.model.release_progress import describe_release, failed_hook, release_stage
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.service import Service
 
@@ -25,12 +24,10 @@ def awaits_verdict(service: Service) -> bool:
     return policy.has_limits and has_traffic and service.analysis_verdict is AnalysisVerdict.PENDING
 
 
-def hook_output(service: Service, spec_version: int) -> str:
-    """Return the last lines of the hook, each indented on a new line, if it failed for this version or a later one."""
-    run = service.hook_run
-    if run is None or run.state is not HookState.FAILED or run.spec_version < spec_version:
-        return ""
-    return "".join(f"\n  | {line}" for line in run.last_lines)
+def hook_output(service: Service) -> str:
+    """Return the last lines of the hook that stopped the latest update, if one did, each indented on a new line."""
+    run = failed_hook(service)
+    return "".join(f"\n  | {line}" for line in run.last_lines) if run else ""
 
 
 def rollback_message(service: Service, spec_version: int) -> str:
@@ -39,5 +36,5 @@ def rollback_message(service: Service, spec_version: int) -> str:
     # The transaction that rolls back still leaves the failed version's number in the release.
     if release.spec_version < spec_version or not release.rollback_reason:
         return ""
-    cause = f"{release.rollback_reason}{hook_output(service, spec_version)}"
+    cause = f"{release.rollback_reason}{hook_output(service)}"
     return f"service {service.name}: {cause}\nrolled back to version {release.stable_version}"

@@ -137,7 +137,8 @@ async def _wait_until_stable(
     stable_at_s: float | None = None
     while True:
         progress = state.progress()
-        if progress != shown:
+        is_restored = progress.converged and progress.failure  # the counts are those of the version rolled back to
+        if progress != shown and not is_restored:
             show(progress)
             shown = progress
         if progress.failure:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.service import Service
@@ -52,6 +53,15 @@ def awaits_promotion(service: Service) -> bool:
         and service.update_status.state is UpdateState.UPDATING
         and requested_action(service) in (ReleaseAction.NONE, ReleaseAction.RESUME)
     )
+
+
+def failed_hook(service: Service) -> HookRun | None:
+    """Return the hook's run if its failure stopped the latest update."""
+    run = service.hook_run
+    if run is None or run.state is not HookState.FAILED:
+        return None
+    was_rolled_back = run.spec_version == service.spec_version - 1 and service.previous_spec is None
+    return run if was_rolled_back or run.spec_version == service.spec_version else None
 
 
 def is_canary(service: Service, task: Task) -> bool:

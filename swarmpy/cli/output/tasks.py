@@ -28,7 +28,7 @@ from swarmpy.errors import invalid
 from swarmpy.ids import short_id
 from swarmpy.model.labels import has_labels, parse_label_filters
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_canary
+from swarmpy.model.release_progress import is_canary, is_retired
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import TaskState, enum_name
@@ -118,10 +118,15 @@ def show_tasks(session: Session, listing: TaskListing, view: TaskTableOptions) -
     """Print tasks grouped by slot, newest first, with older tasks indented below."""
     selected = _select(session, listing, view)
     names = {service_id: natural_sort_key(service.name) for service_id, service in listing.services.items()}
-    ordered = sorted(
-        selected,
-        key=lambda t: (names.get(t.service_id, ()), t.service_id, t.slot, t.pinned_to, -t.created_at, -t.version),
-    )
+
+    def sort_key(task: Task) -> tuple[Any, ...]:
+        service = listing.services.get(task.service_id)
+        # An abandoned canary is newer than the task that still serves its slot.
+        retired = service is not None and is_retired(service, task)
+        slot = (names.get(task.service_id, ()), task.service_id, task.slot, task.pinned_to)
+        return (*slot, retired, -task.created_at, -task.version)
+
+    ordered = sorted(selected, key=sort_key)
     rows = []
     for _, tasks in groupby(ordered, key=lambda t: (t.service_id, t.slot, t.pinned_to)):
         for position, task in enumerate(tasks):

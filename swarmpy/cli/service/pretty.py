@@ -164,11 +164,11 @@ def _update_status_lines(service: Service, now: float) -> Iterator[str]:
             yield _line(label, format_ago(at, now), 1)
     if status.message:
         yield _line("Message", status.message, 1)
-    if stage := describe_release(service):
+    if (stage := describe_release(service)) not in ("", status.message):
         yield _line("Stage", stage, 1)
     if service.analysis is not None and service.analysis_verdict:
         yield _line("Analysis", service.analysis.message, 1)
-    if service.release.rollback_reason:
+    if status.state is UpdateState.ROLLBACK_COMPLETED and service.release.rollback_reason:
         yield _line("Cause", service.release.rollback_reason, 1)
 
 

@@ -50,7 +50,7 @@ def test_a_canary_with_limits_is_judged_before_the_wait_ends():
 
 def test_scaling_during_a_canary_waits_for_the_added_replica_unless_it_fails():
     service = with_canary(make_service(3))
-    starting = make_task(3, TaskState.STARTING, ready=False)
+    starting = make_task(3, ready=False, not_ready_reason="waiting for the first check", created_at=service.updated_at)
     assert not progress_of(service).awaits
     assert not progress_of(service, (*TASKS, starting)).awaits
     assert progress_of(service, (*TASKS, make_task(3))).awaits
@@ -82,6 +82,11 @@ def test_a_rollback_reports_its_reason_and_only_this_releases_hook():
     assert "one" not in progress_of(replace(service, hook_run=replace(run, spec_version=1))).failure
     just_rolled_back = replace(service, hook_run=run, release=replace(service.release, spec_version=2))
     assert "  | two" in progress_of(just_rolled_back).failure
+
+
+def test_an_abandoned_canary_does_not_stand_for_its_slot():
+    stopped = make_task(1, TaskState.SHUTDOWN, id="canary", spec_version=2, desired_state=TaskState.SHUTDOWN)
+    assert progress_of(replace(WAITING, spec_version=3), (*TASKS[:2], stopped)).slots[0].state is TaskState.RUNNING
 
 
 def test_docker_sees_a_waiting_canary_as_paused():
