@@ -7,6 +7,7 @@ GET /            the task's identity, one `name: value` per line
 GET /healthz     "ok"
 GET /slow?ms=N   the same as / after N milliseconds (10,000 at most), to watch a drain
 
+With BROKEN=1 in its environment, GET / fails with status 500 while /healthz still passes, like a bad release.
 On SIGTERM it finishes the requests it has received, sends `Connection: close`, and exits with 0.
 """
 
@@ -83,6 +84,8 @@ class Handler(BaseHTTPRequestHandler):
             wanted = parse_qs(url.query).get("ms", ["0"])[0]
             time.sleep(min(int(wanted) if wanted.isdigit() else 0, LONGEST_MS) / 1000)
             self.answer(200, who())
+        elif url.path == "/" and os.environ.get("BROKEN") == "1":
+            self.answer(500, "internal error\n")
         elif url.path == "/":
             self.answer(200, who())
         else:

@@ -167,6 +167,25 @@ class Demo:
         cli = self.terminal.run(f"python examples/ask.py 6 http://{self.nodes[1].address}:{self.port}/")
         check(cli.count("version 2") == 6, "every replica runs version 2")
 
+    def reject_bad_release(self) -> None:
+        """Release a version that starts and listens, but fails every request."""
+        self.terminal.narrate("Release a version that answers 500. One canary tries it, and the swarm rolls it back.")
+        before = set(self.running("web").split())
+        update = (
+            "swarmpy service update --env-add VERSION=3 --env-add BROKEN=1 "
+            "--update-canary 1 --update-canary-weight 5% --update-promote 5m --update-max-errors 2% web"
+        )
+        load = self.terminal.start(f"python examples/load.py 90 {self.urls(self.nodes[:2])}")
+        try:
+            printed = self.terminal.run(f"{update} 2>&1", shown=update, status=1)
+        finally:
+            self.terminal.finish(load)
+        check("rolled back to version 2" in printed, "the release was rolled back")
+        self.until(
+            lambda: set(self.running("web").split()) == before, "the canary is gone, and no other task was touched"
+        )
+        self.terminal.run("swarmpy service history web")
+
     def deploy_stack(self) -> None:
         """Deploy a Compose file whose services find each other by name."""
         self.terminal.narrate("Deploy a stack from a Compose file; its services find each other by name.")

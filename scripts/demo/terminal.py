@@ -26,11 +26,11 @@ class Terminal:
     def narrate(self, text: str) -> None:
         print(f"\n{BOLD}# {text}{PLAIN}", flush=True)
 
-    def run(self, command: str, *, shown: str = "") -> str:
+    def run(self, command: str, *, shown: str = "", status: int = 0) -> str:
         """Show and run a command, and return its output.
 
         Raises:
-            DemoError: the exit status is not 0.
+            DemoError: the exit status is not `status`.
         """
         self.show_command(shown or command)
         lines = []
@@ -45,7 +45,7 @@ class Terminal:
             except KeyboardInterrupt:
                 done.kill()
                 raise
-        if done.returncode:
+        if done.returncode != status:
             raise DemoError(f"`{shown or command}` exited with status {done.returncode}")
         return "".join(lines)
 
