@@ -329,6 +329,7 @@ async def test_late_and_hanging_responses_are_slow(rig, app):
     assert await take() == (VersionCounts("web", 2, requests=1, timed=1),)
 
     await rig.set_backends(backend("timed", app.port, analyzed_version=2, max_latency_s=0.01))
+    await take()
     held = asyncio.create_task(rig.get(HOST, "/hold"))
     await app.holding.wait()
     assert await until(take, what="the request is overdue") == (VersionCounts("web", 2, timed=1, slow=1),)

@@ -31,18 +31,25 @@ def _reading(stats: ServerStats, fast: int) -> _Reading:
 
 
 class _ServerCounter:
-    def __init__(self, first: _Reading) -> None:
-        self.last = first
+    def __init__(self, first: _Reading, max_latency_s: float) -> None:
+        self._last = first
+        self._max_latency_s = max_latency_s
+        self._unended = first.started - first.ended  # includes all that clients have ever abandoned
         self._recent: deque[tuple[float, int]] = deque()  # the requests started, by monotonic time
         self._due = 0
         self._missed = first.ended - first.fast
 
+    def can_advance(self, backend: Backend, now: _Reading) -> bool:
+        """Return whether a reading is comparable with the last. Counters go back when HAProxy is restarted."""
+        has_grown = all(new >= old for new, old in zip(now, self._last, strict=True))
+        return has_grown and backend.max_latency_s == self._max_latency_s
+
     def advance(self, backend: Backend, now: _Reading, now_s: float) -> VersionCounts:
         """Return the increments up to a new reading."""
-        before, self.last = self.last, now
+        before, self._last = self._last, now
         fast = slow = 0
         if backend.max_latency_s:
-            self._recent.append((now_s, now.started))
+            self._recent.append((now_s, now.started - self._unended))
             while self._recent[0][0] + backend.max_latency_s < now_s:
                 self._due = self._recent.popleft()[1]
             fast = now.fast - before.fast
@@ -75,9 +82,8 @@ class VersionCounter:
         for server in backends.keys() & stats.keys():
             now = _reading(stats[server], fast.get(server.path, 0))
             counter = previous.get(server)
-            # Counters go back when HAProxy is restarted.
-            if counter is None or any(new < old for new, old in zip(now, counter.last, strict=True)):
-                counter = _ServerCounter(now)
+            if counter is None or not counter.can_advance(backends[server], now):
+                counter = _ServerCounter(now, backends[server].max_latency_s)
             rows.append(counter.advance(backends[server], now, now_s))
             self._servers[server] = counter
         return merge_counts(rows)

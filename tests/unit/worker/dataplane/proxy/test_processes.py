@@ -9,9 +9,11 @@ import socket
 from collections.abc import AsyncIterator, Sequence
 
 import pytest
+from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from swarmpy.model.endpoints import AppProtocol, Backend, ServicePort
+from swarmpy.model.version_counts import REPORT_INTERVAL_S
 from swarmpy.worker.dataplane.balancer_processes import channel, messages
 from swarmpy.worker.dataplane.balancer_processes.balancers import RESTART_DELAY_S, LoadBalancerGroup
 from swarmpy.worker.dataplane.balancer_processes.child import MAX_MISSED_HEARTBEATS, LoadBalancerSubprocess
@@ -299,3 +301,17 @@ async def test_children_start_only_under_client_load() -> None:
         used_s += share * POLL_INTERVAL_S
         await clock.advance(POLL_INTERVAL_S)
         assert waiting.done() == is_over
+
+
+async def test_all_processes_together_follow_a_canarys_weight_and_count_by_version() -> None:
+    async with node(2, ServicePort(TARGET, app_protocol=AppProtocol.HTTP)) as made:
+        old, new = [await made.peers.start(name, named_backend(name.encode())) for name in ("old", "new")]
+        made.ready(
+            [replace(old, analyzed_version=1), replace(new, analyzed_version=2, canary=True, canary_weight=0.25)]
+        )
+        for _ in range(12):
+            reader, writer = await made.open()
+            writer.write(GET)
+            await read_response(reader)
+        await made.clock.advance(REPORT_INTERVAL_S)
+        assert {row.spec_version: row.requests for row in made.balancers.take_version_counts()} == {1: 9, 2: 3}
