@@ -16,7 +16,7 @@ from swarmpy.model.release import UpdateHook
 from swarmpy.model.release_progress import release_stage
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.service import Service, version_id
-from swarmpy.model.spec import EndpointSpec, Healthcheck, RestartPolicy, ServiceMode, ServiceSpec, UpdateConfig
+from swarmpy.model.spec import EndpointSpec, Healthcheck, Mount, RestartPolicy, ServiceMode, ServiceSpec, UpdateConfig
 from swarmpy.model.states import (
     EndpointMode,
     ModeKind,
@@ -28,6 +28,7 @@ from swarmpy.model.states import (
     VolumeAffinity,
 )
 from swarmpy.model.task import Task
+from swarmpy.template.scan import substitute
 from swarmpy.units import format_duration
 
 
@@ -51,12 +52,17 @@ def can_start(view: StoreView, service: Service) -> bool:
     return all(node is None or node.state is NodeState.DOWN for node in nodes)
 
 
-def job_spec(spec: ServiceSpec, hook: UpdateHook) -> ServiceSpec:
+def job_spec(service: Service, hook: UpdateHook) -> ServiceSpec:
     """Return the spec of the job: the service's task with another command, and nothing that attracts traffic."""
-    task, placement = spec.task, spec.task.placement
+    spec, task, placement = service.spec, service.spec.task, service.spec.task.placement
     entrypoint = task.container.command if task.runtime is Runtime.CONTAINER else ()
     container = replace(
-        task.container, command=entrypoint, args=hook.command, healthcheck=Healthcheck(test=("NONE",)), readiness=None
+        task.container,
+        command=entrypoint,
+        args=hook.command,
+        healthcheck=Healthcheck(test=("NONE",)),
+        readiness=None,
+        mounts=tuple(_with_source_of(service, mount) for mount in task.container.mounts),
     )
     if placement.volume_affinity is not VolumeAffinity.NONE:  # a migration of an empty volume must not succeed
         placement = replace(placement, volume_affinity=VolumeAffinity.REQUIRE)
@@ -82,7 +88,7 @@ def start_hook(tx: Transaction, service: Service, job_id: str, now_s: float) -> 
     hook = service.spec.release.before_update
     template = tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
     assert hook is not None and template is not None
-    spec = job_spec(service.spec, hook)
+    spec = job_spec(service, hook)
     for earlier in list(tx.find(SERVICES, "name", spec.name)):
         tx.delete(SERVICES, earlier.id)
     job = Service(
@@ -138,6 +144,12 @@ def end_hook(tx: Transaction, service: Service, run: HookRun) -> None:
     if job is not None and job.runs[-1].is_active:
         stopped = replace(job.runs[-1], state=RunState.REPLACED, ended_at=run.ended_at, message=run.message)
         tx.update(SERVICES, replace(job, runs=(stopped,), updated_at=run.ended_at))
+
+
+def _with_source_of(service: Service, mount: Mount) -> Mount:
+    """Fill in the service's id and name, for which a worker might use the job's and so mount an empty volume."""
+    values = {".Service.ID": service.id, ".Service.Name": service.name}
+    return replace(mount, source=substitute(mount.source, lambda text: values.get(text[2:-2].strip(), text)))
 
 
 def _describe_failure(task: Task) -> str:

@@ -61,6 +61,8 @@ async def test_roll_back_a_stack_and_then_a_service(cluster, tmp_path):
         "1 created",
     ]
     assert (await node.cli("service", "diff", "shop_web", "2")).out == "shop_web, version 2 -> 5: only a restart\n"
+    missing = await node.cli("service", "diff", "shop_web", "1", "9", check=False)
+    assert missing.err == "Error: version 9 of service shop_web does not exist: choose one of 1, 2, 3, 4, 5\n"
 
 
 async def test_a_hook_runs_once_per_version_even_if_the_leader_is_killed(cluster, tmp_path):

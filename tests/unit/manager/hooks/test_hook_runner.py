@@ -21,6 +21,7 @@ from swarmpy.model.cluster import Cluster
 from swarmpy.model.history import VersionOutcome
 from swarmpy.model.hook import HookState
 from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.service import Service
 from swarmpy.model.spec import ContainerSpec, EndpointSpec, Mount, NetworkAttachment, PortSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType, NodeState, Runtime, TaskState
 from tests.support.clock import FakeClock
@@ -93,14 +94,19 @@ async def swarm(first=None, *, is_running=True):
         yield s
 
 
-def test_the_job_keeps_the_entrypoint_and_attracts_no_traffic():
-    service = spec(1, command=("entry.sh",), args=("serve",), env=("A=1",))
-    task = replace(service.task, networks=(NetworkAttachment(target="net", aliases=("web",)),))
-    job = job_spec(replace(service, task=task, endpoint=EndpointSpec(ports=(PortSpec(target=80),))), HOOK)
+def test_the_job_keeps_the_entrypoint_and_volumes_and_attracts_no_traffic():
+    def job_for(task):
+        ports = EndpointSpec(ports=(PortSpec(target=80),))
+        return job_spec(Service(id="id", spec=ServiceSpec(name="web", task=task, endpoint=ports)), HOOK)
+
+    mounts = (Mount(source="{{.Service.Name}}-{{ .Service.ID }}-{{.Task.Slot}}"),)
+    task = spec(1, command=("entry.sh",), args=("serve",), env=("A=1",), mounts=mounts).task
+    job = job_for(replace(task, networks=(NetworkAttachment(target="net", aliases=("web",)),)))
     container = job.task.container
     assert (container.command, container.args, container.env) == (("entry.sh",), ("migrate",), ("A=1",))
+    assert container.mounts[0].source == "web-id-{{.Task.Slot}}"
     assert (job.endpoint.ports, job.task.networks) == ((), (NetworkAttachment(target="net"),))
-    assert job_spec(replace(service, task=replace(task, runtime=Runtime.PROCESS)), HOOK).task.container.command == ()
+    assert job_for(replace(task, runtime=Runtime.PROCESS)).task.container.command == ()
 
 
 async def test_new_leaders_continue_the_same_run():
@@ -173,6 +179,14 @@ async def test_a_newer_version_waits_for_the_running_hook():
         assert (s.web.hook_run.spec_version, s.web.hook_state, s.serving()) == (3, HookState.RUNNING, [1])
         await s.api.remove("web", "")
         assert not s.store.view().all(SERVICES)
+
+
+async def test_a_rollback_lets_the_hook_finish_and_runs_no_other():
+    async with swarm() as s, s.leader():
+        await s.update(spec(2))
+        await s.update(None)
+        await s.end_hook()
+        assert (s.web.hook_run.spec_version, s.web.hook_run.state, s.serving()) == (2, HookState.SUCCEEDED, [1])
 
 
 async def test_a_new_service_whose_hook_failed_is_retried_by_an_update_but_not_by_scaling():
