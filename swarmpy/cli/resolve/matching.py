@@ -25,7 +25,7 @@ class DnsQueryOrigin(NamedTuple):
 class DnsNameMatch(NamedTuple):
     """The services or containers that match a DNS name, each with the networks where it matches.
 
-    `part` selects their tasks: a slot, node or task ID, or `tasks` for all.
+    `part` selects their tasks: a slot, node or task ID, `canary`, or `tasks` for all.
     """
 
     subjects: tuple[tuple[DnsTarget, frozenset[str]], ...]
@@ -34,7 +34,8 @@ class DnsNameMatch(NamedTuple):
     @property
     def members(self) -> tuple[DnsTargetContainer, ...]:
         found = (member for subject, _ in self.subjects for member in subject.members)
-        return tuple(member for member in found if self.part in ("", TASKS_LABEL, *member.labels))
+        is_all = self.part in ("", TASKS_LABEL)
+        return tuple(member for member in found if self.part in member.labels or (is_all and not member.is_standby))
 
 
 class ExpectedDnsAnswer(NamedTuple):

@@ -10,6 +10,7 @@ from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.hostnames import task_hostname
 from swarmpy.model.network import PREDEFINED
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import is_canary, is_retired, is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import EndpointMode, NodeState, TaskState, enum_name
 from swarmpy.model.task import Task
@@ -19,10 +20,11 @@ class DnsTargetContainer(NamedTuple):
     """A task or standalone container behind a DNS name.
 
     Args:
-        labels: the DNS labels that select it within its service: its slot or node, and its ID.
+        labels: the DNS labels that select it within its service: its slot or node, its ID, and `canary`.
         addresses: its IP addresses by network ID.
         flaw: why it receives no connections; empty if it does.
         hostname: its hostname, if the service sets one.
+        is_standby: it is a blue-green canary, to which only its `labels` resolve.
     """
 
     name: str
@@ -31,6 +33,7 @@ class DnsTargetContainer(NamedTuple):
     addresses: Mapping[str, str]
     flaw: str = ""
     hostname: str = ""
+    is_standby: bool = False
 
     @property
     def node_name(self) -> str:
@@ -100,13 +103,17 @@ def container_target(row: ContainerAttachment, nodes: Mapping[str, Node]) -> Dns
 
 def _task_member(service: Service, task: Task, nodes: Mapping[str, Node]) -> DnsTargetContainer:
     node = nodes.get(task.node_id)
+    is_standby = is_canary(service, task) and is_withheld(service, task)
+    labels = {task.id} if is_standby else {task.id, str(task.place).lower()}
+    flaw = "its version was retired" if is_retired(service, task) else ""
     return DnsTargetContainer(
         f"{service.name}.{task.place}",
-        frozenset({str(task.place).lower(), task.id}),
+        frozenset(labels | {"canary"} if is_canary(service, task) else labels),
         node,
         {one.network_id: one.address for one in task.networks},
-        "" if task.is_discoverable else _unavailable_reason(task),
+        flaw if task.is_discoverable else _unavailable_reason(task),
         task_hostname(service, task, node) if node is not None else "",
+        is_standby,
     )
 
 

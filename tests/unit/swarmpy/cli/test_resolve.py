@@ -10,6 +10,8 @@ from swarmpy.cli.resolve.targets import DnsTarget, DnsTargetContainer, container
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Endpoint, Service
 from swarmpy.model.spec import NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeState, TaskState
@@ -79,6 +81,25 @@ def test_expected_addresses_for_a_name(name: str, networks: str, addresses: set[
     if found is not None:
         asker = DnsQueryOrigin("api.1", "a", frozenset(networks))
         assert set(expected_addresses(found, asker, ())[0].addresses) == addresses
+
+
+@pytest.mark.parametrize(
+    ("release", "name", "addresses"),
+    [
+        (ReleaseStatus(unpromoted_versions=(2,)), "canary.web", {"10.9.0.2"}),
+        (ReleaseStatus(unpromoted_versions=(2,)), "tasks.web", {"10.9.0.1"}),
+        (ReleaseStatus(min_serving_version=2), "tasks.web", {"10.9.0.2"}),
+    ],
+)
+def test_expected_addresses_during_a_blue_green_release(release, name, addresses) -> None:
+    spec = ServiceSpec(name="web", task=TaskSpec(), release=ReleasePolicy(canary_ratio=1))
+    tasks = [
+        Task(node, "s", number, 1, node, state=TaskState.RUNNING, ready=True) for number, node in enumerate("ab", 1)
+    ]
+    found = match_name(
+        name, [service_target(Service("s", spec, spec_version=2, release=release), tasks, NODES)], (), {}
+    )
+    assert expected_addresses(found, DnsQueryOrigin("this node", "a"), ())[0].addresses == addresses
 
 
 def test_node_local_vip_is_matched_by_suffix() -> None:
