@@ -46,7 +46,7 @@ class GuardedStore:
         if caller.is_admin:
             return self._store.watch(*tables, since=since)
         wanted = tables or TABLES
-        select = CommitFilter(self._store.view, caller, wanted)
+        select = CommitFilter(self._store, caller, wanted, since)
         return self._store.watch(*wanted, SERVICES, since=since, select=select)
 
     def snapshot(self) -> Snapshot:

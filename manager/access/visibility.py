@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from functools import cached_property
 from typing import Any, Final
 
@@ -12,11 +12,13 @@ from swarmpy.manager.access.rules import RULES
 from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of, stack_of_service
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import Commit, RowChange
+from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import T, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role, Token
 from swarmpy.model.allowlist.exceptions import Exceptions, Kind
 from swarmpy.model.service import Service
+from swarmpy.model.spec import STACK_LABEL
 
 PUBLIC_TABLES: Final[frozenset[Table[Any]]] = frozenset({tables.CLUSTERS, tables.NODES})
 """Tables that every user sees whole. The handlers remove the keys from the cluster's row."""
@@ -145,16 +147,15 @@ class CommitFilter:
     An object that leaves the caller's stacks appears to be removed, and one that enters them appears to be created.
     """
 
-    def __init__(self, view: Callable[[], StoreView], caller: Caller, wanted: Iterable[Table[Any]]) -> None:
-        self._view, self._caller, self._wanted = view, caller, frozenset(wanted)
+    def __init__(self, store: Store, caller: Caller, wanted: Iterable[Table[Any]], since: int | None) -> None:
+        self._store, self._caller, self._wanted = store, caller, frozenset(wanted)
         # A task's removal may be read when its service and versions are gone from the store too.
         self._seen_services: dict[str, None] = {}
         if tables.TASKS in self._wanted:
-            for version in FilteredView(view(), caller, redacted=False).all(tables.SERVICE_VERSIONS):
-                self._remember(version.service_id)
+            self._remember_services(since)
 
     def __call__(self, commit: Commit) -> Commit | None:
-        view = FilteredView(self._view(), self._caller)
+        view = FilteredView(self._store.view(), self._caller)
         changes = []
         for change in commit.changes:
             before, after = (row and self._show(view, change.table, row) for row in (change.before, change.after))
@@ -172,6 +173,16 @@ class CommitFilter:
         elif table is tables.TASKS and shown is None and row.service_id in self._seen_services:
             return row
         return shown
+
+    def _remember_services(self, since: int | None) -> None:
+        """Remember the visible services that have a version now, or had one at any time after revision `since`."""
+        view = self._store.view()
+        with self._store.watch(tables.SERVICE_VERSIONS, since=since) as past:
+            removed = [change.before for commit in past.drain() for change in commit.changes if change.after is None]
+        for version in filter(None, (*view.all(tables.SERVICE_VERSIONS), *removed)):
+            stack = stack_of_service(view, version.service_id)
+            if self._caller.may(Role.VIEWER, version.labels.get(STACK_LABEL, "") if stack is None else stack):
+                self._remember(version.service_id)
 
     def _remember(self, service_id: str) -> None:
         self._seen_services[service_id] = None

@@ -14,7 +14,7 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, read_page
 from swarmpy.manager.api.tunnels.task_calls import authorize_task_call
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, TOKENS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, TOKENS
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import Node
@@ -293,16 +293,21 @@ async def test_watches_and_events_have_only_the_callers_stacks(api):
 
 
 async def test_a_watch_reports_the_removal_of_a_task_whose_service_is_gone(api):
-    service = await deploy(api, image_spec("shop"))
+    services = [await deploy(api, image_spec(stack)) for stack in ("blog", "shop")]
+    for service in services:
+        await api.admin.services.remove(service.id)
 
     def remove_everything(tx):
-        tx.delete(SERVICES, service.id)
-        tx.delete(SERVICE_VERSIONS, f"{service.id}.1")
-        tx.delete(TASKS, "task-shop")
+        for service in services:
+            tx.delete(TASKS, f"task-{service.stack}")
+            tx.delete(SERVICE_VERSIONS, f"{service.id}.1")
 
-    with acting_as(Caller("ci", (grant("viewer", "shop"),))), GuardedStore(api.store).watch(TASKS) as watch:
+    guarded, revision = GuardedStore(api.store), api.store.revision
+    with acting_as(Caller("ci", (grant("viewer", "shop"),))), guarded.watch(TASKS) as early:
         await api.store.update(remove_everything)
-        assert [(change.id, change.after) for change in watch.poll().changes] == [("task-shop", None)]
+        with guarded.watch(TASKS, since=revision) as resumed:
+            for watch in (early, resumed):
+                assert [(change.id, change.after) for change in watch.poll().changes] == [("task-shop", None)]
 
 
 async def test_a_service_that_moves_to_a_hidden_stack_appears_to_be_removed(api):
