@@ -84,12 +84,12 @@ def review(
         return access.refusals(spec)
     if stack_of(before) != access.stack:
         return [Need("labels", f"changing the label {STACK_LABEL}")]
-    if isinstance(before, Service) and isinstance(spec, ServiceSpec):
+    needs = _except_name(access.refusals(spec))
+    if needs and isinstance(before, Service) and isinstance(spec, ServiceSpec):
         if is_scaling(before.spec, spec):
             return []
         if _is_rollback(view, before, spec, changes):
             return _added(access, spec, before.spec)
-    needs = _except_name(access.refusals(spec))
     return [*needs, *_dependent_needs(view, access, before)] if is_new_data else needs
 
 

@@ -1,4 +1,4 @@
-"""Clients that call a manager's socket as a user, and the manager's API with access control, in this process."""
+"""The manager's API with access control, served in this process, and helpers for grants and stacks."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from pathlib import Path
 import grpc.aio
 import msgspec
 
+from scripts.cluster.credentials import connect_as
 from swarmpy.api.v1 import access_pb2_grpc, control_pb2_grpc, events_pb2_grpc
 from swarmpy.client import Client
 from swarmpy.client.paths import sockets
-from swarmpy.client.transport import GrpcTransport
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
@@ -29,7 +29,6 @@ from swarmpy.model.access import Grant, Role
 from swarmpy.model.cluster import Cluster, RootCA
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
-from swarmpy.rpc.status import CREDENTIAL_KEY
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from swarmpy.security.x509 import new_root
 from tests.support.api import JOIN_ADDRESS, no_logs, reason_manager_is_needed
@@ -49,32 +48,6 @@ def grant(role, *stacks, allow=()):
 def in_stack(stack, spec):
     """Return a spec with the name and label that `stack deploy` would give it."""
     return msgspec.structs.replace(spec, name=f"{stack}_{spec.name}", labels={**spec.labels, STACK_LABEL: stack})
-
-
-class _CredentialStub:
-    def __init__(self, stub, credential):
-        self._stub, self._credential = stub, credential
-
-    def __getattr__(self, method):
-        def call(*args, metadata=(), **options):
-            metadata = (*metadata, (CREDENTIAL_KEY, self._credential))
-            return getattr(self._stub, method)(*args, metadata=metadata, **options)
-
-        return call
-
-
-class _CredentialTransport(GrpcTransport):
-    def __init__(self, credential, at, *, stale):
-        super().__init__(at, stale=stale)
-        self._credential = credential
-
-    def control(self, messages, service):
-        return _CredentialStub(super().control(messages, service), self._credential)
-
-
-def connect_as(state_dir, credential):
-    """Return a client that adds a credential to its calls on a manager's socket, as the gateway does."""
-    return Client(sockets(state_dir), transport=partial(_CredentialTransport, credential))
 
 
 class AccessHarness:
