@@ -15,6 +15,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.access.audit.trail import UNAUDITED_NODE_CALLS, AuditTrail
 from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.rules import service_of
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
 from swarmpy.manager.api.tunnels.task_calls import audit_targets, authorize_task_call
@@ -30,6 +31,8 @@ OPEN_TIMEOUT_S: Final = 8.0
 ERROR_MARGIN_S: Final = 0.2
 """The time reserved for an error to travel one step back toward the client."""
 NODE_CHECK_INTERVAL_S: Final = 1.0
+_GREETING_SERVICE: Final = "TaskAccess"
+"""Its clients send their first request only after the node has responded."""
 
 
 class NodeCallProxy(grpc.GenericRpcHandler):
@@ -70,12 +73,15 @@ class NodeCallProxy(grpc.GenericRpcHandler):
         if current_caller().token_id:
             await self._read_barrier()  # the token may have just been revoked, or the task just been created
         node = await self._find_node(ref)
+        requests = self._authorized(method, node, requests)
+        if not current_caller().is_admin and service_of(method) != _GREETING_SERVICE:
+            requests = await _started(requests)  # a refused call does not reach the node
         with self._registry.open(node.id) as tunnel:
             await self._connect(tunnel, node, method, context.time_remaining())
             await context.send_initial_metadata(())
             await race(
                 _relay_responses(tunnel, node, context),
-                _relay_requests(tunnel, self._authorized(method, node, requests)),
+                _relay_requests(tunnel, requests),
                 _raise_on_disconnect(tunnel, node),
                 self._raise_when_down(node),
             )
@@ -135,6 +141,20 @@ class NodeCallProxy(grpc.GenericRpcHandler):
             # A follower may still have the row from before the node came back.
             if current.state is NodeState.DOWN and current.updated_at != node.updated_at:
                 raise _lost_error(node, "it is down")
+
+
+async def _started(requests: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Wait for the first request, and return an iterator over all of them."""
+    first = await anext(requests, None)
+    if first is None:
+        raise invalid("the call has no request")
+
+    async def replay() -> AsyncIterator[bytes]:
+        yield first
+        async for data in requests:
+            yield data
+
+    return replay()
 
 
 async def _relay_responses(tunnel: Tunnel, node: Node, context: Any) -> None:
