@@ -37,6 +37,7 @@ PAGES: Final = (
     "tasks",
     "history",
     "stack-files",
+    "users",
     "audit",
 )
 
