@@ -41,12 +41,16 @@ class SlotUpdatePhase(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class SlotUpdateStatus:
-    """A slot's update phase, the task responsible for it, and when it began (wall clock; 0 if unknown)."""
+    """A slot's update phase, the task responsible for it, and when it began (wall clock; 0 if unknown).
+
+    `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready.
+    """
 
     phase: SlotUpdatePhase
     task_id: str = ""
     since: float = 0.0
     note: str = ""
+    is_undisturbed: bool = False
 
 
 STEADY: Final = SlotUpdateStatus(SlotUpdatePhase.STEADY)
@@ -70,7 +74,8 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     if context.is_outdated(head):
         # Replacing a task that has not started disrupts nothing, unless an older task is still serving in the slot.
         runs = any(task.state >= TaskState.STARTING for task in wanted_tasks) or not wanted_tasks
-        return SlotUpdateStatus(SlotUpdatePhase.OUTDATED if runs else SlotUpdatePhase.IDLE, head.id)
+        phase = SlotUpdatePhase.OUTDATED if runs else SlotUpdatePhase.IDLE
+        return SlotUpdateStatus(phase, head.id, is_undisturbed=len(wanted_tasks) == 1 and head.is_endpoint)
     before = _predecessors(context, tasks, head)
     if not before:
         return STEADY

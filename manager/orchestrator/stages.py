@@ -39,7 +39,7 @@ def plan_start(context: ServiceContext, slots: Sequence[Sequence[Task]]) -> Upda
     """
     service, stored = context.service, context.service.release
     release = replace(stored, spec_version=service.spec_version, stage=ReleaseStage.NONE, since=0.0, paused_at=0.0)
-    if stored.stage is ReleaseStage.STANDBY and all(_has_standby(context, tasks) for tasks in slots):
+    if stored.stage is ReleaseStage.STANDBY and slots and all(_has_standby(context, tasks) for tasks in slots):
         # Switch the traffic back in one write, like the promotion.
         release = replace(release, min_serving_version=0, unpromoted_versions=_plus(stored, stored.spec_version))
         return UpdatePlan(release=release, is_over=True)
@@ -177,8 +177,8 @@ def _first_batch(service: Service, rollout: RollingUpdateSlots, switch: Sequence
     half = max(1, rollout.total // 2)
     size = min(service.spec.update.parallelism or half, half)
     begun = (SlotUpdatePhase.SWITCHING, SlotUpdatePhase.DONE, SlotUpdatePhase.FAILED)
-    capacity = max(0, size - sum(len(rollout.slots(phase)) for phase in begun))
     idle = rollout.slots(SlotUpdatePhase.IDLE)
+    capacity = max(0, size - len(idle) - sum(len(rollout.slots(phase)) for phase in begun))
     return (*sorted(idle), *[slot for slot in switch if slot not in idle][:capacity])
 
 

@@ -167,18 +167,20 @@ def _next_slots(
     deadline_s = progress_deadline_s(service)
     wakes = [rollout.since(slot) + deadline_s for slot in rollout.slots(SlotUpdatePhase.SWITCHING) - overdue]
     outdated = rollout.slots(SlotUpdatePhase.OUTDATED)
+    idle = rollout.slots(SlotUpdatePhase.IDLE)
     capacity = len(outdated)
     if config.parallelism:
         delayed: list[float] = []
         if config.delay_s > 0:
             ends = (at + config.delay_s for at in rollout.settled_at.values())
             delayed = [end for end in ends if end > now]
-        busy = len(rollout.slots(SlotUpdatePhase.SWITCHING)) - len(overdue) + len(delayed)
+        busy = len(rollout.slots(SlotUpdatePhase.SWITCHING)) - len(overdue) + len(delayed) + len(idle)
         capacity = max(0, config.parallelism - busy)
         if delayed and len(outdated) > capacity:
             wakes.append(min(delayed))
-    chosen = nsmallest(capacity, outdated)
-    switch = (*sorted(rollout.slots(SlotUpdatePhase.IDLE)), *chosen)
+    # Slots that are down or in a handover, perhaps through an interrupted update, use up the parallelism first.
+    chosen = nsmallest(capacity, outdated, key=lambda slot: (rollout.status(slot).is_undisturbed, slot))
+    switch = (*sorted(idle), *chosen)
     wake_at = min(wakes, default=math.inf)
     return switch, None if wake_at == math.inf else wake_at
 

@@ -163,7 +163,7 @@ async def test_large_decision_is_split_across_transactions() -> None:
         stops = [SlotActions(task.place, frozenset(), (StopTask(task.id, "x"),)) for task in cluster.tasks("web")]
         back = ServiceChangePlan(cluster.service("web"), tuple(stops), UpdateStatus(state=UpdateState.ROLLBACK_STARTED))
         done, left = await store.update(partial(apply, decision=back, now=1.0, new_id=new_id))
-        assert (len(done), cluster.service("web").spec_version) == (198, 3), (
+        assert (len(done), cluster.service("web").spec_version) == (188, 3), (
             "a version that is put back takes a row, too"
         )
         long = "字" * 2000
@@ -172,5 +172,5 @@ async def test_large_decision_is_split_across_transactions() -> None:
         while left is not None:
             done, left = await store.update(partial(apply, decision=left, now=1.0, new_id=new_id))
             sizes.append(len(done))
-        assert sum(sizes) == len(stops) - 198
+        assert sum(sizes) == len(stops) - 188
         assert max(sizes) < 200, "rows count by their bytes, too"
