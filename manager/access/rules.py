@@ -45,7 +45,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **_each(Role.VIEWER, "view stats", "Stats", "ListServiceStats ListNodeStats ListTaskStats GetStatsHistory"),
     **_each(Role.OPERATOR, "read logs", "Control", "Logs"),
     **_each(Role.OPERATOR, "resolve names in tasks", "Control", "AskNameServer"),
-    **_each(Role.OPERATOR, "update services", "Control", "UpdateService RestartService RebalanceService"),
+    **_each(Role.OPERATOR, "update services", "Control", "UpdateService RestartService RebalanceService ControlUpdate"),
     **_each(Role.OPERATOR, "roll back services", "Control", "RollbackService RollbackStack", restores=True),
     **_each(Role.DEPLOYER, "create services", "Control", "CreateService CheckSpec"),
     **_each(Role.DEPLOYER, "remove services", "Control", "RemoveService"),

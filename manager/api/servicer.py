@@ -191,6 +191,10 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         found = self._scheduler().explain(version, on_each_node=on_each_node)
         return pb.ExplainServiceResponse(nodes=[cast(types.NodeVerdict, to_proto(one)) for one in found])
 
+    async def ControlUpdate(self, request: pb.ControlUpdateRequest, context: Any) -> pb.ControlUpdateResponse:
+        service = await self._services.control_update(request.ref, request.action, checked_request_id(request))
+        return pb.ControlUpdateResponse(service=_service_to_proto(service))
+
     async def RebalanceService(self, request: pb.RebalanceServiceRequest, context: Any) -> pb.RebalanceServiceResponse:
         plan = self._scheduler().plan_moves
         service = await self._services.rebalance(request.ref, plan, checked_request_id(request))

@@ -10,6 +10,7 @@ import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
+from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import ServiceFilter
 from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, SpecCheck
@@ -202,6 +203,44 @@ class Services:
         """
         response = await self._call(self._stub.GetService, pb.GetServiceRequest(ref=ref), timeout_s)
         return ListedService(service=from_proto(response.service, Service), status=_to_service_status(response.status))
+
+    async def pause(self, ref: str, *, timeout_s: float | None = None) -> Service:
+        """Pause an update or rollback until `resume` or a new version. Tasks that are being replaced finish first.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if none is in progress.
+        """
+        return await self._control_update(ref, types.RELEASE_ACTION_PAUSE, timeout_s)
+
+    async def resume(self, ref: str, *, timeout_s: float | None = None) -> Service:
+        """Continue an update that was paused, by `pause` or by a failure.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if it is not paused.
+        """
+        return await self._control_update(ref, types.RELEASE_ACTION_RESUME, timeout_s)
+
+    async def promote(self, ref: str, *, timeout_s: float | None = None) -> Service:
+        """Approve the canaries' version, so that it replaces the old one.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if there are no canaries, or they have failed or are still starting.
+        """
+        return await self._control_update(ref, types.RELEASE_ACTION_PROMOTE, timeout_s)
+
+    async def abort(self, ref: str, *, timeout_s: float | None = None) -> Service:
+        """End the update in progress and restore the stable spec. Before promotion, only the canaries are stopped.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if no update is in progress, or there is no earlier version.
+        """
+        return await self._control_update(ref, types.RELEASE_ACTION_ABORT, timeout_s)
+
+    async def _control_update(
+        self, ref: str, action: types.ReleaseAction.ValueType, timeout_s: float | None
+    ) -> Service:
+        request = pb.ControlUpdateRequest(request_id=self._call.request_id(), ref=ref, action=action)
+        return from_proto((await self._call(self._stub.ControlUpdate, request, timeout_s)).service, Service)
 
     async def rebalance(self, ref: str, *, timeout_s: float | None = None) -> Rebalanced:
         """Move tasks to other nodes where that improves their spread, following the service's update policy.

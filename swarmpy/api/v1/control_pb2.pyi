@@ -810,6 +810,53 @@ class CreateServiceResponse(_message.Message):
 Global___CreateServiceResponse: _TypeAlias = CreateServiceResponse  # noqa: Y015
 
 @_typing.final
+class ControlUpdateRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REF_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    ref: _builtins.str
+    action: _types_pb2.ReleaseAction.ValueType
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        ref: _builtins.str = ...,
+        action: _types_pb2.ReleaseAction.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "ref", b"ref", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ControlUpdateRequest: _TypeAlias = ControlUpdateRequest  # noqa: Y015
+
+@_typing.final
+class ControlUpdateResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def service(self) -> _types_pb2.Service:
+        """with the request, which the orchestrator has yet to carry out"""
+
+    def __init__(
+        self,
+        *,
+        service: _types_pb2.Service | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ControlUpdateResponse: _TypeAlias = ControlUpdateResponse  # noqa: Y015
+
+@_typing.final
 class RebalanceServiceRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

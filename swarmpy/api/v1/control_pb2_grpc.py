@@ -139,6 +139,11 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.FromString,
                 _registered_method=True)
+        self.ControlUpdate = channel.unary_unary(
+                '/swarmpy.api.v1.Control/ControlUpdate',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ControlUpdateRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ControlUpdateResponse.FromString,
+                _registered_method=True)
         self.RebalanceService = channel.unary_unary(
                 '/swarmpy.api.v1.Control/RebalanceService',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RebalanceServiceRequest.SerializeToString,
@@ -400,6 +405,13 @@ class ControlServicer:
 
     def RollbackStack(self, request, context):
         """Undoes the latest deploy that changed a stack's services.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ControlUpdate(self, request, context):
+        """Pauses, resumes, promotes or aborts the update in progress.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -679,6 +691,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RollbackStack,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.SerializeToString,
+            ),
+            'ControlUpdate': grpc.unary_unary_rpc_method_handler(
+                    servicer.ControlUpdate,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ControlUpdateRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ControlUpdateResponse.SerializeToString,
             ),
             'RebalanceService': grpc.unary_unary_rpc_method_handler(
                     servicer.RebalanceService,
@@ -1378,6 +1395,33 @@ class Control:
             '/swarmpy.api.v1.Control/RollbackStack',
             swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ControlUpdate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/ControlUpdate',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ControlUpdateRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ControlUpdateResponse.FromString,
             options,
             channel_credentials,
             insecure,

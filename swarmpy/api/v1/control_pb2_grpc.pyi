@@ -61,6 +61,8 @@ class ControlStub:
     """Replaces all tasks of a service, following its update policy."""
     RollbackStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]
     """Undoes the latest deploy that changed a stack's services."""
+    ControlUpdate: _grpc.UnaryUnaryMultiCallable[_control_pb2.ControlUpdateRequest, _control_pb2.ControlUpdateResponse]
+    """Pauses, resumes, promotes or aborts the update in progress."""
     RebalanceService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RebalanceServiceRequest, _control_pb2.RebalanceServiceResponse]
     """Moves tasks to other nodes if that improves their spread, following the service's update policy."""
     ReleaseService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ReleaseServiceRequest, _control_pb2.ReleaseServiceResponse]
@@ -129,6 +131,8 @@ class ControlAsyncStub(ControlStub):
     """Replaces all tasks of a service, following its update policy."""
     RollbackStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]  # type: ignore[assignment]
     """Undoes the latest deploy that changed a stack's services."""
+    ControlUpdate: _aio.UnaryUnaryMultiCallable[_control_pb2.ControlUpdateRequest, _control_pb2.ControlUpdateResponse]  # type: ignore[assignment]
+    """Pauses, resumes, promotes or aborts the update in progress."""
     RebalanceService: _aio.UnaryUnaryMultiCallable[_control_pb2.RebalanceServiceRequest, _control_pb2.RebalanceServiceResponse]  # type: ignore[assignment]
     """Moves tasks to other nodes if that improves their spread, following the service's update policy."""
     ReleaseService: _aio.UnaryUnaryMultiCallable[_control_pb2.ReleaseServiceRequest, _control_pb2.ReleaseServiceResponse]  # type: ignore[assignment]
@@ -320,6 +324,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.RollbackStackResponse, _abc.Awaitable[_control_pb2.RollbackStackResponse]]:
         """Undoes the latest deploy that changed a stack's services."""
+
+    @_abc_1.abstractmethod
+    def ControlUpdate(
+        self,
+        request: _control_pb2.ControlUpdateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.ControlUpdateResponse, _abc.Awaitable[_control_pb2.ControlUpdateResponse]]:
+        """Pauses, resumes, promotes or aborts the update in progress."""
 
     @_abc_1.abstractmethod
     def RebalanceService(
