@@ -8,7 +8,7 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from swarmpy.api.v1 import containers_pb2, task_access_pb2
-from swarmpy.errors import invalid, not_found
+from swarmpy.errors import SwarmError, invalid, not_found
 from swarmpy.manager.access.admission import check_exec
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.rules import PACKAGE
@@ -57,7 +57,10 @@ def audit_targets(view: StoreView, method: str, data: bytes, node: Node) -> list
     on_node = AuditTarget("node", node.name)
     if method not in _TARGETS:
         return [on_node]
-    _, target, field = _decode(method, data)
+    try:
+        _, target, field = _decode(method, data)
+    except SwarmError:
+        return [on_node]  # the node rejects the request
     ref = getattr(target, field)
     task = view.get(TASKS, ref)
     service = None if task is None else view.get(SERVICES, task.service_id)
