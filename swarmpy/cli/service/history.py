@@ -80,7 +80,7 @@ def diff(session: Session, ref: str, old: int | None, new: int | None) -> None:
         raise not_found(f"service {after.spec.name} has only one version: there is nothing to compare it with")
     before = _find(entries, old or after.number - 1)
     changes = diff_specs(before.spec, after.spec, networks)
-    summary = ":" if changes else ": no differences"
+    summary = ":" if changes else ": no visible differences"  # viewers get masked values
     if not changes and before.spec.task.force_update != after.spec.task.force_update:
         summary = ": only a restart"
     session.echo(f"{after.spec.name}, version {before.number} -> {after.number}{summary}")
