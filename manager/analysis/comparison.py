@@ -13,9 +13,10 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
 from functools import reduce
 from typing import Final
+
+from swarmpy.model.base import Model
 
 MIN_WINDOW_S: Final = 30.0
 """A limit applies to this long a period or longer ones, so that a brief glitch of one task does not exceed it."""
@@ -29,8 +30,7 @@ _MAX_STRATA: Final = 300
 _BASELINE_REQUESTS: Final = 100
 
 
-@dataclass(frozen=True, slots=True)
-class Proportion:
+class Proportion(Model, frozen=True):
     """A number of requests, of which `bad` failed or were slow."""
 
     total: int = 0
@@ -44,8 +44,7 @@ class Proportion:
         return self.bad / self.total if self.total else 0.0
 
 
-@dataclass(frozen=True, slots=True)
-class Window:
+class Window(Model, frozen=True):
     """The requests since `start_s`. With equally good versions, about `expected` of the bad ones are the new one's."""
 
     start_s: float = 0.0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -101,6 +102,7 @@ class ReleaseAnalyzer:
             due_s = self._clock.monotonic() + REPORT_INTERVAL_S
             for release in list(self._releases.values()):
                 await self._step(release)
+                await asyncio.sleep(0)
 
     def _track(self, service_id: str, service: Service | None) -> None:
         known = self._releases.get(service_id)
