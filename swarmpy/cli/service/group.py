@@ -9,6 +9,7 @@ import click
 from swarmpy.cli.lazy import LazyCommandEntry, LazyGroup
 
 COMMANDS: Final = {
+    "abort": LazyCommandEntry("swarmpy.cli.service.control:abort", "Cancel an update and return to the stable version"),
     "cp": LazyCommandEntry("swarmpy.cli.service.exec:cp", "Copy files to or from a task on any node"),
     "create": LazyCommandEntry("swarmpy.cli.service.create:create", "Create a service"),
     "diff": LazyCommandEntry("swarmpy.cli.service.history:diff", "Show what changed between two versions of a service"),
@@ -20,9 +21,11 @@ COMMANDS: Final = {
     "inspect": LazyCommandEntry("swarmpy.cli.service.inspect:inspect", "Show services in detail"),
     "logs": LazyCommandEntry("swarmpy.cli.service.logs:logs", "Fetch the logs of a service or task"),
     "ls": LazyCommandEntry("swarmpy.cli.service.ls:ls", "List services"),
+    "pause": LazyCommandEntry("swarmpy.cli.service.control:pause", "Pause the update of services"),
     "port-forward": LazyCommandEntry(
         "swarmpy.cli.service.port_forward:port_forward", "Forward local ports to the tasks of a service"
     ),
+    "promote": LazyCommandEntry("swarmpy.cli.service.control:promote", "Approve canaries and update the other tasks"),
     "ps": LazyCommandEntry("swarmpy.cli.service.ps:ps", "List the tasks of services"),
     "rebalance": LazyCommandEntry(
         "swarmpy.cli.service.rebalance:rebalance", "Redistribute tasks evenly across the available nodes"
@@ -31,6 +34,7 @@ COMMANDS: Final = {
         "swarmpy.cli.service.release:release", "Let pending tasks start on another node, without their volume's data"
     ),
     "restart": LazyCommandEntry("swarmpy.cli.service.manage:restart", "Replace all tasks of a service"),
+    "resume": LazyCommandEntry("swarmpy.cli.service.control:resume", "Continue a paused update"),
     "rm": LazyCommandEntry("swarmpy.cli.service.manage:rm", "Remove services"),
     "rollback": LazyCommandEntry("swarmpy.cli.service.manage:rollback", "Revert a service to an earlier spec"),
     "scale": LazyCommandEntry("swarmpy.cli.service.manage:scale", "Set the number of replicas of services"),

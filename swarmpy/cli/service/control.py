@@ -1,0 +1,75 @@
+"""`swarmpy service pause`, `resume`, `promote` and `abort`, which control an update in progress."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from swarmpy.cli.batch import apply_to_each
+from swarmpy.cli.service.wait import submit_change
+from swarmpy.cli.session import Session
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client, ServiceWriteResult
+    from swarmpy.model.service import Service
+
+
+def _waiting_parameters(command: Callable[..., Any]) -> Callable[..., Any]:
+    for decorate in (
+        click.pass_obj,
+        click.argument("ref", metavar="SERVICE"),
+        click.option("-q", "--quiet", is_flag=True, help="Suppress progress output."),
+        click.option(
+            "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge."
+        ),
+    ):
+        command = decorate(command)
+    return command
+
+
+@click.command()
+@click.argument("refs", metavar="SERVICE...", nargs=-1, required=True)
+@click.pass_obj
+def pause(session: Session, refs: Sequence[str]) -> int:
+    """Pause the update of services until `service resume`. Scaling does not resume it."""
+    return apply_to_each(session, refs, lambda client, ref: client.services.pause(ref))
+
+
+@click.command()
+@_waiting_parameters
+def resume(session: Session, ref: str, detach: bool, quiet: bool) -> None:
+    """Continue a paused update."""
+    _submit(session, ref, lambda client: client.services.resume(ref), detach=detach, quiet=quiet)
+
+
+@click.command()
+@_waiting_parameters
+def promote(session: Session, ref: str, detach: bool, quiet: bool) -> None:
+    """Approve a service's canaries, and update its remaining tasks."""
+    _submit(session, ref, lambda client: client.services.promote(ref), detach=detach, quiet=quiet)
+
+
+@click.command()
+@_waiting_parameters
+def abort(session: Session, ref: str, detach: bool, quiet: bool) -> None:
+    """Cancel an update and return to the stable version. Before promotion, only the canaries are stopped."""
+    _submit(session, ref, lambda client: client.services.abort(ref), detach=detach, quiet=quiet, rollback=True)
+
+
+def _submit(
+    session: Session,
+    ref: str,
+    request: Callable[[Client], Awaitable[Service]],
+    *,
+    detach: bool,
+    quiet: bool,
+    rollback: bool = False,
+) -> None:
+    async def call(client: Client) -> ServiceWriteResult:
+        from swarmpy.client import ServiceWriteResult
+
+        return ServiceWriteResult(service=await request(client))
+
+    submit_change(session, call, accepted_line=lambda service: ref, detach=detach, quiet=quiet, rollback=rollback)
