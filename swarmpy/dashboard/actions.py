@@ -13,7 +13,9 @@ from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.cli.session import Session
 from swarmpy.client import Client, Code, Runtime, ServiceSpec, SwarmError
 from swarmpy.errors import invalid
-from swarmpy.model.states import Availability
+from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.service import Service
+from swarmpy.model.states import Availability, enum_name
 from swarmpy.units import is_whole_number
 
 Form = Mapping[str, str]
@@ -64,16 +66,40 @@ def _with_image(image: str, spec: ServiceSpec) -> ServiceSpec:
     return replace(spec, task=replace(spec.task, container=replace(spec.task.container, image=image)))
 
 
-async def roll_back(client: Client, service_id: str, form: Form) -> list[str]:
-    """Roll back, unless the spec has changed since the user saw what the rollback would do."""
+async def _unchanged_service(client: Client, service_id: str, form: Form) -> Service:
+    """Return the service, unless its spec has changed since the user saw what the action would do."""
     revision = _number(form, "revision", 2**63 - 1)
     service = (await client.services.get(service_id)).service
     if service.spec_revision != revision:
         raise SwarmError(
             Code.OUT_OF_SEQUENCE, f"service {service.name} has changed since this dialog opened: close it and try again"
         )
+    return service
+
+
+async def roll_back(client: Client, service_id: str, form: Form) -> list[str]:
+    service = await _unchanged_service(client, service_id, form)
     written = await client.services.rollback(service)
     return [f"Rolling back {service.name}", *written.warnings]
+
+
+async def restore(client: Client, service_id: str, form: Form) -> list[str]:
+    version = _number(form, "version", MAX_NUMBER)
+    service = await _unchanged_service(client, service_id, form)
+    written = await client.services.rollback(service, to=version)
+    return [f"Rolling {service.name} back to version {version}", *written.warnings]
+
+
+async def control_update(action: ReleaseAction, client: Client, service_id: str, form: Form) -> list[str]:
+    service, services = await _unchanged_service(client, service_id, form), client.services
+    request, verb = {
+        ReleaseAction.PAUSE: (services.pause, "Pausing"),
+        ReleaseAction.RESUME: (services.resume, "Resuming"),
+        ReleaseAction.PROMOTE: (services.promote, "Promoting"),
+        ReleaseAction.ABORT: (services.abort, "Aborting"),
+    }[action]
+    await request(service.id)
+    return [f"{verb} the update of {service.name}"]
 
 
 async def set_availability(availability: Availability, client: Client, node_id: str, form: Form) -> list[str]:
@@ -89,6 +115,8 @@ def build_actions(environ: Mapping[str, str]) -> dict[str, Action]:
         "restart": restart,
         "image": partial(change_image, environ),
         "rollback": roll_back,
+        "restore": restore,
+        **{enum_name(action): partial(control_update, action) for action in ReleaseAction if action},
         "drain": partial(set_availability, Availability.DRAIN),
         "activate": partial(set_availability, Availability.ACTIVE),
     }

@@ -10,7 +10,9 @@ from urllib.parse import quote
 from swarmpy.cli.output import summaries
 from swarmpy.dashboard import status
 from swarmpy.ids import short_id
+from swarmpy.model.release_progress import is_canary
 from swarmpy.model.states import enum_name
+from swarmpy.parsing import autoscaling, release
 from swarmpy.parsing.images import without_digest
 from swarmpy.units import format_duration
 
@@ -79,6 +81,7 @@ def plural(count: int, noun: str) -> str:
 
 FILTERS: Final[dict[str, Any]] = {
     "age": age,
+    "autoscaling_settings": autoscaling.format_settings,
     "cpu": cpu,
     "duration": format_duration,
     "enum": enum_name,
@@ -90,6 +93,7 @@ FILTERS: Final[dict[str, Any]] = {
     "ports": summaries.format_published_ports,
     "rate": rate,
     "reason": summaries.task_status_reason,
+    "release_settings": release.format_settings,
     "role": status.node_role,
     "shell": shlex.quote,
     "short_id": short_id,
@@ -97,10 +101,12 @@ FILTERS: Final[dict[str, Any]] = {
     "without_digest": without_digest,
 }
 GLOBALS: Final[dict[str, Any]] = {
+    "is_canary": is_canary,
     "link": link,
     "percent": percent,
     "node_badge": status.node_badge,
     "run_badge": status.run_badge,
     "service_badge": status.service_badge,
     "task_badge": status.task_badge,
+    "version_badge": status.version_badge,
 }

@@ -1,4 +1,4 @@
-"""The differences between two service specs, for the rollback dialog. Pure."""
+"""The differences between two service specs, for the rollback dialog and the history. Pure."""
 
 from __future__ import annotations
 

@@ -7,8 +7,11 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from swarmpy.dashboard.mirror import ClusterMirror
+from swarmpy.model.history import HistoryEntry, VersionOutcome
 from swarmpy.model.job import Run
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import awaited_action, awaits_promotion, release_stage
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
@@ -47,6 +50,18 @@ _UPDATE_BADGES: Final = {
     UpdateState.ROLLBACK_STARTED: Badge(BadgeColor.BUSY, "Rolling back"),
     UpdateState.ROLLBACK_PAUSED: Badge(BadgeColor.BAD, "Rollback paused"),
 }
+_AWAITING_BADGES: Final = {
+    ReleaseAction.PROMOTE: Badge(BadgeColor.BUSY, "Awaiting promotion"),
+    ReleaseAction.RESUME: Badge(BadgeColor.BUSY, "Paused by request"),
+}
+_OUTCOME_COLORS: Final = {
+    VersionOutcome.COMPLETED: BadgeColor.GOOD,
+    VersionOutcome.IN_PROGRESS: BadgeColor.BUSY,
+    VersionOutcome.PAUSED: BadgeColor.WARN,
+    VersionOutcome.ROLLED_BACK: BadgeColor.BAD,
+    VersionOutcome.SUPERSEDED: BadgeColor.IDLE,
+    VersionOutcome.FAILED: BadgeColor.BAD,
+}
 _RUN_BADGES: Final = {
     RunState.ACTIVE: Badge(BadgeColor.BUSY, "Running"),
     RunState.COMPLETE: Badge(BadgeColor.GOOD, "Complete"),
@@ -58,7 +73,32 @@ _HEALTHY: Final = Badge(BadgeColor.GOOD, "Healthy")
 
 def update_badge(service: Service) -> Badge | None:
     """Return the badge of an update that is in progress or paused; None if there is none."""
+    if action := awaited_action(service):
+        return _AWAITING_BADGES[action]
+    if service.update_status.state is UpdateState.UPDATING and release_stage(service).has_canaries:
+        return Badge(BadgeColor.BUSY, "Canary")
     return _UPDATE_BADGES.get(service.update_status.state)
+
+
+def update_controls(service: Service) -> list[str]:
+    """Return the names of the actions that apply to the service's update now."""
+    state = service.update_status.state
+    if state not in _UPDATE_BADGES or service.moves:
+        return []
+    is_paused = state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+    applies = {
+        "promote": awaits_promotion(service),
+        "pause": not is_paused,
+        "resume": is_paused,
+        "abort": state in (UpdateState.UPDATING, UpdateState.PAUSED) and service.previous_spec is not None,
+    }
+    return [name for name, is_offered in applies.items() if is_offered]
+
+
+def version_badge(entry: HistoryEntry) -> Badge:
+    if entry.number == 1 and entry.outcome is VersionOutcome.COMPLETED:  # it had no rollout that could have failed
+        return Badge(BadgeColor.IDLE, "Created")
+    return Badge(_OUTCOME_COLORS[entry.outcome], enum_name(entry.outcome).replace("-", " ").capitalize())
 
 
 def run_badge(run: Run) -> Badge:
@@ -72,7 +112,7 @@ def service_badge(mirror: ClusterMirror, service: Service) -> Badge:
         return update
     counts = mirror.counts(service)
     if counts.ready >= counts.desired:
-        return _HEALTHY if counts.desired else Badge(BadgeColor.IDLE, "No replicas")
+        return _HEALTHY if counts.desired else Badge(BadgeColor.IDLE, "Idle" if service.is_idle else "No replicas")
     starting = sum(_is_starting(task) for task in mirror.tasks_of(service.id))
     if counts.ready + starting >= counts.desired and not service.allocation_problem:
         return Badge(BadgeColor.BUSY, "Starting")

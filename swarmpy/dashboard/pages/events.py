@@ -37,6 +37,19 @@ _ACTIONS: Final = {
     "rollout: rollback-started": (BadgeColor.WARN, "started rolling back"),
     "rollout: rollback-paused": (BadgeColor.BAD, "paused its rollback"),
     "rollout: rollback-completed": (BadgeColor.GOOD, "finished rolling back"),
+    "release: hook": (BadgeColor.BUSY, "is waiting for its before-update command"),
+    "release: canary": (BadgeColor.BUSY, "started its canaries"),
+    "release: awaiting-promotion": (BadgeColor.BUSY, "has canaries ready"),
+    "release: standby": (BadgeColor.BUSY, "switched its traffic"),
+    "release: first-batch": (BadgeColor.BUSY, "started updating its first tasks"),
+    "release: rolling": (BadgeColor.BUSY, "started rolling out"),
+    "analysis: passed": (BadgeColor.GOOD, "passed its release analysis"),
+    "analysis: too-little-traffic": (BadgeColor.WARN, "had too little traffic to judge its release"),
+    "analysis: failed": (BadgeColor.BAD, "failed its release analysis"),
+    "hook: running": (BadgeColor.BUSY, "started its before-update command"),
+    "hook: succeeded": (BadgeColor.GOOD, "completed its before-update command"),
+    "hook: failed": (BadgeColor.BAD, "failed its before-update command"),
+    "autoscale": (BadgeColor.BUSY, "was scaled automatically"),
     "run: complete": (BadgeColor.GOOD, "completed a run"),
     "run: failed": (BadgeColor.BAD, "failed a run"),
     "run: replaced": (BadgeColor.IDLE, "replaced a run"),
@@ -130,6 +143,8 @@ def _details(event: NodeEvent) -> str:
         parts.append(f"availability {attributes['availability.new']}")
     if "node" in attributes:
         parts.append(f"on {attributes['node']}")
+    if event.action == "autoscale":
+        parts.append(attributes.get("reason", ""))
     if "message" in attributes:
         parts.append(attributes["message"])
     return " · ".join(parts)

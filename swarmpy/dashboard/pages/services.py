@@ -7,11 +7,13 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from swarmpy.client import Client
+from swarmpy.client.release_reports import release_lines
 from swarmpy.dashboard.charts import usage_charts
 from swarmpy.dashboard.logs import LogRequest
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError, by_name, find, sort_key
 from swarmpy.dashboard.spec_changes import spec_changes
-from swarmpy.dashboard.status import Badge, service_badge, stack_badge, update_badge
+from swarmpy.dashboard.status import Badge, service_badge, stack_badge, update_badge, update_controls
+from swarmpy.model.release_progress import failed_hook, is_retired, promotion_time
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import TaskState
@@ -19,7 +21,7 @@ from swarmpy.model.stats import Usage
 from swarmpy.model.task import Task
 from swarmpy.model.task_counts import TaskCounts
 
-TABS: Final = ("tasks", "metrics", "logs", "terminal", "placement", "configuration")
+TABS: Final = ("tasks", "metrics", "logs", "terminal", "placement", "history", "configuration")
 MAX_TASK_CHOICES: Final = 200
 
 
@@ -116,7 +118,10 @@ def service_detail(view: PageContext, ref: str) -> Page:
     is_job = service.spec.mode.kind.is_job
     tabs = ("runs", *TABS) if is_job else TABS
     tab = view.parameter("tab") if view.parameter("tab") in tabs else tabs[0]
-    tasks = sorted(mirror.tasks_of(service.id), key=lambda t: (-t.iteration, t.place, -t.created_at, -t.version))
+    tasks = sorted(
+        mirror.tasks_of(service.id),
+        key=lambda t: (-t.iteration, t.place, is_retired(service, t), -t.created_at, -t.version),
+    )
     selected = next((task for task in tasks if task.id == view.parameter("task")), None)
     values = {
         "service": service,
@@ -125,6 +130,10 @@ def service_detail(view: PageContext, ref: str) -> Page:
         "usage": service_usage(view).get(service.id, Usage()),
         "issues": view.issues_of(service.id),
         "update": update_badge(service),
+        "controls": update_controls(service),
+        "release_lines": release_lines(service),
+        "promote_at": promotion_time(service),
+        "failed_hook": failed_hook(service),
         "updated": sum(task.is_endpoint and task.spec_version == service.spec_version for task in tasks),
         "rollback": spec_changes(service.spec, service.previous_spec) if service.previous_spec else None,
         "tabs": tabs,
@@ -162,6 +171,13 @@ def _tab_values(view: PageContext, service: Service, tab: str, tasks: list[Task]
             )
             ordered = sorted(verdicts.value or (), key=lambda one: (not one.is_next, bool(one.obstacles)))
             return {"verdicts": verdicts, "shown": view.paginate(ordered)}
+        case "history":
+            versions = view.query(
+                ("versions", service.id), lambda client: client.services.history(service.id), follows_store=True
+            )
+            compared = next((one for one in versions.value or () if str(one.number) == view.parameter("version")), None)
+            differences = spec_changes(compared.spec, service.spec) if compared else []
+            return {"versions": versions, "compared": compared, "differences": differences}
     return {}
 
 

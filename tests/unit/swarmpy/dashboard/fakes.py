@@ -31,11 +31,12 @@ class FakeClient:
 
     def __init__(self, *rows):
         self.rows = list(rows)
+        self.has_node = True
         self.revision = 1
         self.leader_id = self.term = self.applied_index = 1
         self.changes = asyncio.Queue()
         self.tasks = SimpleNamespace(snapshot=self._snapshot)
-        self.services = SimpleNamespace(list=self._services, explain=returning(()))
+        self.services = SimpleNamespace(list=self._services, explain=returning(()), history=returning(()))
         self.nodes, self.networks, self.configs, self.secrets = map(self._table, (Node, Network, Config, Secret))
         self.cluster = SimpleNamespace(consensus=self._consensus, issues=returning([]))
         self.stats = SimpleNamespace(**dict.fromkeys(("services", "nodes", "tasks", "history"), returning([])))

@@ -15,13 +15,18 @@ from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.pages.events import select_events
 from swarmpy.dashboard.pages.services import TABS
 from swarmpy.dashboard.spec_changes import spec_changes
+from swarmpy.dashboard.status import update_controls
 from swarmpy.model import spec
+from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.event import NodeEvent
+from swarmpy.model.history import HistoryEntry
+from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.job import Run, ScheduleStatus
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.node import Node, NodeDescription, NodeSpec, Platform
+from swarmpy.model.release import ReleasePolicy, UpdateHook
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
 from swarmpy.model.secret import Secret, SecretSpec
@@ -32,6 +37,7 @@ from swarmpy.model.task import Task
 from swarmpy.model.verdict import NodeVerdict
 from swarmpy.model.volume import LocalVolume
 from tests.support.clock import FakeClock
+from tests.support.releases import paused_by_hand, rolled_back, with_canary
 from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, returning, status
 
 X = "\"'></title></code><injected injected=1>/?#{{7*7}}`<injected>`"
@@ -58,12 +64,20 @@ def client_with_markup():
         container=container, placement=spec.Placement((X,)), networks=(spec.NetworkAttachment("net1"),)
     )
     route = RouteSpec(X, 80, X, redirect_from=(X,), basic_auth=X)
-    web = spec.ServiceSpec(name=X, labels=labels, task=task, routes=(route,))
+    policies = {"release": ReleasePolicy(before_update=UpdateHook((X,))), "autoscaling": AutoscalingPolicy(1, 2, 0.5)}
+    web = spec.ServiceSpec(name=X, labels=labels, task=task, routes=(route,), **policies)
+    reports = {"autoscaled": ScalingDecision(2, reason=X), "hook_run": HookRun(1, HookState.FAILED, last_lines=(X,))}
     job = replace(web, name=f"job{X}", mode=spec.ServiceMode(ModeKind.REPLICATED_JOB, schedule=spec.Schedule(X)))
     config = Config("c1", ConfigSpec(X, labels, X.encode()))
     description = NodeDescription(X, Platform(X, X), engine_version=X, container_runtime=X)
     client = FakeClient(
-        Service("s1", web, previous_spec=spec.ServiceSpec(), update_status=UpdateStatus(UpdateState.PAUSED, message=X)),
+        Service(
+            "s1",
+            web,
+            previous_spec=spec.ServiceSpec(),
+            update_status=UpdateStatus(UpdateState.PAUSED, message=X),
+            **reports,
+        ),
         Service("s2", job, runs=(Run(1, 1, message=X),), timetable=ScheduleStatus(1.0, message=X)),
         Task("t1", "s1", 1, 1, "n1", state=TaskState.RUNNING, not_ready_reason=X),
         Task("t2", "s1", 1, 2, "n1", state=TaskState.FAILED, error=X),
@@ -72,6 +86,7 @@ def client_with_markup():
         Secret("x1", SecretSpec(X, labels, b"hunter2")),
         config,
     )
+    client.services.history = returning([HistoryEntry(X, "s1", number, job, user=X, message=X) for number in (2, 1)])
     client.configs.get = returning(config)
     routed = RouteStatus("s1", X, route, 1, (CertificateStatus(X, X, X, 1.0, problem=X, fix=X),))
     client.routes.list = returning(RouteListing((routed,), (EdgeNodeStatus("n1", X, X, problems=(X,)),)))
@@ -114,7 +129,8 @@ async def test_markup_stays_text_and_secrets_stay_hidden():
         *(f"/{section}{query}" for section in LISTS for query in ("", f"?q=none{name}&page={name}")),
         *(f"/services/{name}?tab={tab}" for tab in TABS),
         *(f"/stacks/{name}", "/jobs/s2", "/nodes/n1", "/configs/c1", "/volumes?node=n1", f"/services/gone{name}"),
-        *("/services/s1?tab=terminal&task=t1", f"/search?q={name}", "/suggestions?q=injected"),
+        *("/services/s1?tab=terminal&task=t1", "/services/s1?tab=history&version=1"),
+        *(f"/search?q={name}", "/suggestions?q=injected"),
     ]
     async with dashboard(client_with_markup(), clock=FakeClock()) as (http, _, _):
         for path in paths:
@@ -122,6 +138,16 @@ async def test_markup_stays_text_and_secrets_stay_hidden():
             assert X.replace("`", "") in page.text.replace("`", ""), path  # backticks mark commands in messages
             assert not page.names & {"injected", "style"}, path
             assert "hunter2" not in page.text, path
+
+
+async def test_a_release_offers_the_actions_that_apply():
+    canary = with_canary(named("web"))
+    assert update_controls(canary) == ["promote", "pause", "abort"]
+    assert update_controls(paused_by_hand(canary)) == ["resume", "abort"]
+    assert update_controls(rolled_back(canary, "it failed")) == []
+    async with dashboard(FakeClient(canary), clock=FakeClock()) as (http, _, _):
+        text = (await get(http, "/services/web")).text
+    assert "Awaiting promotion" in text and "swarmpy service promote web" in text
 
 
 async def test_routes_show_their_rates():
@@ -196,6 +222,8 @@ async def test_log_stream_restarts_only_for_another_search():
         ("scale", {"replicas": "9" * 19}, "replicas must be a whole number"),
         ("image", {"image": " "}, "enter an image"),
         ("rollback", {"revision": "3"}, "has changed since this dialog opened"),
+        ("promote", {"revision": "3"}, "has changed since this dialog opened"),
+        ("restore", {"revision": "4", "version": "x"}, "version must be a whole number"),
     ],
 )
 async def test_bad_action_is_explained(action, form, message):
