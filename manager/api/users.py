@@ -27,6 +27,8 @@ from swarmpy.model import features
 from swarmpy.model.access import CallerIdentity, Grant, Token, TokenKind, User
 from swarmpy.model.validate.access import check_name, normalize_grants
 from swarmpy.rpc.convert import from_proto, to_proto
+from swarmpy.security.user_certificates import csr_key_digest, issue_user_certificate
+from swarmpy.security.x509 import RootCaKeyPair
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
@@ -99,7 +101,8 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         check_name("token", request.name)
         if bool(request.user) == bool(request.grants):
             raise invalid("a token needs either a user or a role of its own: give --user, or --role and --stack")
-        if not _DIGEST.fullmatch(request.digest):
+        digest = csr_key_digest(request.csr_pem) if request.csr_pem else request.digest
+        if not _DIGEST.fullmatch(digest):
             raise invalid("the token's digest must be a SHA-256 in 64 hexadecimal digits")
         if not 0 <= request.ttl_s <= MAX_TTL_S:
             raise invalid("the token's lifetime must be at most 3650 days: for no expiry, use --ttl never")
@@ -107,8 +110,9 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         token = Token(
             id=new_id(self._random_bytes),
             name=request.name,
+            kind=TokenKind.CERTIFICATE if request.csr_pem else TokenKind.TOKEN,
             grants=_parse_grants(request.grants),
-            digest=request.digest,
+            digest=digest,
             expires_at=now_s + request.ttl_s if request.ttl_s else 0.0,
             created_by=current_caller().user,
             created_at=now_s,
@@ -119,7 +123,15 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
             return add_token(tx, msgspec.structs.replace(token, user_id=user_id))
 
         created = await self._store.update(change, request_id=checked_request_id(request))
-        return pb.TokenResponse(token=_token_to_proto(created))
+        response = pb.TokenResponse(token=_token_to_proto(created))
+        if request.csr_pem:  # a retry signs again, which is harmless: the row identifies the key, not the certificate
+            root_ca = get_cluster(self._store.view()).root_ca
+            root = RootCaKeyPair(root_ca.cert_pem.encode(), root_ca.key_pem.encode())
+            response.root_pem = root.cert_pem
+            response.certificate_pem = issue_user_certificate(
+                root, request.csr_pem, created.id, now_s=now_s, expires_s=created.expires_at
+            )
+        return response
 
     async def ListTokens(self, request: pb.ListTokensRequest, context: Any) -> pb.ListTokensResponse:
         page = read_page(self._store.view(), TOKENS, control_pb2.Page(token=request.page_token), lambda _: True)

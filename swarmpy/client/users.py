@@ -27,6 +27,16 @@ class CreatedToken:
     text: str = field(repr=False)
 
 
+@dataclass(frozen=True, slots=True)
+class CreatedBundle:
+    """A new client certificate for Docker's client, its key, and the root that verifies the managers, all in PEM."""
+
+    token: Token
+    root_pem: bytes
+    cert_pem: bytes
+    key_pem: bytes = field(repr=False)
+
+
 class Users:
     """The cluster's users (`client.users`). All calls but `whoami` need the admin role."""
 
@@ -109,6 +119,23 @@ class UserTokens:
         )
         response = await self._call(self._stub.CreateToken, request, timeout_s)
         return CreatedToken(from_proto(response.token, Token), secret.text)
+
+    async def create_bundle(
+        self, name: str, *, user: str, ttl_s: float = DEFAULT_TTL_S, timeout_s: float | None = None
+    ) -> CreatedBundle:
+        """Create a client certificate for a user, which is listed and revoked like a token. Needs the admin role.
+
+        Args:
+            ttl_s: its lifetime; 0 for no expiry.
+        """
+        from swarmpy.security.x509 import new_csr_pem, new_key_pem
+
+        key_pem = new_key_pem()
+        request = pb.CreateTokenRequest(
+            request_id=self._call.request_id(), name=name, user=user, csr_pem=new_csr_pem(key_pem), ttl_s=ttl_s
+        )
+        response = await self._call(self._stub.CreateToken, request, timeout_s)
+        return CreatedBundle(from_proto(response.token, Token), response.root_pem, response.certificate_pem, key_pem)
 
     async def revoke(self, ref: str, *, timeout_s: float | None = None) -> None:
         """Revoke a token by name or id, which also ends its open streams. Every user may revoke its own."""

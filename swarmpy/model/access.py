@@ -71,7 +71,7 @@ class TokenKind(enum.StrEnum):
 class Token(Model, frozen=True):
     """A credential. It has the current grants of the user `user_id` or, without a user, its own `grants`.
 
-    `digest` is the SHA-256 of the secret or of the certificate; the secret itself is never stored. `expires_at` is a
+    `digest` is the SHA-256 of the secret or of the certificate's key; no secret is stored. `expires_at` is a
     Unix time, or 0 for never. A session's `name` is the identity that its provider reported.
     """
 

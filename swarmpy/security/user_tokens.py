@@ -16,7 +16,7 @@ from swarmpy.ids import RandomBytes, new_id
 TOKEN_SCHEME: Final = "token:"
 """Prefix of a credential that is a token's text. The gateway adds it to whatever a remote client sends."""
 CERTIFICATE_SCHEME: Final = "certificate:"
-"""Prefix of a credential that is the hex SHA-256 of a client certificate (DER), which the gateway has verified."""
+"""Prefix of a credential that is the hex SHA-256 of the key in a client certificate that the gateway verified."""
 
 _TOKEN: Final = re.compile(r"SWMUSR-1-([0-9a-z]{50})-([0-9a-z]{25})")
 

@@ -376,16 +376,23 @@ class TokenResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     TOKEN_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
+    ROOT_PEM_FIELD_NUMBER: _builtins.int
+    certificate_pem: _builtins.bytes
+    """these two only for a request with csr_pem"""
+    root_pem: _builtins.bytes
     @_builtins.property
     def token(self) -> Global___Token: ...
     def __init__(
         self,
         *,
         token: Global___Token | None = ...,
+        certificate_pem: _builtins.bytes = ...,
+        root_pem: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "root_pem", b"root_pem", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -401,6 +408,7 @@ class CreateTokenRequest(_message.Message):
     GRANTS_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
     TTL_S_FIELD_NUMBER: _builtins.int
+    CSR_PEM_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     user: _builtins.str
@@ -408,6 +416,8 @@ class CreateTokenRequest(_message.Message):
     digest: _builtins.str
     ttl_s: _builtins.float
     """0: never expires"""
+    csr_pem: _builtins.bytes
+    """instead of digest: the signing request for a client certificate"""
     @_builtins.property
     def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]: ...
     def __init__(
@@ -419,10 +429,11 @@ class CreateTokenRequest(_message.Message):
         grants: _abc.Iterable[Global___Grant] | None = ...,
         digest: _builtins.str = ...,
         ttl_s: _builtins.float = ...,
+        csr_pem: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "grants", b"grants", "name", b"name", "request_id", b"request_id", "ttl_s", b"ttl_s", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["csr_pem", b"csr_pem", "digest", b"digest", "grants", b"grants", "name", b"name", "request_id", b"request_id", "ttl_s", b"ttl_s", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

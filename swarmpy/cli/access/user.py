@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import msgspec
 
+from swarmpy.cli.access.bundle import bundle
 from swarmpy.cli.access.grants import (
     ROLES,
     format_expiry,
@@ -35,6 +36,9 @@ COLUMNS: Final = {"NAME": "Name", "ROLES": "Roles", "CREATED": "CreatedAt"}
 @click.group(cls=CommandGroup)
 def user() -> None:
     """Manage users and their roles."""
+
+
+user.add_command(bundle)
 
 
 @user.command()
