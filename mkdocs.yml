@@ -42,6 +42,7 @@ nav:
       - Tools:
           - cli.md
           - remote-access.md
+          - user-port.md
           - cluster-access.md
           - containers.md
           - docker-api.md

@@ -27,6 +27,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
 from swarmpy.manager.store.watch import CompactedError, next_or_deadline
 from swarmpy.model.cluster import Cluster
+from swarmpy.model.node import NodeDescription
 from swarmpy.security.user_certificates import issue_gateway_certificate
 from swarmpy.security.x509 import RootCaKeyPair, new_csr_pem, new_key_pem
 
@@ -109,14 +110,14 @@ class GatewaySupervisor:
             await run_to_completion(_reap(process))
 
     async def _send_updates(self, pipe: asyncio.StreamWriter, port: int) -> None:
-        """Send the whole state and then its changes. Return when the gateway needs a new certificate or port."""
+        """Send the whole state and then its changes. Return when the gateway needs new settings or another port."""
         cluster = self._cluster_serving(port)
         assert cluster is not None
-        issued_s, inputs = self._clock.now(), _certificate_inputs(cluster)
+        issued_s, inputs = self._clock.now(), self._settings_inputs(cluster)
         with self._store.watch(CLUSTERS, TOKENS) as watch:
             credentials = {token.digest: token.expires_at for token in self._store.view().all(TOKENS)}
             update = GatewayUpdate(self._has_quorum(), self._settings(cluster), credentials)
-            while cluster is not None and _certificate_inputs(cluster) == inputs:
+            while cluster is not None and self._settings_inputs(cluster) == inputs:
                 if not 0 <= self._clock.now() - issued_s < cluster.spec.node_cert_expiry_s / 2:
                     return
                 pipe.write(msgspec.json.encode(update) + b"\n")
@@ -139,18 +140,21 @@ class GatewaySupervisor:
         key_pem, now_s = new_key_pem(), self._clock.now()
         names, expires_s = (self._advertise_host, *cluster.spec.access.names), now_s + cluster.spec.node_cert_expiry_s
         cert_pem = issue_gateway_certificate(root, new_csr_pem(key_pem), names, now_s=now_s, expires_s=expires_s)
-        node = self._store.view().get(NODES, self._node_id)
         return GatewaySettings(
             root_pem=cluster.root_ca.cert_pem,
             cert_and_key_pem=(cert_pem + key_pem).decode(),
             cluster_id=cluster.id,
             node_id=self._node_id,
-            hostname=node.description.hostname if node is not None else "",
+            addr=self._advertise_host,
+            description=self._description(),
         )
 
+    def _settings_inputs(self, cluster: Cluster) -> tuple[object, ...]:
+        return cluster.root_ca.digest, cluster.spec.access.names, cluster.spec.node_cert_expiry_s, self._description()
 
-def _certificate_inputs(cluster: Cluster) -> tuple[object, ...]:
-    return cluster.root_ca.digest, cluster.spec.access.names, cluster.spec.node_cert_expiry_s
+    def _description(self) -> NodeDescription:
+        node = self._store.view().get(NODES, self._node_id)
+        return NodeDescription() if node is None else node.description
 
 
 async def _reap(process: asyncio.subprocess.Process) -> None:

@@ -30,6 +30,10 @@ settings.register_profile(
 settings.register_profile("soak", deadline=None, max_examples=2000, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 
+# These would send the tests' commands to the developer's own cluster.
+for _variable in ("SWARMPY_HOST", "SWARMPY_CONTEXT"):
+    os.environ.pop(_variable, None)
+
 # Most nodes need no containerd. Tests that run containers enable it (tests/support/container_node.py).
 os.environ.setdefault("SWARMPY_CONTAINERD", "off")
 

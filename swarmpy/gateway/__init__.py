@@ -1,1 +1,1 @@
-"""The gateway: the process that serves a manager's TLS port for users. See manager/access/DESIGN.md."""
+"""The gateway: the process that serves a manager's TLS port for users. See DESIGN.md."""

@@ -33,6 +33,7 @@ class Connection:
     certificate: str = ""
     credential: str = ""
     delayed_calls: int = 0
+    authenticated: asyncio.Event = field(default_factory=asyncio.Event)
     closing: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -65,6 +66,7 @@ class ConnectionTable:
         if not connection.credential and not connection.closing.is_set():
             self._remove(connection)
             connection.credential = credential
+            connection.authenticated.set()
             self._add(connection, MAX_PER_CREDENTIAL)
 
     def credentials_where(self, predicate: Callable[[str], bool]) -> set[str]:

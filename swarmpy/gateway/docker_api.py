@@ -9,12 +9,14 @@ from typing import Final
 
 from aiohttp import web
 
+from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client import Client
 from swarmpy.engine_api.caches import ServiceDocumentCache, TaskSpecCache
 from swarmpy.engine_api.call import EngineState
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.routes import Route
 from swarmpy.engine_api.server import RequestHandler, build_app, make_handler
+from swarmpy.errors import SwarmError
 from swarmpy.gateway.connections import ConnectionTable
 from swarmpy.gateway.manager_link import ManagerLink
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME
@@ -60,7 +62,13 @@ class DockerApi:
                     f"{route.method} {route.path} is not served on the user port, because it acts on a single node: "
                     "use services and stacks, or run this on the node",
                 )
-            return await make_handler(engine, route)(request)
+            try:
+                with unwrap_exception_group():
+                    return await make_handler(engine, route)(request)
+            except (ApiError, SwarmError):
+                if request.writer.output_size and request.transport is not None:
+                    request.transport.close()  # an error response would corrupt the stream that has started
+                raise
 
         return handle
 

@@ -28,6 +28,8 @@ GRPC: Final = "h2"
 HANDSHAKE_TIMEOUT_S: Final = 5.0
 LOGIN_TIMEOUT_S: Final = 30.0
 """A connection that has presented no valid credential is closed after this long."""
+UNAUTHENTICATED_INPUT_BYTES: Final = 256 * 1024
+"""More input waits for a valid credential, so that unauthenticated clients cannot fill the servers' buffers."""
 LINGER_S: Final = 1.0
 ACCEPT_RETRY_DELAY_S: Final = 0.1
 KEEPALIVE_IDLE_S: Final = 60
@@ -102,17 +104,21 @@ class Listener:
                 backend.setblocking(False)
                 backend.bind(f"\0{connection.name}")
                 await asyncio.get_running_loop().sock_connect(backend, str(self._backends[stream.protocol or HTTP]))
-                await race(_relay_output(backend, stream), _relay_input(stream, backend))
+                await race(_relay_output(backend, stream), _relay_input(stream, backend, connection))
         await stream.write_eof()
         # Closing with unread input would reset the connection, and the client could lose the last output.
         async with asyncio.timeout(LINGER_S):
             await stream.wait_disconnected()
 
 
-async def _relay_input(stream: TlsStream, backend: socket.socket) -> None:
+async def _relay_input(stream: TlsStream, backend: socket.socket, connection: Connection) -> None:
+    total_bytes = 0
     with contextlib.suppress(BrokenPipeError):  # the server has stopped reading, but its response must still be sent
         while data := await stream.read():
             await asyncio.get_running_loop().sock_sendall(backend, data)
+            total_bytes += len(data)
+            if total_bytes > UNAUTHENTICATED_INPUT_BYTES:
+                await connection.authenticated.wait()
         backend.shutdown(socket.SHUT_WR)
     await stream.wait_disconnected()
 

@@ -78,6 +78,10 @@ class LoginLimiter:
                 )
         self._connections.authenticate(connection, digest)
 
+    def confirm(self, connection: Connection, digest: str) -> None:
+        """Record that the manager accepted a credential whose digest had not arrived yet."""
+        self._connections.authenticate(connection, digest)
+
     async def admit_anonymous(self, connection: Connection) -> None:
         """Raise RESOURCE_EXHAUSTED unless a call that needs no credential may be forwarded."""
         if not self._anonymous.allows(connection.source):

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from typing import Any, Final
 
 import grpc
 import grpc.aio
 
-from swarmpy import __version__
 from swarmpy.api.v1 import access_pb2, node_pb2, types_pb2
 from swarmpy.client.user_transport import Metadata, UserTransport
 from swarmpy.gateway.connections import Connection
 from swarmpy.gateway.logins import LoginLimiter
 from swarmpy.gateway.protocol import GatewaySettings
 from swarmpy.model.states import NodeRole
+from swarmpy.rpc.convert import fill
 from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, to_error
 
 AUTHENTICATION_TIMEOUT_S: Final = 10.0
@@ -45,6 +44,7 @@ class ManagerLink:
                 await stub.WhoAmI(access_pb2.WhoAmIRequest(), timeout=AUTHENTICATION_TIMEOUT_S)
             except grpc.RpcError as error:
                 raise to_error(error) from error
+            self._logins.confirm(connection, digest)
         return transport
 
     async def count_failure(self, connection: Connection) -> None:
@@ -74,17 +74,14 @@ class CredentialTransport(UserTransport):
         return self._metadata
 
     async def node_info(self, request: node_pb2.InfoRequest, **options: Any) -> node_pb2.InfoResponse:
-        """Return only what identifies the node: its problems and addresses could reveal other users' services."""
-        machine = os.uname()
-        description = types_pb2.NodeDescription(
-            hostname=self._settings.hostname,
-            engine_version=__version__,
-            platform=types_pb2.Platform(os=machine.sysname.lower(), arch=machine.machine),
-        )
-        return node_pb2.InfoResponse(
-            node_id=self._settings.node_id,
-            cluster_id=self._settings.cluster_id,
+        """Return only what `node inspect` shows: the node's own report could name other users' services."""
+        settings = self._settings
+        response = node_pb2.InfoResponse(
+            node_id=settings.node_id,
+            cluster_id=settings.cluster_id,
             role=types_pb2.NodeRole.ValueType(NodeRole.MANAGER),
             state="connected",
-            description=description,
+            addr=settings.addr,
         )
+        fill(response.description, settings.description)
+        return response

@@ -6,6 +6,8 @@ from typing import Final
 
 import msgspec
 
+from swarmpy.model.node import NodeDescription
+
 UPDATE_INTERVAL_S: Final = 1.0
 """The longest pause between two updates of a working manager."""
 
@@ -17,7 +19,8 @@ class GatewaySettings(msgspec.Struct, frozen=True):
     cert_and_key_pem: str
     cluster_id: str
     node_id: str
-    hostname: str
+    addr: str
+    description: NodeDescription
 
 
 class GatewayUpdate(msgspec.Struct, frozen=True):

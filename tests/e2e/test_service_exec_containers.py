@@ -14,7 +14,7 @@ from scripts.cluster import until
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.linux import proc
 from swarmpy.model.states import Availability
-from tests.support.docker_cli import Docker
+from tests.support.docker_cli import DOCKER, Docker
 from tests.support.overlay_swarm import IMAGE, OverlaySwarm, service
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers", "docker")]
@@ -76,6 +76,18 @@ async def test_exec_and_cp(swarm, tmp_path):
     assert (done.status, done.out) == (3, "www\n")
     await cli("service", "cp", "web.1:/tmp/copy", f"{tmp_path}/received")
     assert (tmp_path / "received").read_text() == "data"
+
+
+async def test_docker_exec_through_the_user_port_keeps_the_output_after_the_end_of_input(swarm, tmp_path):
+    await swarm.manager.cli("swarm", "update", "--user-port", "2376")
+    await swarm.manager.cli("user", "create", "--role", "admin", "anna")
+    printed = await swarm.manager.cli("user", "bundle", "-o", f"{tmp_path}/anna", "anna")
+    environ = dict(word.split("=", 1) for word in printed.out.split()[1:])
+    (task,) = await swarm.live("web")
+    program, *options = swarm.manager.location.nsenter
+    line = f"{' '.join(options)} {DOCKER} exec -i web.1.{task.id} sh -c 'wc -c; exit 3'"
+    done = await Docker(swarm.manager, program, environ=environ)(line, bytes(1_000_000))
+    assert (done.status, done.out) == (3, "1000000\n"), done.err
 
 
 async def test_connection_reaches_a_port_on_the_containers_loopback(swarm):

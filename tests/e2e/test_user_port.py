@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import shlex
+import signal
 
 import grpc
 import pytest
@@ -110,6 +112,15 @@ async def test_an_admins_certificate_is_rejected_on_the_nodes_port(cluster):
             assert to_error(raised.value).code is Code.UNAUTHENTICATED
 
 
+async def test_a_killed_gateway_is_restarted(cluster):
+    node = cluster[2]
+    async with Client.connect_to(node.address, await admin_token(cluster, "patient"), timeout_s=60) as client:
+        await client.users.whoami()
+        started = [json.loads(line) for line in node.log().splitlines() if "user_port_serving" in line]
+        os.kill(started[-1]["pid"], signal.SIGKILL)
+        assert (await client.node.info()).description.hostname == node.name
+
+
 async def test_revocation_ends_a_stream_with_its_reason(cluster):
     async with Client.connect_to(cluster[1].address, await admin_token(cluster, "watcher")) as client:
         changes = client.watch()
@@ -146,7 +157,7 @@ async def test_a_deploy_needs_only_two_variables_and_survives_the_leaders_death(
 
 async def test_a_root_rotation_needs_new_tokens_and_the_port_can_be_closed(cluster):
     host, old = cluster.manager.address, await admin_token(cluster, "old")
-    await remote({"SWARMPY_HOST": host, "SWARMPY_TOKEN": old}, "swarm ca --rotate --quiet")
+    assert "create new ones" in (await remote({"SWARMPY_HOST": host, "SWARMPY_TOKEN": old}, "swarm ca --rotate -q")).err
     environ = {"SWARMPY_HOST": host, "SWARMPY_TOKEN": await admin_token(cluster, "new")}
     assert "token:new" in (await remote(environ, "whoami")).out
     assert "rotated" in (await remote({**environ, "SWARMPY_TOKEN": old}, "whoami", status=1)).err

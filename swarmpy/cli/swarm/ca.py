@@ -57,6 +57,8 @@ def ca(session: Session, /, rotate: bool, detach: bool, quiet: bool, **values: A
         expiry_s = flags.duration_s("cert-expiry") or 0.0
         await client.cluster.rotate_root(cert_pem=cert_pem, key_pem=key_pem, node_cert_expiry_s=expiry_s)
         started = True
+        if (await client.cluster.get()).cluster.spec.access.port:
+            session.warn("Warning: users' tokens and bundles name the old root: create new ones after the rotation")
         if detach:
             return ""
         await _wait_for_rotation(session, client, quiet=quiet)

@@ -40,12 +40,12 @@ def info(session: Session, format_: str) -> None:
         except SwarmError as error:
             return node, None, error.message
 
-    async def work(client: Client) -> tuple[tuple[NodeInfo, SwarmInfo | None, str], dict[str, Any]]:
+    async def work(client: Client) -> tuple[tuple[NodeInfo, SwarmInfo | None, str], dict[str, Any], bool]:
         found = await fetch(client)
         docker_fields = await _docker_info(session, client, *found[:2])
-        return found, {**docker_fields, "Username": await login_name(session)}
+        return found, {**docker_fields, "Username": await login_name(session)}, client.has_node
 
-    (node, swarm, problem), document = session.run(work)
+    (node, swarm, problem), document, has_node = session.run(work)
     if format_:
         swarmpy_fields = _document(node, swarm, problem) | {
             "ServerVersion": session.version(node.description.engine_version)
@@ -56,7 +56,8 @@ def info(session: Session, format_: str) -> None:
         else:
             show_objects(session, [document], format_=format_)
     else:
-        session.echo("\n".join((*_lines(session, node, swarm, problem), *_docker_lines(document), *_warnings(node))))
+        docker_lines = _docker_lines(document) if has_node else ()
+        session.echo("\n".join((*_lines(session, node, swarm, problem), *docker_lines, *_warnings(node))))
 
 
 @click.command()
@@ -170,7 +171,8 @@ def _lines(session: Session, node: NodeInfo, swarm: SwarmInfo | None, problem: s
         yield f" Name: {description.hostname}"
         yield f" Server Version: {session.version(description.engine_version)}"
     yield f" Node Address: {node.addr}"
-    yield f" Data Address: {node.data_addr}"
+    if node.data_addr:
+        yield f" Data Address: {node.data_addr}"
     if node.dns_addr:
         yield f" DNS: {node.dns_addr}"
     if node.metrics_addr:

@@ -19,6 +19,7 @@ from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
 from swarmpy.gateway.main import Gateway
 from swarmpy.gateway.protocol import GatewaySettings, GatewayUpdate
+from swarmpy.model.node import NodeDescription
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.status import CREDENTIAL_KEY
 from swarmpy.security import x509
@@ -57,7 +58,14 @@ class RunningGateway:
         cert_pem = cert_pem or issue_gateway_certificate(
             ROOT, x509.new_csr_pem(key_pem), ["127.0.0.1"], now_s=now_s, expires_s=now_s + 3600
         )
-        settings = GatewaySettings(ROOT.cert_pem.decode(), (cert_pem + key_pem).decode(), "cluster", "node", "host")
+        settings = GatewaySettings(
+            ROOT.cert_pem.decode(),
+            (cert_pem + key_pem).decode(),
+            "cluster",
+            "node",
+            "127.0.0.1",
+            NodeDescription(hostname="host"),
+        )
         self._first = GatewayUpdate(has_quorum, settings, {TOKEN.digest: 0.0})
         self._updates = asyncio.StreamReader()
         self._stack = contextlib.AsyncExitStack()

@@ -53,7 +53,9 @@ async def test_a_call_without_a_token_does_not_reach_the_manager(gateway, metada
     assert not gateway.manager.calls
 
 
-@pytest.mark.parametrize("method", ["CA/RenewCertificate", "LocalNode/Leave", "Membership/AdmitNode", "Control/Unknown"])
+@pytest.mark.parametrize(
+    "method", ["CA/RenewCertificate", "LocalNode/Leave", "Membership/AdmitNode", "Control/Unknown"]
+)
 async def test_methods_for_nodes_are_not_forwarded(gateway, method):
     assert await call(gateway, f"/swarmpy.api.v1.{method}", AUTHORIZATION) is Code.PERMISSION_DENIED
     assert not gateway.manager.calls
