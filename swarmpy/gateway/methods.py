@@ -10,6 +10,7 @@ from typing import Final
 USER_SERVICES: Final = {
     "Access": "access",
     "Alerts": "alerts",
+    "Audit": "audit",
     "Control": "control",
     "EventHistory": "events",
     "Routes": "edge",
