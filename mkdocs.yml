@@ -42,6 +42,7 @@ nav:
       - Tools:
           - cli.md
           - remote-access.md
+          - users.md
           - user-port.md
           - cluster-access.md
           - containers.md
