@@ -43,6 +43,7 @@ nav:
           - cli.md
           - remote-access.md
           - users.md
+          - deployers.md
           - user-port.md
           - cluster-access.md
           - containers.md

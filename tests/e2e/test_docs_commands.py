@@ -37,6 +37,7 @@ PAGES: Final = (
     "tasks",
     "history",
     "stack-files",
+    "deployers",
     "users",
     "audit",
 )
