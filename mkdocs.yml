@@ -24,6 +24,7 @@ nav:
       - Services:
           - stack-files.md
           - tasks.md
+          - releases.md
           - release-analysis.md
           - autoscaling.md
           - history.md

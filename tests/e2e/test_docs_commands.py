@@ -35,6 +35,7 @@ PAGES: Final = (
     "ports",
     "https",
     "tasks",
+    "releases",
     "history",
     "stack-files",
     "deployers",
