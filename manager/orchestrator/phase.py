@@ -77,7 +77,7 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
         phase = SlotUpdatePhase.OUTDATED if runs else SlotUpdatePhase.IDLE
         return SlotUpdateStatus(phase, head.id, is_undisturbed=len(wanted_tasks) == 1 and head.is_endpoint)
     before = _predecessors(context, tasks, head)
-    if not before:
+    if not before and not (context.monitors_new_slots and _belongs_to_update(context, head)):
         return STEADY
     had_node = any(task.node_id for task in before)
     if len(wanted_tasks) == 1 and not head.node_id and not _released_node(context, tasks):

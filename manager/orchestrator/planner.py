@@ -71,7 +71,7 @@ def reconcile_slot(
         plan = SlotPlan()
     if lanes.canaries or lanes.retired:
         plan = _with_release_lanes(context, lanes, plan)
-    if progress is not None and (not is_new or context.stage is not ReleaseStage.NONE):
+    if progress is not None and (not is_new or context.stage is not ReleaseStage.NONE or context.monitors_new_slots):
         progress.record(context, slot, tasks, plan)
     return SlotReconcileResult(slot, (lanes.to_actions(slot, plan),) if plan.actions else (), plan.waits, plan.wake_at)
 

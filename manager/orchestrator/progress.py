@@ -88,7 +88,7 @@ class UpdateProgressTracker:
         status = slot_update_status(context, plan.preview(lanes.main))
         is_empty = not any(task.is_wanted for task in lanes.main)  # so its next task has yet to prove itself
         unproven = (SlotUpdatePhase.IDLE, SlotUpdatePhase.OUTDATED, *([SlotUpdatePhase.DONE] if is_empty else []))
-        if plan.starts_task and status is not None and status.phase in unproven:
+        if plan.starts_task and (context.monitors_new_slots if status is None else status.phase in unproven):
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
         self.rollout.put(place, status, context.now)
 

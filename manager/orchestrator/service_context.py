@@ -160,6 +160,13 @@ class ServiceContext:
         node = self.node(self._moves.get(task.id, "")) if self._moves else None
         return node is not None and _accepts_tasks(node)
 
+    @property
+    def monitors_new_slots(self) -> bool:
+        """Whether new slots take part in the update: that of an idle service has no task to replace."""
+        service, state = self.service, self.service.update_status.state
+        is_open = state in IN_PROGRESS or (state is UpdateState.NONE and service.spec_version > 1)
+        return service.scales_to_zero and is_open and not service.moves
+
     def is_in_rollout(self, task: Task) -> bool:
         """Return whether the task's slot takes part in the current rollout. In a rebalance, only the moved slots do."""
         return not self.service.moves or task.slot in self._moving_slots

@@ -67,7 +67,8 @@ def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> Up
     # A new template that replaces no task must still be marked completed, because clients may be waiting for that.
     is_unreported = stored.state is UpdateState.NONE and (service.spec_version > 1 or bool(service.moves))
     waiting = rollout.slots(SlotUpdatePhase.WAITING)
-    if not outdated and stored.state not in IN_PROGRESS and not (is_unreported and waiting):
+    is_waking = service.scales_to_zero and bool(rollout.slots(SlotUpdatePhase.SWITCHING))
+    if not outdated and stored.state not in IN_PROGRESS and not (is_unreported and (waiting or is_waking)):
         return UpdatePlan(status=_completed_status(service, rollout, now) if is_unreported else None, is_over=True)
     status = UpdateStatus(
         state=UpdateState.ROLLBACK_STARTED if is_rollback(service) else UpdateState.UPDATING,

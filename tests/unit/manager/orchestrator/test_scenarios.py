@@ -21,6 +21,7 @@ status                                the update's status
 pause | resume | promote | abort      the user's request
 verdict WHAT | hook STATE             the analysis, or the hook, of the current version has this result
 run SECONDS                           like `settle`, but for no longer; prints what was done
+go-idle | wake                        the autoscaler scales the service to zero, or back
 traffic                               the tasks that get traffic
 """
 
@@ -37,8 +38,9 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.orchestrator.actions import Action, StartPreparedTask, StartTask, StopTask
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.manager.policy.rebalance import start_rebalance
-from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.analysis import AnalysisVerdict
+from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.hook import HookState
 from swarmpy.model.place import SlotId
 from swarmpy.model.release import UpdateHook
@@ -112,6 +114,8 @@ class Story:
             self.spec = changed(self.spec, key, value)
         if self.created:
             self.planning.update(self.spec)
+            if self.planning.service().is_idle:
+                self.do_wake()  # as the API does
         else:
             self.planning.create(self.spec)
         self.created = True
@@ -133,6 +137,15 @@ class Story:
     do_resume = partialmethod(request, ReleaseAction.RESUME)
     do_promote = partialmethod(request, ReleaseAction.PROMOTE)
     do_abort = partialmethod(request, ReleaseAction.ABORT)
+
+    def autoscale(self, replicas: int) -> None:
+        service = self.planning.service()
+        spec = msgspec.structs.replace(service.spec, autoscaling=AutoscalingPolicy(idle_after_s=60))
+        decision = ScalingDecision(replicas=replicas, spec_revision=service.spec_revision)
+        self.planning.tables.update(SERVICES, msgspec.structs.replace(service, spec=spec, autoscaled=decision))
+
+    do_go_idle = partialmethod(autoscale, 0)
+    do_wake = partialmethod(autoscale, 1)
 
     def do_verdict(self, what: str) -> None:
         self.planning.judge(AnalysisVerdict[what.upper().replace("-", "_")])
