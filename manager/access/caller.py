@@ -10,6 +10,9 @@ from typing import Final
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.access import LOCAL_USER, Grant, Role, Token
+from swarmpy.model.spec import STACK_LABEL
+
+_ON_NO_STACK: Final = f" on *, because no {STACK_LABEL} label puts the object in a stack"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +53,7 @@ class Caller:
 
     def denied(self, action: str, role: Role, stack: str | None = None) -> SwarmError:
         """Return the error for an action that needs `role`, on `stack` if that is given."""
-        where = "" if stack is None else f" on stack {stack}" if stack else " on *, as the object is in no stack"
+        where = "" if stack is None else f" on stack {stack}" if stack else _ON_NO_STACK
         return SwarmError(
             Code.PERMISSION_DENIED,
             f"{self.user} may not {action}: that needs the {role} role{where}; see `swarmpy whoami`, and ask an admin",

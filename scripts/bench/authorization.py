@@ -1,6 +1,6 @@
 """The cost of authorization and audit: a service update and a list of all services, with and without users.
 
-    python -m scripts.bench authorization [--users 1000] [--tokens 10000] [--services 1000] [--managers 3]
+    python -m scripts.bench authorization [--users 1000] [--tokens 10000] [--services 1000] [--managers 1]
 
 Two clusters get the same services. One has no user port, and is called as the local admin. The other has the port, the
 users and the tokens, and is called as a user: on the leader's socket, which adds only authorization and audit, and
@@ -139,7 +139,7 @@ def main() -> int:
     parser.add_argument("--users", type=int, default=1000, help="at least 2")
     parser.add_argument("--tokens", type=int, default=10_000)
     parser.add_argument("--services", type=int, default=1000)
-    parser.add_argument("--managers", type=int, default=3)
+    parser.add_argument("--managers", type=int, default=1, help="1 has the fastest writes, so it is the hardest case")
     parser.add_argument("--rounds", type=int, default=30)
     medians = asyncio.run(measure(parser.parse_args()))
     rows: list[Row] = [

@@ -27,6 +27,7 @@ from swarmpy.model.access import Role
 from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import NetworkSpec
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.states import NodeRole
@@ -94,6 +95,7 @@ OBJECT_CALLS = {
         lambda t: {"service_id": t.service.id, "version": t.service.version, "spec": to_proto(t.service.spec)},
     ),
     "RestartService": (OPERATOR, by_ref("idle")),
+    "ControlUpdate": (OPERATOR, lambda t: {"ref": t.name("idle"), "action": ReleaseAction.RESUME}),
     "RebalanceService": (OPERATOR, by_ref("idle")),
     "RollbackService": (
         OPERATOR,

@@ -1,6 +1,7 @@
 """What each role may change, and what it may see."""
 
 from contextlib import aclosing
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -88,6 +89,15 @@ async def test_an_operator_may_scale_restart_and_roll_back(api):
         "shop_web", lambda one: replace(one, task=replace(one.task, force_update=1))
     )
     assert (restarted.service.spec.mode.replicas, restarted.service.spec_version) == (5, 4)
+
+
+async def test_an_operator_may_abort_an_update_and_restore_any_kept_version(api):
+    first = await deploy(api, image_spec("shop"))
+    for image in ("web:2", "web:3"):
+        service = (await api.admin.services.modify("shop_web", partial(with_container, image=image))).service
+    client = await api.user(grant("operator", "shop"))
+    await client.services.abort("shop_web")
+    assert (await client.services.rollback(service, to=1)).service.spec == first.spec
 
 
 async def test_an_operator_may_rerun_a_job_whose_secret_has_changed(api):
