@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING
 from swarmpy.cli.output.table import shorten
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, PublishMode, host_mode_ports
 from swarmpy.model.release_progress import awaited_action, release_stage
-from swarmpy.model.release_status import ReleaseAction
-from swarmpy.model.states import Runtime, TaskState, enum_name
+from swarmpy.model.states import Runtime, TaskState, UpdateState, enum_name
 from swarmpy.parsing.images import without_digest
 from swarmpy.parsing.ports import format_port as shown_port
 
@@ -61,10 +60,8 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
     notes = []
     if ready and status.ready < status.running:
         notes.append(f"{status.ready} ready")
-    if ready and awaited_action(service) is ReleaseAction.RESUME:
-        notes.append("update paused")
-    elif ready and release_stage(service).has_canaries:
-        notes.append("canary")
+    if ready and (release_stage(service).has_canaries or awaited_action(service)):
+        notes.append("canary" if service.update_status.state is UpdateState.UPDATING else "update paused")
     if ready and (policy := service.spec.autoscaling) is not None and mode.replicas:
         if service.is_idle:
             notes.append("idle")

@@ -21,7 +21,7 @@ from swarmpy.engine_api.handlers.services import send_logs
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.network import Network
 from swarmpy.model.service import Service
-from swarmpy.model.states import Runtime, TaskState, enum_name
+from swarmpy.model.states import Runtime, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
 
 FILTERS: Final = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
@@ -90,12 +90,18 @@ def _filter_services(services: Iterable[Service], filters: queries.Filters) -> d
 def _matches_filters(task: Task, service: Service, filters: queries.Filters) -> bool:
     """Return whether a task matches the task-level filters."""
     tests: Mapping[str, Callable[[str], bool]] = {
-        "_up-to-date": lambda value: not queries.parse_bool(value) or task.spec_version == service.spec_version,
+        "_up-to-date": lambda value: not queries.parse_bool(value) or _is_up_to_date(task, service),
         "desired-state": lambda value: enum_name(task.desired_state) == value,
         "id": task.id.startswith,
         "name": f"{service.name}.{task.slot}.{task.id}".startswith,
     }
     return all(not filters[key] or any(map(test, filters[key])) for key, test in tests.items())
+
+
+def _is_up_to_date(task: Task, service: Service) -> bool:
+    """Return whether a task has the current version, or an earlier one that a finished update kept."""
+    is_finished = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+    return task.spec_version == service.spec_version or (is_finished and task.is_wanted and not task.iteration)
 
 
 async def _template(call: ApiCall, task: Task, service: Service) -> dict[str, Any]:

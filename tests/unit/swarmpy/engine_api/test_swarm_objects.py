@@ -12,12 +12,14 @@ from urllib.parse import urlencode
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
+from msgspec.structs import replace
 
 from swarmpy.client import Client
 from swarmpy.engine_api.call import NO_HEADERS, EngineState
 from swarmpy.engine_api.server import make_app, make_runner
 from swarmpy.model.endpoints import HostPort
-from swarmpy.model.states import TaskState
+from swarmpy.model.service import UpdateStatus
+from swarmpy.model.states import TaskState, UpdateState
 from tests.support.control import FakeCluster, fake_id
 from tests.support.control_server import FakeServer
 
@@ -278,6 +280,19 @@ async def test_job_slots_are_zero_based_for_waiting_clients(api: Api, cluster: F
     assert slots == {"job": {0, 1}, "web": {1, 2}}
     _, found = await api('GET /tasks?filters={"service":["job"]}')
     assert {one["Slot"] for one in found} == {1, 2}
+
+
+@pytest.mark.parametrize(
+    ("state", "is_counted"), [(UpdateState.UPDATING, False), (UpdateState.ROLLBACK_COMPLETED, True)]
+)
+async def test_tasks_that_an_update_kept_are_up_to_date(api, cluster, state, is_counted) -> None:
+    """Aborting a canary creates a version without tasks of its own. Docker's CLI would wait for them forever."""
+    await make_web(api)
+    service = cluster.find(cluster.services, "web", "service")
+    cluster.run_task(service, 1)
+    cluster.services[service.id] = replace(service, spec_version=3, update_status=UpdateStatus(state))
+    _, found = await api('GET /tasks?filters={"_up-to-date":["true"]}')
+    assert bool(found) == is_counted
 
 
 async def test_task_shows_its_host_ports(api: Api, cluster: FakeCluster) -> None:
