@@ -22,7 +22,7 @@ from swarmpy.manager.api.jobs import update_job_runs
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
 from swarmpy.manager.api.ports import check_ports
-from swarmpy.manager.api.releases import control_update
+from swarmpy.manager.api.releases import check_canary_ports, control_update
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.retries import resume_update
 from swarmpy.manager.api.routes import check_routes
@@ -124,6 +124,7 @@ class ServicesApi:
             # A job may have been left out of a rotation.
             wanted = unpin_payloads(spec) if spec.mode.kind.is_job else spec
             check_spec(tx, wanted, service)
+            check_canary_ports(service, wanted)
             check_credentials(tx, wanted, auth)
             require_spec_features(get_cluster(tx), wanted)
             resolved = pin_payloads(tx, resolve_networks(tx, wanted))

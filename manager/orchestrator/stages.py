@@ -204,7 +204,7 @@ def _release_after(context: ServiceContext, status: UpdateStatus) -> ReleaseStat
         return replace(release, paused_at=context.now)
     if status.state is UpdateState.ROLLBACK_STARTED:
         return replace(release, rollback_reason=status.message)
-    if status.state is UpdateState.COMPLETED:
+    if status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED):
         return replace(release, stage=ReleaseStage.NONE, stable_version=release.spec_version, since=0.0)
     return None
 

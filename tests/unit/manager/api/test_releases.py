@@ -10,9 +10,11 @@ from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model import features
 from swarmpy.model.detailed_events import service_events
+from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_progress import requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage, ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.spec import PortSpec
 from swarmpy.model.states import UpdateState
 from tests.support.api import api, expect_error, set_feature_level, web_spec
 from tests.support.store import put
@@ -63,6 +65,19 @@ async def test_a_refused_request_leaves_the_service_unchanged(level, action, cod
         service = await start_update(harness, level)
         assert (await expect_error(control(harness, action))).code is code
         assert harness.store.view().get(SERVICES, service.id) == service
+
+
+async def test_a_canary_may_add_a_port_but_not_move_to_another():
+    def spec(*targets):
+        ports = tuple(PortSpec(target=target) for target in targets)
+        return replace(web_spec(ports=ports), release=ReleasePolicy(canary_tasks=1))
+
+    async with api() as harness:
+        await set_feature_level(harness, features.RELEASES)
+        service = await harness.update(await harness.create(spec(80)), spec(80, 81))
+        error = await expect_error(harness.update(service, spec(81)))
+        assert "a canary cannot move from port 80 to port 81" in error.message
+        assert (await harness.update(service, replace(spec(81), release=ReleasePolicy()))).spec_version == 3
 
 
 def test_each_stage_is_reported_once():
