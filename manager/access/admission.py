@@ -7,7 +7,6 @@ API, and `review` gives the same result for a dry run.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
 from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
@@ -240,7 +239,7 @@ class _StoredNeighbors:
             if other.casefold() == self._stack.casefold() or self._caller.may(Role.DEPLOYER, other):
                 continue
             if len(other) > len(self._stack):
-                if other.casefold() in self._stacks:
+                if any(self._view.count(table, "stack", other) for table in _CHECKED_TABLES):
                     return True
             elif any(map(name.startswith, self._volume_prefixes(other))):
                 return True
@@ -248,12 +247,7 @@ class _StoredNeighbors:
 
     def _volume_prefixes(self, stack: str) -> Iterator[str]:
         """Yield the names, up to any placeholder, of a stack's volumes that also have this stack's prefix."""
-        for service in self._view.all(SERVICES):
-            for mount in service.spec.task.container.mounts if service.stack == stack else ():
+        for service in self._view.find(SERVICES, "stack", stack):
+            for mount in service.spec.task.container.mounts:
                 if mount.source.startswith(f"{self._stack}_"):
                     yield mount.source.partition("{{")[0]
-
-    @cached_property
-    def _stacks(self) -> set[str]:
-        names = {row.spec.labels.get(STACK_LABEL, "") for table in _CHECKED_TABLES for row in self._view.all(table)}
-        return set(map(str.casefold, names))

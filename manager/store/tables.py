@@ -24,6 +24,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.payloads import Payload
 from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim, slot_key
 
@@ -86,12 +87,15 @@ NODES: Final[Table[Node]] = Table(
         IndexDefinition("group", lambda node: WORKERS if node.manager is None else MANAGERS),
     ),
 )
+_BY_STACK: Final[IndexDefinition[Any]] = IndexDefinition(
+    "stack", lambda row: row.spec.labels.get(STACK_LABEL, "").casefold(), normalize=str.casefold
+)
 SERVICES: Final[Table[Service]] = Table(
     3,
     "services",
     "service",
     Service,
-    (IndexDefinition("name", lambda service: service.name.casefold(), unique=True, normalize=str.casefold),),
+    (IndexDefinition("name", lambda service: service.name.casefold(), unique=True, normalize=str.casefold), _BY_STACK),
 )
 SERVICE_VERSIONS: Final[Table[ServiceVersion]] = Table(
     4,
@@ -127,14 +131,14 @@ CONFIGS: Final[Table[Config]] = Table(
     "configs",
     "config",
     Config,
-    (IndexDefinition("name", lambda config: config.name.casefold(), unique=True, normalize=str.casefold),),
+    (IndexDefinition("name", lambda config: config.name.casefold(), unique=True, normalize=str.casefold), _BY_STACK),
 )
 NETWORKS: Final[Table[Network]] = Table(
     7,
     "networks",
     "network",
     Network,
-    (IndexDefinition("name", lambda network: network.name.casefold(), unique=True, normalize=str.casefold),),
+    (IndexDefinition("name", lambda network: network.name.casefold(), unique=True, normalize=str.casefold), _BY_STACK),
 )
 ATTACHMENTS: Final[Table[ContainerAttachment]] = Table(
     8,
@@ -148,7 +152,7 @@ SECRETS: Final[Table[Secret]] = Table(
     "secrets",
     "secret",
     Secret,
-    (IndexDefinition("name", lambda secret: secret.name.casefold(), unique=True, normalize=str.casefold),),
+    (IndexDefinition("name", lambda secret: secret.name.casefold(), unique=True, normalize=str.casefold), _BY_STACK),
 )
 PAYLOADS: Final[Table[Payload]] = Table(10, "payloads", "payload", Payload)
 VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
