@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import importlib
 import itertools
+import json
+import shlex
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass
 
@@ -37,6 +39,7 @@ from swarmpy.rpc.status import CREDENTIAL_KEY, NODE_KEY, to_error
 from swarmpy.security import identity
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from tests.support.api import expect_error
+from tests.support.docker_cli import Docker
 from tests.support.swarm import Swarm, process_spec
 from tests.support.users import grant, in_stack
 
@@ -318,6 +321,41 @@ async def test_a_credential_opens_no_call_between_nodes_and_a_worker_cannot_rela
             await node_pb2_grpc.HealthStub(channel).Check(node_pb2.HealthRequest(), metadata=metadata)
 
 
+OPERATED_STACK = """
+services:
+  web:
+    image: 127.0.0.1:1/web:1
+    environment: [B=1, A=2]
+    ports: ["80"]
+    volumes: ["data:/data"]
+    secrets: [key]
+    healthcheck: {test: "true", interval: 1s}
+    deploy:
+      resources: {limits: {memory: 64M}}
+      update_config: {order: start-first}
+      placement: {constraints: [node.hostname==nowhere]}
+volumes:
+  data:
+secrets:
+  key: {file: compose.yaml}
+"""
+
+
+@pytest.mark.needs("docker")
+async def test_an_operator_can_use_dockers_cli_which_writes_back_whole_specs(team, tmp_path):
+    (tmp_path / "compose.yaml").write_text(OPERATED_STACK)
+    await team.manager.cli("stack", "deploy", "-d", "--resolve-image", "never", "-c", f"{tmp_path}/compose.yaml", "ops")
+    await team.client.users.create("otto", [grant(OPERATOR, "ops")])
+    printed = await team.manager.cli("user", "bundle", "--output", str(tmp_path / "otto"), "otto")
+    docker = Docker(
+        team.manager, here=tmp_path, environ=dict(word.split("=", 1) for word in shlex.split(printed.out)[1:])
+    )
+    for line in ("scale -d ops_web=2", "update -d --force ops_web", "rollback -d ops_web"):
+        done = await docker(f"service {line}")
+        assert done.status == 0, done.err
+    assert "needs the deployer role" in (await docker("service update -d --env-add C=3 ops_web")).err
+
+
 async def test_a_team_member_from_creation_to_removal(team):
     async def admin(line):
         return (await team.manager.cli(*line.split())).out.strip()
@@ -330,6 +368,8 @@ async def test_a_team_member_from_creation_to_removal(team):
     token = await admin("token create --user anna --ttl 2d laptop")
     status, text = await anna("whoami")
     assert (status, text.splitlines()[:3]) == (0, ["User:    anna", "Role:    viewer on shop,wiki", "Token:   laptop"])
+    assert json.loads((await anna("whoami --format json"))[1])["Grants"][0]["Stacks"] == ["shop", "wiki"]
+    assert await anna("whoami --format {{.User}}") == (0, "anna")
     assert await anna("token ls --format {{.Name}}/{{.User}}") == (0, "laptop/anna")
     status, text = await anna("service logs shop_web")
     assert (status, "anna may not read logs: that needs the operator role" in text) == (1, True)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import msgspec
 
+from swarmpy import template
 from swarmpy.cli.access.bundle import bundle
 from swarmpy.cli.access.grants import (
     ROLES,
@@ -21,7 +22,7 @@ from swarmpy.cli.access.grants import (
 from swarmpy.cli.batch import apply_to_each
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
-from swarmpy.cli.output.formats import list_options, show_list, show_objects
+from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import precondition
@@ -131,7 +132,7 @@ def whoami(session: Session, format_: str | None) -> None:
             "Token": token.name if token else "",
             "ExpiresAt": format_timestamp(token.expires_at) if token and token.expires_at else "",
         }
-        show_objects(session, [document], format_=format_)
+        session.echo(template.as_json(document) if format_ == "json" else template.parse(format_).render(document))
         return
     lines = [f"User:    {identity.user}"]
     lines += [f"Role:    {text}" for text in list(map(format_grant, identity.grants)) or ["none"]]
