@@ -57,6 +57,7 @@ address-pools = ["10.99.0.0/16"]
 [containers]
 allow-devices = ["/dev/fuse"]
 """
+STACK_FILE: Final = "services: {idle: {command: /bin/sleep 1000, deploy: {replicas: 0}, x-swarmpy: {runtime: process}}}"
 SETUP_COMMANDS: Final = (
     "node update --label-add zone=a node1",
     "network create --attachable --label tier=back back",
@@ -109,6 +110,16 @@ SETUP_COMMANDS: Final = (
     "service create -d --process --name routed --constraint node.labels.zone==nowhere --tls internal"
     " --route shop.example/api:8000,strip-prefix,redirect-from=old.example,allow=10.0.0.0/8,hsts,timeout=5s"
     " --route plain.example:8000,tls=off,maintenance -- /bin/sleep 1000",
+    "service create -q --process --name canary --publish 8081:8000/http --ready-cmd true --update-monitor 1s"
+    " --before-update /bin/true --before-update-timeout 1m --update-deadline 1h --update-canary 1"
+    " --update-canary-weight 5% --update-promote 5s --update-max-errors 2% --update-max-latency 1s -- /bin/sleep 1000",
+    "service update -q --env-add VERSION=2 canary",
+    "service update -q --env-add VERSION=3 --update-promote manual --update-max-errors none"
+    " --update-max-latency none canary",
+    "service pause canary",
+    "service create -d --process --name scaled --publish 8082:8000/http --constraint node.labels.zone==nowhere"
+    " --replicas-min 1 --replicas-max 3 --scale-on requests=50 --idle-after 1h -- /bin/sleep 1000",
+    "stack deploy -d -c {root}/compose.yaml shop",
     # The node has its own network namespace, here and in the tests. Nothing listens there, so the alerts stay queued.
     "alert add --webhook http://127.0.0.1:1/json",
     "alert add --webhook http://127.0.0.1:1/slack --format slack",
@@ -171,6 +182,7 @@ async def _populate(cluster: Cluster) -> None:
     node, image = cluster.manager, cluster.root / "pause.tar"
     (cluster.root / "settings").write_bytes(b"colour = red\n\x00\xff")
     (cluster.root / "changed").write_bytes(b"service = {{.Service.Name}}\n")
+    (cluster.root / "compose.yaml").write_text(STACK_FILE)
     entries = [directory("kept"), Entry("pause", _build_pause_binary(), 0o755)]
     write_layout_tar(image, {"pause:1": ImageBuilder().layer(entries).build({"Entrypoint": ["/pause"]})})
     await node.cli("image", "import", str(image), "pause:1")
