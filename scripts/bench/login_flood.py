@@ -3,7 +3,8 @@
     python -m scripts.bench login_flood [--seconds 8] [--clients 100]
 
 The flood comes from another process, at the valid user's own address, and aims at a cluster that this script starts.
-Its clients send wrong tokens as fast as they get responses, on one connection each or on a new one for every attempt.
+Its clients send wrong tokens as fast as they get responses, on one connection each or on a new one for every attempt;
+or they only repeat the TLS handshake.
 Heartbeats are sent every second, so a node is marked down after three seconds of silence.
 """
 
@@ -29,9 +30,10 @@ from swarmpy.errors import SwarmError
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.cluster import ClusterSpec
+from swarmpy.security.tls_client import client_context
 from swarmpy.security.user_tokens import new_user_token, parse_user_token
 
-FLOODS: Final = ("none", "calls", "connections")
+FLOODS: Final = ("none", "calls", "connections", "handshakes")
 PAUSE_S: Final = 0.02
 
 
@@ -45,10 +47,17 @@ async def send_bad_logins(kind: str, host: str, root_digest: str, clients: int) 
                     with contextlib.suppress(SwarmError):  # the expected result
                         await client.services.list()
 
+    async def handshakes() -> None:
+        context = client_context(verify=False)
+        while True:
+            with contextlib.suppress(OSError):  # the gateway closes connections above its limit
+                _, writer = await asyncio.open_connection(host, USER_PORT, ssl=context)
+                writer.transport.abort()
+
     print("started", flush=True)
     async with asyncio.TaskGroup() as group:
         for _ in range(clients):
-            group.create_task(attempts())
+            group.create_task(handshakes() if kind == "handshakes" else attempts())
 
 
 @contextlib.contextmanager

@@ -15,6 +15,7 @@ import structlog
 
 from swarmpy.aio.race import race
 from swarmpy.gateway.connections import Connection, ConnectionTable
+from swarmpy.gateway.handshakes import HandshakeQueue
 from swarmpy.gateway.protocol import GatewaySettings
 from swarmpy.gateway.tls_stream import READ_BYTES, TlsStream
 from swarmpy.rpc.user_port import HELLO_PROTOCOL, Hello
@@ -57,11 +58,13 @@ class Listener:
     def __init__(
         self,
         connections: ConnectionTable,
+        handshakes: HandshakeQueue,
         backends: Mapping[str, Path],
         context: Callable[[], ssl.SSLContext],
         hello: Callable[[], Hello],
     ) -> None:
         self._connections = connections
+        self._handshakes = handshakes
         self._backends = backends
         self._context = context
         self._hello = hello
@@ -92,6 +95,7 @@ class Listener:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
+        await self._handshakes.wait(connection.source)
         stream = TlsStream(sock, self._context())
         async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
             await stream.handshake()

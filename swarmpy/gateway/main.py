@@ -24,6 +24,7 @@ from swarmpy.clock import Clock, SystemClock
 from swarmpy.engine_api.server import make_runner
 from swarmpy.gateway.connections import ConnectionTable
 from swarmpy.gateway.docker_api import DockerApi
+from swarmpy.gateway.handshakes import HandshakeQueue
 from swarmpy.gateway.listener import GRPC, HTTP, Listener, tls_context
 from swarmpy.gateway.logins import LoginLimiter
 from swarmpy.gateway.manager_link import ManagerLink
@@ -91,7 +92,8 @@ class Gateway:
             await runner.setup()
             stack.push_async_callback(runner.cleanup)
             await web.UnixSite(runner, backends[HTTP], backlog=socket.SOMAXCONN).start()
-            accepting = Listener(self._connections, backends, lambda: self._context, self._hello)
+            handshakes = HandshakeQueue(self._clock)
+            accepting = Listener(self._connections, handshakes, backends, lambda: self._context, self._hello)
             await race(self._follow(updates), accepting.run(listener))
 
     async def _follow(self, updates: asyncio.StreamReader) -> None:

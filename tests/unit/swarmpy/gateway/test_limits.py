@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from contextlib import ExitStack
 
 from swarmpy.gateway.connections import MAX_UNAUTHENTICATED, ConnectionTable
+from swarmpy.gateway.handshakes import HANDSHAKE_BURST, HANDSHAKES_PER_S, HandshakeQueue
+from swarmpy.gateway.listener import UNAUTHENTICATED_INPUT_BYTES, _relay_input
 from swarmpy.gateway.logins import MAX_DELAYED_CALLS, LoginLimiter
 from swarmpy.gateway.protocol import GatewayUpdate
-from tests.support.clock import FakeClock
+from swarmpy.gateway.tls_stream import READ_BYTES
+from tests.support.clock import FakeClock, settle
 
 
 def test_a_flood_of_connections_displaces_only_its_own():
@@ -41,3 +45,53 @@ async def test_expiry_closes_a_credentials_connections():
         logins.apply(GatewayUpdate(True))
         logins.apply(GatewayUpdate(True))
         assert (short.closing.is_set(), endless.closing.is_set()) == (True, False)
+
+
+async def test_handshakes_are_rate_limited_and_another_address_does_not_wait_for_a_flood():
+    clock, started = FakeClock(), []
+    queue = HandshakeQueue(clock)
+
+    async def connect(source):
+        await queue.wait(source)
+        started.append(source)
+
+    sources = [*["10.0.0.1"] * 200, "10.0.0.2"]
+    connections = asyncio.gather(*map(connect, sources))
+    await clock.advance(10 / HANDSHAKES_PER_S)
+    assert len(started) <= HANDSHAKE_BURST + 10
+    assert "10.0.0.2" in started
+    await clock.run_until_complete(asyncio.wait_for(connections, None))
+    assert sorted(started) == sources
+
+
+class Upload:
+    """A client's stream of four times the input that is relayed before a login."""
+
+    def __init__(self):
+        self.read_bytes = 0
+
+    async def read(self):
+        data = bytes(READ_BYTES if self.read_bytes < 4 * UNAUTHENTICATED_INPUT_BYTES else 0)
+        self.read_bytes += len(data)
+        return data
+
+    async def wait_disconnected(self):
+        return
+
+
+async def test_input_above_the_limit_is_not_read_until_the_connection_is_authenticated():
+    table, upload, (backend, server) = ConnectionTable(), Upload(), socket.socketpair()
+
+    async def receive():
+        while await asyncio.get_running_loop().sock_recv(server, READ_BYTES):
+            pass
+
+    with backend, server, table.open("10.0.0.1") as connection:
+        backend.setblocking(False)
+        server.setblocking(False)
+        relay = asyncio.gather(_relay_input(upload, backend, connection), receive())
+        await settle(500)
+        assert upload.read_bytes == UNAUTHENTICATED_INPUT_BYTES + READ_BYTES
+        table.authenticate(connection, "digest")
+        await relay
+    assert upload.read_bytes == 4 * UNAUTHENTICATED_INPUT_BYTES
