@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import Any, Final
 
 import grpc.aio
@@ -17,7 +18,7 @@ from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.api.request_ids import checked_request_id
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import AUDIT_LOG_HEAD
-from swarmpy.manager.store.watch import next_or_deadline
+from swarmpy.manager.store.watch import CompactedError, next_or_deadline
 from swarmpy.model.audit import AuditPage, AuditRecord
 from swarmpy.rpc.convert import pack, unpack
 
@@ -36,7 +37,8 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
     async def ReadAudit(self, request: pb.ReadAuditRequest, context: Any) -> pb.ReadAuditResponse:
         page = self._read(request)
         if request.wait and page.last == request.after:
-            with self._store.watch(AUDIT_LOG_HEAD) as watch:
+            # A snapshot from the leader ends the watch, and may have brought new records.
+            with self._store.watch(AUDIT_LOG_HEAD) as watch, contextlib.suppress(CompactedError):
                 await next_or_deadline(watch, self._clock, self._clock.monotonic() + READ_WAIT_S)
             page = self._read(request)
         return pb.ReadAuditResponse(page=pack(page))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import audit_pb2 as pb
 from swarmpy.client.call import Caller
+from swarmpy.errors import SwarmError
 from swarmpy.model.audit import AuditPage
 from swarmpy.rpc.convert import unpack
 
@@ -14,6 +15,8 @@ if TYPE_CHECKING:
     from swarmpy.api.v1.audit_pb2_grpc import AuditAsyncStub  # exists only in the type stubs
 
 _SERVER_WAIT_S: Final = 5.0
+_FOLLOW_ATTEMPTS: Final = 4
+"""A call to a hung manager times out, and only the next one goes to another manager."""
 
 
 class Audit:
@@ -35,10 +38,21 @@ class Audit:
             follow: continue with new records instead of stopping at the end.
         """
         request = pb.ReadAuditRequest(after=after, since=since, user=user)
+        page = await self._read_page(request, attempts=1)
         while True:
-            response = await self._call(self._stub.ReadAudit, request, self._call.timeout_s + _SERVER_WAIT_S)
-            page = unpack(response.page, AuditPage)
             yield page
             if page.position >= page.last and not follow:
                 return
             request.after, request.wait = page.position, page.position >= page.last
+            page = await self._read_page(request, attempts=_FOLLOW_ATTEMPTS if follow else 1)
+
+    async def _read_page(self, request: pb.ReadAuditRequest, *, attempts: int) -> AuditPage:
+        while True:
+            try:
+                response = await self._call(self._stub.ReadAudit, request, self._call.timeout_s + _SERVER_WAIT_S)
+            except SwarmError as error:
+                attempts -= 1
+                if not error.retryable or not attempts:
+                    raise
+            else:
+                return unpack(response.page, AuditPage)

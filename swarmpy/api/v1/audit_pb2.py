@@ -4,40 +4,43 @@
 # source: swarmpy/api/v1/audit.proto
 # Protobuf Python Version: 7.35.1
 """Generated protocol buffer code."""
-
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import descriptor_pool as _descriptor_pool
 from google.protobuf import runtime_version as _runtime_version
 from google.protobuf import symbol_database as _symbol_database
 from google.protobuf.internal import builder as _builder
-
 _runtime_version.ValidateProtobufRuntimeVersion(
-    _runtime_version.Domain.PUBLIC, 7, 35, 1, "", "swarmpy/api/v1/audit.proto"
+    _runtime_version.Domain.PUBLIC,
+    7,
+    35,
+    1,
+    '',
+    'swarmpy/api/v1/audit.proto'
 )
 # @@protoc_insertion_point(imports)
 
 _sym_db = _symbol_database.Default()
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(
-    b'\n\x1aswarmpy/api/v1/audit.proto\x12\x0eswarmpy.api.v1"L\n\x10ReadAuditRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\x03\x12\r\n\x05since\x18\x02 \x01(\x01\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x0c\n\x04wait\x18\x04 \x01(\x08"!\n\x11ReadAuditResponse\x12\x0c\n\x04page\x18\x01 \x01(\x0c"8\n\x12\x41ppendAuditRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0e\n\x06record\x18\x02 \x01(\x0c"\x15\n\x13\x41ppendAuditResponse2Y\n\x05\x41udit\x12P\n\tReadAudit\x12 .swarmpy.api.v1.ReadAuditRequest\x1a!.swarmpy.api.v1.ReadAuditResponse2e\n\x0b\x41uditWriter\x12V\n\x0b\x41ppendAudit\x12".swarmpy.api.v1.AppendAuditRequest\x1a#.swarmpy.api.v1.AppendAuditResponseb\x06proto3'
-)
+
+
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarmpy/api/v1/audit.proto\x12\x0eswarmpy.api.v1\"L\n\x10ReadAuditRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\x03\x12\r\n\x05since\x18\x02 \x01(\x01\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x0c\n\x04wait\x18\x04 \x01(\x08\"!\n\x11ReadAuditResponse\x12\x0c\n\x04page\x18\x01 \x01(\x0c\"8\n\x12\x41ppendAuditRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0e\n\x06record\x18\x02 \x01(\x0c\"\x15\n\x13\x41ppendAuditResponse2Y\n\x05\x41udit\x12P\n\tReadAudit\x12 .swarmpy.api.v1.ReadAuditRequest\x1a!.swarmpy.api.v1.ReadAuditResponse2e\n\x0b\x41uditWriter\x12V\n\x0b\x41ppendAudit\x12\".swarmpy.api.v1.AppendAuditRequest\x1a#.swarmpy.api.v1.AppendAuditResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, "swarmpy.api.v1.audit_pb2", _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarmpy.api.v1.audit_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
-    DESCRIPTOR._loaded_options = None
-    _globals["_READAUDITREQUEST"]._serialized_start = 46
-    _globals["_READAUDITREQUEST"]._serialized_end = 122
-    _globals["_READAUDITRESPONSE"]._serialized_start = 124
-    _globals["_READAUDITRESPONSE"]._serialized_end = 157
-    _globals["_APPENDAUDITREQUEST"]._serialized_start = 159
-    _globals["_APPENDAUDITREQUEST"]._serialized_end = 215
-    _globals["_APPENDAUDITRESPONSE"]._serialized_start = 217
-    _globals["_APPENDAUDITRESPONSE"]._serialized_end = 238
-    _globals["_AUDIT"]._serialized_start = 240
-    _globals["_AUDIT"]._serialized_end = 329
-    _globals["_AUDITWRITER"]._serialized_start = 331
-    _globals["_AUDITWRITER"]._serialized_end = 432
+  DESCRIPTOR._loaded_options = None
+  _globals['_READAUDITREQUEST']._serialized_start=46
+  _globals['_READAUDITREQUEST']._serialized_end=122
+  _globals['_READAUDITRESPONSE']._serialized_start=124
+  _globals['_READAUDITRESPONSE']._serialized_end=157
+  _globals['_APPENDAUDITREQUEST']._serialized_start=159
+  _globals['_APPENDAUDITREQUEST']._serialized_end=215
+  _globals['_APPENDAUDITRESPONSE']._serialized_start=217
+  _globals['_APPENDAUDITRESPONSE']._serialized_end=238
+  _globals['_AUDIT']._serialized_start=240
+  _globals['_AUDIT']._serialized_end=329
+  _globals['_AUDITWRITER']._serialized_start=331
+  _globals['_AUDITWRITER']._serialized_end=432
 # @@protoc_insertion_point(module_scope)

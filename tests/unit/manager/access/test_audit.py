@@ -1,21 +1,28 @@
 """The audit log: its size limit, what its records contain, and which calls get one."""
 
+import asyncio
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.api.v1 import audit_pb2
 from swarmpy.api.v1 import control_pb2 as pb
+from swarmpy.client.audit import Audit
+from swarmpy.client.call import Caller as RpcCaller
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.access.audit import log, trail
 from swarmpy.manager.access.audit.records import changed_keys
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Caller, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
+from swarmpy.manager.api.audit import AuditServicer
 from swarmpy.manager.store.tables import AUDIT_RECORDS, SERVICES, TOKENS, USERS
 from swarmpy.model.access import Grant, Role, Token, User
 from swarmpy.model.audit import AuditRecord, AuditTarget
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
-from tests.support.clock import FakeClock
+from tests.support.clock import FakeClock, settle
 from tests.support.store import running_store
 
 ADA = Caller("ada", (Grant(role=Role.ADMIN),), "t1", source="192.0.2.7", method="/swarmpy.api.v1.Control/UpdateService")
@@ -131,3 +138,31 @@ async def test_connections_of_a_forwarded_port_get_one_record_a_minute(audited):
     await audited.clock.advance(trail.DIAL_INTERVAL_S)
     await audited.trail.record_access(dialing, [AuditTarget("task", "a")])
     assert [record.targets[0].name for record in audited.records[1:]] == ["a", "b", "a"]
+
+
+async def test_following_continues_when_the_manager_restores_a_snapshot(audited):
+    await audited.start()
+    request = audit_pb2.ReadAuditRequest(after=1, wait=True)
+    waiting = asyncio.ensure_future(AuditServicer(audited.store, audited.clock).ReadAudit(request, None))
+    await settle()
+    await audited.store.restore(list(audited.store.snapshot()))
+    assert (await waiting).page
+
+
+async def test_a_client_that_follows_the_log_outlasts_a_timeout_but_not_an_outage(audited):
+    await audited.start()
+    servicer, responds = AuditServicer(audited.store, audited.clock), iter([True, False, True])
+
+    async def read(request, **options):
+        if not next(responds, False):
+            await audited.clock.advance(options["timeout"])
+            raise SwarmError(Code.DEADLINE_EXCEEDED, "no response")
+        return await servicer.ReadAudit(request, None)
+
+    call = RpcCaller(settle, clock=audited.clock)
+    pages = Audit(SimpleNamespace(ReadAudit=read), call).read(follow=True)
+    await anext(pages)
+    await audited.trail.record_access(ADA)
+    assert [record.user for record in (await anext(pages)).records] == ["ada"]
+    with pytest.raises(SwarmError, match="no response"):
+        await anext(pages)
