@@ -24,7 +24,7 @@ async def test_calls_on_a_follower_are_audited_and_survive_the_leader():
         await follower.cli("service", "update", "-d", "--env-add", "PASSWORD=hunter2", "web")
         await follower.cli("service", "rm", "missing", check=False)
 
-        token = (await follower.cli("swarm", "join-token", "-q", "--ttl", "1h", "--uses", "1", "worker")).out.strip()
+        token = (await follower.cli("swarm", "join-token", "-q", "--ttl", "7d", "--uses", "1", "worker")).out.strip()
         first, second = await swarm.add("node4"), await swarm.add("node5")
         await first.cli("swarm", "join", "--token", token, swarm.join_address)
         refused = await second.cli("swarm", "join", "--token", token, swarm.join_address, check=False)

@@ -22,6 +22,7 @@ from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
 from swarmpy.cli.swarm.user_port_flags import USER_PORT_FLAGS, apply_user_port_flags
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability, NodeRole, enum_name
+from swarmpy.units import parse_lifetime_s
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, Initialised
@@ -76,7 +77,7 @@ JOIN_FLAGS: Final = (
 
 
 JOIN_TOKEN_FLAGS: Final = (
-    Flag("ttl", "DURATION", "Create a token that expires after this long, at most 365 days"),
+    Flag("ttl", "DURATION", "Create a token that expires after this long, such as 1h or 7d; at most 365d"),
     Flag("uses", "NUMBER", "Create a token that admits only this many nodes"),
 )
 EPILOG: Final = """\b
@@ -171,7 +172,7 @@ def join_token(session: Session, /, role: str, quiet: bool, rotate: bool, **valu
     if role not in roles:
         raise usage_error(f'unknown role "{role}": use worker or manager')
     flags = FlagValues(values, JOIN_TOKEN_FLAGS)
-    ttl_s, uses = flags.duration_s("ttl"), flags.number("uses", lowest=1)
+    ttl_s, uses = flags.parse("ttl", parse_lifetime_s), flags.number("uses", lowest=1)
     if ttl_s == 0:
         raise usage_error("--ttl must be longer than 0")
     if rotate and flags.any_except():
