@@ -12,7 +12,7 @@ from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondi
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.cluster import get_cluster, replace_unlock_key, require_feature_level
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
@@ -39,7 +39,14 @@ class ClusterKeysApi:
         return [_root_to_proto(one.digest, one.cert_pem) for one in (root_ca, root_ca.next) if one is not None]
 
     async def rotate_root(
-        self, cert_pem: str, key_pem: str, node_cert_expiry_s: float, request_id: str, *, number: int = 0
+        self,
+        cert_pem: str,
+        key_pem: str,
+        node_cert_expiry_s: float,
+        request_id: str,
+        *,
+        number: int = 0,
+        disconnect_users: bool = False,
     ) -> str:
         """Start a root certificate rotation; return the digest of the root that issues certificates from now on.
 
@@ -49,10 +56,11 @@ class ClusterKeysApi:
             cert_pem, key_pem: a user-supplied root; if empty, a new one is generated.
             node_cert_expiry_s: the lifetime of future node certificates; 0 keeps the current setting.
             number: the new value of the rotation counter; with 0, it is incremented only for a generated root.
+            disconnect_users: confirms that users' credentials, which name the current root, may stop working.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, the root is unusable; FAILED_PRECONDITION, a node missed the last rotation or
-                a manager's release is too old.
+            SwarmError: INVALID_ARGUMENT, the root is unusable; FAILED_PRECONDITION, a node missed the last rotation, a
+                manager's release is too old, or users would be disconnected without that confirmation.
         """
         before, now_s = get_cluster(self._store.view()), self._clock.now()
         lifetime_s = node_cert_expiry_s or before.spec.node_cert_expiry_s
@@ -72,6 +80,8 @@ class ClusterKeysApi:
             if cluster.root_ca.digest != before.root_ca.digest:
                 raise SwarmError(Code.UNAVAILABLE, "the root certificate is being rotated right now: try again")
             _check_all_nodes_trust_root(tx, cluster, now_s)
+            if next_root is not None and not disconnect_users:
+                _check_no_users(tx, cluster, now_s)
             rotations = number or cluster.root_ca.rotations + (not is_given)
             root_ca = msgspec.structs.replace(cluster.root_ca, next=next_root, rotations=rotations)
             spec = msgspec.structs.replace(cluster.spec, node_cert_expiry_s=lifetime_s)
@@ -134,6 +144,16 @@ def _check_all_nodes_trust_root(view: StoreView, cluster: Cluster, now_s: float)
         raise precondition(
             f"the root certificate was rotated recently, and {named} did not receive it yet: bring them back online, "
             "or remove them with `swarmpy node rm`"
+        )
+
+
+def _check_no_users(view: StoreView, cluster: Cluster, now_s: float) -> None:
+    """Raise FAILED_PRECONDITION if clients of the user port may have pinned the current root."""
+    count = sum(not token.is_expired(now_s) for token in view.all(TOKENS))
+    if count or cluster.spec.access.port:
+        raise precondition(
+            f"a new root disconnects everyone who uses the user port, and their tokens and bundles ({count} now) must "
+            "then be replaced on a manager: to confirm, run `swarmpy swarm ca --rotate --disconnect-users`"
         )
 
 

@@ -143,6 +143,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             request.node_cert_expiry_s,
             checked_request_id(request),
             number=request.rotations,
+            disconnect_users=request.disconnect_users,
         )
         return pb.RotateRootResponse(digest=digest)
 

@@ -114,6 +114,7 @@ class ClusterCalls:
         node_cert_expiry_s: float = 0.0,
         rotations: int = 0,
         timeout_s: float | None = None,
+        disconnect_users: bool = False,
     ) -> str:
         """Start a root CA rotation and return the new root's digest. Nodes follow automatically.
 
@@ -122,6 +123,8 @@ class ClusterCalls:
             node_cert_expiry_s: the new validity period of node certificates; 0 leaves it unchanged.
             rotations: the new value of the rotation counter, by which a client recognizes its rotation; 0 increments
                 it.
+            disconnect_users: confirms that all tokens and bundles may stop working; needed if the cluster has any, or
+                its user port is open.
         """
         request = pb.RotateRootRequest(
             request_id=self._call.request_id(),
@@ -129,6 +132,7 @@ class ClusterCalls:
             key_pem=key_pem,
             node_cert_expiry_s=node_cert_expiry_s,
             rotations=rotations,
+            disconnect_users=disconnect_users,
         )
         response = await self._call(self._stub.RotateRoot, request, timeout_s)
         return response.digest

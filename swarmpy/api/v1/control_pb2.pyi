@@ -375,6 +375,7 @@ class RotateRootRequest(_message.Message):
     KEY_PEM_FIELD_NUMBER: _builtins.int
     NODE_CERT_EXPIRY_S_FIELD_NUMBER: _builtins.int
     ROTATIONS_FIELD_NUMBER: _builtins.int
+    DISCONNECT_USERS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     cert_pem: _builtins.str
     key_pem: _builtins.str
@@ -382,6 +383,8 @@ class RotateRootRequest(_message.Message):
     """0: unchanged"""
     rotations: _builtins.int
     """the desired rotation count; 0: increment it if the cluster generates the root"""
+    disconnect_users: _builtins.bool
+    """confirms that users' tokens and bundles may stop working"""
     def __init__(
         self,
         *,
@@ -390,10 +393,11 @@ class RotateRootRequest(_message.Message):
         key_pem: _builtins.str = ...,
         node_cert_expiry_s: _builtins.float = ...,
         rotations: _builtins.int = ...,
+        disconnect_users: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cert_pem", b"cert_pem", "key_pem", b"key_pem", "node_cert_expiry_s", b"node_cert_expiry_s", "request_id", b"request_id", "rotations", b"rotations"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cert_pem", b"cert_pem", "disconnect_users", b"disconnect_users", "key_pem", b"key_pem", "node_cert_expiry_s", b"node_cert_expiry_s", "request_id", b"request_id", "rotations", b"rotations"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

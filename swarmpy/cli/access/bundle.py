@@ -10,12 +10,14 @@ from typing import TYPE_CHECKING
 import click
 
 from swarmpy.cli.access.grants import NEVER, parse_ttl_s
+from swarmpy.cli.access.rotation import warn_if_rotating
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid, precondition
 from swarmpy.files import write_atomic
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.model.access_spec import AccessSpec
 
 
 @click.command()
@@ -35,7 +37,9 @@ def bundle(session: Session, user: str, output: str, name: str, ttl: str) -> Non
     directory = Path(output or name).absolute()
 
     async def work(client: Client) -> str:
-        host = await _docker_host(client)
+        cluster = (await client.cluster.get()).cluster
+        host = await _docker_host(client, cluster.spec.access)
+        warn_if_rotating(session, cluster)
         created = await client.tokens.create_bundle(name, user=user, ttl_s=ttl_s)
         try:
             for file, pem in (
@@ -64,11 +68,10 @@ def bundle(session: Session, user: str, output: str, name: str, ttl: str) -> Non
     )
 
 
-async def _docker_host(client: Client) -> str:
+async def _docker_host(client: Client, access: AccessSpec) -> str:
     """Return a URL of the user port that its certificate is valid for. Raise FAILED_PRECONDITION if it is off."""
     from swarmpy.addresses import Address, parse_address
 
-    access = (await client.cluster.get()).cluster.spec.access
     if not access.port:
         raise precondition("the user port is off: open it with `swarmpy swarm update --user-port PORT`")
     managers = [node.manager for node in await client.nodes.list() if node.manager is not None]

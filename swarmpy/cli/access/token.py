@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarmpy.cli.access.grants import NEVER, format_expiry, format_grants, grant_options, parse_grants, parse_ttl_s
+from swarmpy.cli.access.rotation import warn_if_rotating
 from swarmpy.cli.batch import apply_to_each
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
@@ -48,9 +49,10 @@ def create(
         raise usage_error("specify either --user, or --role and --stack")
 
     async def work(client: Client) -> None:
-        is_port_open = bool((await client.cluster.get()).cluster.spec.access.port)
+        cluster = (await client.cluster.get()).cluster
         session.echo((await client.tokens.create(name, user=user, grants=grants, ttl_s=ttl_s)).text)
-        if not is_port_open:
+        warn_if_rotating(session, cluster)
+        if not cluster.spec.access.port:
             session.warn("Warning: the user port is off; open it with `swarmpy swarm update --user-port PORT`")
 
     session.run(work)

@@ -22,6 +22,7 @@ FLAGS: Final = (
     Flag("ca-cert", "FILE", "Path to your own PEM-encoded root CA certificate"),
     Flag("ca-key", "FILE", "Path to the PEM-encoded private key for --ca-cert"),
     Flag("cert-expiry", "DURATION", "Validity period of new node certificates (default: unchanged)"),
+    Flag("disconnect-users", "", "Confirm that all users' tokens and bundles stop working with the old root"),
 )
 MAX_PEM_BYTES: Final = 64 * 1024
 STALL_NOTICE_S: Final = 3.0
@@ -55,10 +56,16 @@ def ca(session: Session, /, rotate: bool, detach: bool, quiet: bool, **values: A
     async def work(client: Client) -> str:
         nonlocal started
         expiry_s = flags.duration_s("cert-expiry") or 0.0
-        await client.cluster.rotate_root(cert_pem=cert_pem, key_pem=key_pem, node_cert_expiry_s=expiry_s)
+        disconnect_users = flags.enabled("disconnect-users")
+        await client.cluster.rotate_root(
+            cert_pem=cert_pem, key_pem=key_pem, node_cert_expiry_s=expiry_s, disconnect_users=disconnect_users
+        )
         started = True
-        if (await client.cluster.get()).cluster.spec.access.port:
-            session.warn("Warning: users' tokens and bundles name the old root: create new ones after the rotation")
+        if disconnect_users:
+            session.warn(
+                "Warning: when the rotation has finished, run `swarmpy token ls` on a manager, revoke each token and "
+                "bundle, and create new ones"
+            )
         if detach:
             return ""
         await _wait_for_rotation(session, client, quiet=quiet)

@@ -16,7 +16,8 @@ from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.api.cluster_keys import ClusterKeysApi
 from swarmpy.manager.ca.rotations import KeyRotationReconciler
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
+from swarmpy.model.access import Token
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import Node, NodeDescription, NodeSecurity
 from swarmpy.model.rotation import issuing_digest
@@ -165,3 +166,15 @@ async def test_former_unlock_key_is_kept_while_a_manager_needs_it() -> None:
         await made.settings.update(made.cluster.version, off, "r3")
         assert made.keys.unlock_key().unlock_key == ""
         assert list(made.cluster.former_unlock_keys) == [second]
+
+
+async def test_a_rotation_that_disconnects_users_must_be_confirmed_but_cancelling_it_need_not() -> None:
+    async with harness() as swarm:
+        await swarm.say(swarm.manager, "w1", "w2")
+        root = swarm.cluster.root_ca
+        await put(swarm.store, TOKENS, Token("a", "ci", digest="a"), Token("b", "old", digest="b", expires_at=1.0))
+        with pytest.raises(SwarmError, match=r"\(1 now\).*--disconnect-users"):
+            await swarm.rotate()
+        assert swarm.cluster.root_ca == root
+        assert await swarm.keys.rotate_root("", "", 0.0, "confirmed", disconnect_users=True) != root.digest
+        assert await swarm.rotate(root.cert_pem, root.key_pem) == root.digest
