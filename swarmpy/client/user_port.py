@@ -16,7 +16,7 @@ import msgspec
 from swarmpy.addresses import Address
 from swarmpy.api.v1 import node_pb2
 from swarmpy.client.user_transport import Metadata, UserTransport
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.rpc.dial import user_port_channel
 from swarmpy.rpc.status import STALE_KEY
 from swarmpy.rpc.user_port import AUTHORIZATION_KEY, BEARER, HELLO_PROTOCOL, Hello
@@ -120,7 +120,8 @@ class UserPortTransport(UserTransport):
         failures[host] = SwarmError(
             Code.UNAUTHENTICATED,
             "its root certificate is not the one that the token names, so the token was not sent: it is for another "
-            "cluster, or the root was rotated; create a new token",
+            "cluster, or the root was rotated; check the host, or ask an admin for a new token (`swarmpy token create` "
+            "on a manager)",
         )
         return None
 
@@ -156,13 +157,13 @@ async def _fetch_hello(host: Address) -> _Candidate:
             )
             try:
                 if writer.get_extra_info("ssl_object").selected_alpn_protocol() != HELLO_PROTOCOL:
-                    raise SwarmError(Code.FAILED_PRECONDITION, wrong_port)
+                    raise invalid(wrong_port)
                 address = Address(writer.get_extra_info("peername")[0], host.port)
                 return _Candidate(host, address, msgspec.json.decode(await reader.readuntil(), type=Hello))
             finally:
                 writer.transport.abort()
     except (ssl.SSLError, msgspec.DecodeError, asyncio.LimitOverrunError) as error:
-        raise SwarmError(Code.FAILED_PRECONDITION, wrong_port) from error
+        raise invalid(wrong_port) from error
     except (socket.gaierror, UnicodeError) as error:
         raise SwarmError(Code.UNAVAILABLE, "its name cannot be resolved", retryable=False) from error
     except TimeoutError as error:
