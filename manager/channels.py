@@ -10,7 +10,7 @@ from typing import Final
 import grpc.aio
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.api.v1 import control_pb2_grpc
+from swarmpy.api.v1 import control_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.rpc.dial import manager_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
@@ -53,6 +53,15 @@ class ChannelCache:
         stub = control_pb2_grpc.ControlStub(self.get(address))
         try:
             response: pb.GetConsensusResponse = await stub.GetConsensus(pb.GetConsensusRequest(), timeout=timeout_s)
+        except grpc.RpcError as error:
+            raise to_error(error) from error
+        return response
+
+    async def get_health(self, address: str, timeout_s: float) -> node_pb2.HealthResponse:
+        """Query the manager at `address` for its health."""
+        stub = node_pb2_grpc.HealthStub(self.get(address))
+        try:
+            response: node_pb2.HealthResponse = await stub.Check(node_pb2.HealthRequest(), timeout=timeout_s)
         except grpc.RpcError as error:
             raise to_error(error) from error
         return response

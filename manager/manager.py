@@ -43,6 +43,7 @@ from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
+from swarmpy.manager.access.port_monitor import UserPortMonitor
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.access.token_reaper import TokenReaper
 from swarmpy.manager.alerts.loop import AlertLoop
@@ -237,6 +238,7 @@ class Manager:
         self._member_admission = RaftMembershipApi(self._store, self._raft, clock, self._members_lock)
         self._scheduler: Scheduler | None = None  # of the current term, or the last one that this manager led
         self._supervisor = self._create_supervisor()
+        self._gateway = self._create_gateway_supervisor()
 
     def _create_supervisor(self) -> ControlLoopSupervisor:
         failure_handler = LoopFailureHandler(self._raft, self._clock)
@@ -299,7 +301,7 @@ class Manager:
                 await stack.enter_async_context(metrics)
                 # Last: health checks on this socket report the manager as serving, so all ports must be bound by now.
                 await stack.enter_async_context(self._serve_local())
-                group.create_task(self._create_gateway_supervisor().run())
+                group.create_task(self._gateway.run())
                 log.info("manager_serving", address=self._address, cluster=self._settings.identity.cluster_id)
                 await asyncio.get_running_loop().create_future()
         finally:
@@ -378,6 +380,7 @@ class Manager:
             "reaper": TaskReaper(store),
             "payload reaper": SecretAndConfigDataReaper(store, clock),
             "token reaper": TokenReaper(store, clock),
+            "user port": UserPortMonitor(store, clock, self._channels.get_health),
             "rotations": KeyRotationReconciler(store, clock, self._random_bytes),
             "certificates": CertificateLoop(store, clock, self._random_bytes, orders),
             "alerts": self._alerts,
@@ -535,6 +538,7 @@ class Manager:
             term=status.term,
             revision=self._store.revision,
             leader_addr=addr,
+            user_port_problem=self._gateway.problem,
         )
 
 

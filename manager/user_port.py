@@ -34,6 +34,8 @@ from swarmpy.security.x509 import RootCaKeyPair, new_csr_pem, new_key_pem
 log = structlog.get_logger()
 
 RESTART_DELAY_S: Final = 2.0
+RECOVERY_S: Final = 3.0
+"""How long a gateway must run before its last failure is over, so that a crash loop is one lasting problem."""
 STOP_TIMEOUT_S: Final = 3.0
 HANG_TIMEOUT_S: Final = 30.0
 """A gateway that does not read its input for this long is restarted."""
@@ -64,22 +66,27 @@ class GatewaySupervisor:
         self._listen_host = listen_host
         self._advertise_host = advertise_host
         self._has_quorum = has_quorum
+        self._problem = ""
+        self._started_s = 0.0
+
+    @property
+    def problem(self) -> str:
+        """Why the port is not served; empty if it is, or if it is off."""
+        return self._problem
 
     async def run(self) -> None:
-        """Run until cancelled. A failure of the gateway is logged, and never stops the manager."""
-        last_problem = ""
+        """Run until cancelled. A failure of the gateway is reported in `problem`, and never stops the manager."""
         while True:
             port = await self._wait_until_enabled()
             try:
                 async with self._start(port) as pipe:
-                    last_problem = ""
                     while self._cluster_serving(port) is not None:
                         with contextlib.suppress(CompactedError):  # start over with the whole state
                             await self._send_updates(pipe, port)
             except (OSError, SwarmError, ValueError) as error:
-                if repr(error) != last_problem:
-                    log.error("user_port_failed", port=port, reason=str(error) or type(error).__name__)
-                last_problem = repr(error)
+                if (problem := _describe(error)) != self._problem:
+                    log.error("user_port_failed", port=port, reason=problem)
+                self._problem = problem
                 await self._clock.sleep(RESTART_DELAY_S)
 
     def _cluster_serving(self, port: int) -> Cluster | None:
@@ -91,6 +98,7 @@ class GatewaySupervisor:
                 for cluster in self._store.view().all(CLUSTERS):
                     if cluster.spec.access.port:
                         return cluster.spec.access.port
+                self._problem = ""
                 await watch.next()
 
     @contextlib.asynccontextmanager
@@ -102,6 +110,7 @@ class GatewaySupervisor:
                 *command, stdin=asyncio.subprocess.PIPE, pass_fds=(listener.fileno(),)
             )
         assert process.stdin is not None
+        self._started_s = self._clock.monotonic()
         log.info("user_port_serving", address=str(address), pid=process.pid)
         try:
             yield process.stdin
@@ -123,6 +132,8 @@ class GatewaySupervisor:
                 pipe.write(msgspec.json.encode(update) + b"\n")
                 async with asyncio.timeout(HANG_TIMEOUT_S):
                     await pipe.drain()
+                if self._clock.monotonic() - self._started_s >= RECOVERY_S:
+                    self._problem = ""
                 commit = await next_or_deadline(watch, self._clock, self._clock.monotonic() + UPDATE_INTERVAL_S)
                 update, cluster = self._to_update(commit), self._cluster_serving(port)
 
@@ -155,6 +166,12 @@ class GatewaySupervisor:
     def _description(self) -> NodeDescription:
         node = self._store.view().get(NODES, self._node_id)
         return NodeDescription() if node is None else node.description
+
+
+def _describe(error: Exception) -> str:
+    if isinstance(error, TimeoutError):
+        return "the gateway process stopped responding"
+    return "the gateway process exited" if isinstance(error, ConnectionError) else str(error)
 
 
 async def _reap(process: asyncio.subprocess.Process) -> None:

@@ -87,6 +87,11 @@ def for_unserved_ports(node: Node) -> IssueAdvice:
     return IssueAdvice(_quote(cause), f"free the port on {node.name}, or publish another one")
 
 
+def for_user_port(node: Node) -> IssueAdvice:
+    fix = f"free the port on {node.name}, or choose another with `swarmpy swarm update --user-port PORT`"
+    return IssueAdvice(_quote(node.user_port_problem), f"{fix}; for other causes, read that manager's log")
+
+
 def for_full_disk(node: Node) -> IssueAdvice:
     return IssueAdvice(
         "a file system with the node's state, images or volumes is nearly full; tasks cannot start once it is full",

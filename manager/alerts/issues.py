@@ -129,6 +129,9 @@ def _check_node(node: Node, disk_usage: float | None, now: float) -> _Checks:
         yield _IssueDetails(
             Condition.MANAGER_UNREACHABLE, Severity.CRITICAL, summary, advice.for_unreachable_manager(node)
         )
+    if node.manager is not None and node.user_port_problem:
+        summary = "does not serve the user port"
+        yield _IssueDetails(Condition.USER_PORT_FAILED, Severity.WARNING, summary, advice.for_user_port(node))
     if node.unserved_ports:
         summary = "cannot serve a published port"
         yield _IssueDetails(Condition.PORT_UNSERVED, Severity.WARNING, summary, advice.for_unserved_ports(node))

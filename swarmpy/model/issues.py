@@ -28,6 +28,7 @@ class Condition(enum.StrEnum):
     CERTIFICATE_FAILED = "certificate_failed"
     ROUTES_UNSERVED = "routes_unserved"
     ROUTES_FAILING = "routes_failing"
+    USER_PORT_FAILED = "user_port_failed"
 
 
 class ClusterIssue(Model, frozen=True):

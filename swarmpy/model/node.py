@@ -134,7 +134,7 @@ class Node(Model, frozen=True):
     does not conflict.
 
     The API writes `spec`. The dispatcher writes `description`, `state`, `message`, the addresses, `boot_id`,
-    `unserved_ports` and `security`.
+    `unserved_ports` and `security`. `user_port_problem` is the reason why a manager does not serve the user port.
     """
 
     id: str
@@ -152,6 +152,7 @@ class Node(Model, frozen=True):
     spec_revision: int = 0
     unserved_ports: tuple[UnservedPort, ...] = ()
     security: NodeSecurity | None = None
+    user_port_problem: str = ""
 
     @property
     def role(self) -> NodeRole:

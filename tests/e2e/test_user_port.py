@@ -7,6 +7,7 @@ import json
 import os
 import shlex
 import signal
+import socket
 
 import grpc
 import pytest
@@ -121,6 +122,13 @@ async def test_a_killed_gateway_is_restarted(cluster):
         assert (await client.node.info()).description.hostname == node.name
 
 
+async def test_the_nodes_port_is_reported_as_the_wrong_one(cluster):
+    environ = {"SWARMPY_HOST": f"{cluster.manager.address}:{CONTROL_PORT}"}
+    environ["SWARMPY_TOKEN"] = await admin_token(cluster, "lost")
+    for line in ("network ls", "inspect other"):
+        assert "this is not a user port" in (await remote(environ, line, status=1)).err
+
+
 async def test_revocation_ends_a_stream_with_its_reason(cluster):
     async with Client.connect_to(cluster[1].address, await admin_token(cluster, "watcher")) as client:
         changes = client.watch()
@@ -142,6 +150,13 @@ async def test_a_deploy_needs_only_two_variables_and_survives_the_leaders_death(
     assert (await remote(environ, "service ls --format {{.Name}}")).out == "shop_web\n"
     assert (await remote(environ, "service exec shop_web echo hello")).out == "hello\n"
     assert "--node" in (await remote(environ, "ps", status=1)).err
+    await remote(environ, "swarm join-token worker", status=1)
+    records = [one async for page in cluster.client.audit.read(user="token:ci") for one in page.records]
+    assert {(one.call, one.result, one.source) for one in records} >= {
+        ("Control.CreateService", "ok", "127.0.0.1"),
+        ("TaskAccess.Exec", "ok", "127.0.0.1"),
+        ("Control.GetJoinTokens", "permission_denied", "127.0.0.1"),
+    }
 
     file.write_text(PROCESS_STACK.replace("SECONDS", "2000").replace("100ms", "2s"))
     deploy = asyncio.ensure_future(remote(environ, f"stack deploy --detach=false -c {file} shop"))
@@ -155,16 +170,30 @@ async def test_a_deploy_needs_only_two_variables_and_survives_the_leaders_death(
     assert not any(token[-25:] in node.log() for node in cluster.nodes)
 
 
-async def test_a_root_rotation_needs_new_tokens_and_the_port_can_be_closed(cluster):
+async def test_a_root_rotation_must_be_confirmed_and_needs_new_tokens(cluster):
     host, old = cluster.manager.address, await admin_token(cluster, "old")
-    assert "create new ones" in (await remote({"SWARMPY_HOST": host, "SWARMPY_TOKEN": old}, "swarm ca --rotate -q")).err
+    environ = {"SWARMPY_HOST": host, "SWARMPY_TOKEN": old}
+    assert "--disconnect-users" in (await remote(environ, "swarm ca --rotate -q", status=1)).err
+    assert "create new ones" in (await remote(environ, "swarm ca --rotate -q --disconnect-users")).err
     environ = {"SWARMPY_HOST": host, "SWARMPY_TOKEN": await admin_token(cluster, "new")}
     assert "token:new" in (await remote(environ, "whoami")).out
     assert "rotated" in (await remote({**environ, "SWARMPY_TOKEN": old}, "whoami", status=1)).err
 
-    await cluster.manager.cli("swarm", "update", "--user-port", "0")
+
+async def test_a_taken_port_is_an_issue_until_the_port_is_closed(cluster):
+    async def causes():
+        issues = await cluster.client.cluster.issues()
+        return {one.name: one.cause for one in issues if one.condition == "user_port_failed"}
 
     async def is_closed():
-        return not any(USER_PORT in node.listening_ports() for node in cluster.nodes)
+        ports = {port for node in cluster.nodes for port in node.listening_ports()}
+        return not await causes() and not ports & {USER_PORT, USER_PORT - 1}
 
+    async def is_reported():
+        return "address already in use" in (await causes()).get(cluster[1].name, "")
+
+    with socket.create_server((cluster[1].address, USER_PORT - 1)):
+        await cluster.manager.cli("swarm", "update", "--user-port", str(USER_PORT - 1))
+        await until(is_reported, what="the issue is reported")
+        await cluster.manager.cli("swarm", "update", "--user-port", "0")
     await until(is_closed, what="the port is closed")

@@ -705,11 +705,14 @@ class HealthResponse(_message.Message):
     TERM_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     LEADER_ADDR_FIELD_NUMBER: _builtins.int
+    USER_PORT_PROBLEM_FIELD_NUMBER: _builtins.int
     serving: _builtins.bool
     leader: _builtins.bool
     term: _builtins.int
     revision: _builtins.int
     leader_addr: _builtins.str
+    user_port_problem: _builtins.str
+    """why this manager does not serve the user port"""
     def __init__(
         self,
         *,
@@ -718,10 +721,11 @@ class HealthResponse(_message.Message):
         term: _builtins.int = ...,
         revision: _builtins.int = ...,
         leader_addr: _builtins.str = ...,
+        user_port_problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader", b"leader", "leader_addr", b"leader_addr", "revision", b"revision", "serving", b"serving", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader", b"leader", "leader_addr", b"leader_addr", "revision", b"revision", "serving", b"serving", "term", b"term", "user_port_problem", b"user_port_problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3209,6 +3209,7 @@ class Node(_message.Message):
     SPEC_REVISION_FIELD_NUMBER: _builtins.int
     UNSERVED_PORTS_FIELD_NUMBER: _builtins.int
     SECURITY_FIELD_NUMBER: _builtins.int
+    USER_PORT_PROBLEM_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
@@ -3219,6 +3220,8 @@ class Node(_message.Message):
     data_addr: _builtins.str
     boot_id: _builtins.str
     spec_revision: _builtins.int
+    user_port_problem: _builtins.str
+    """why this manager does not serve the user port"""
     @_builtins.property
     def spec(self) -> Global___NodeSpec: ...
     @_builtins.property
@@ -3247,10 +3250,11 @@ class Node(_message.Message):
         spec_revision: _builtins.int = ...,
         unserved_ports: _abc.Iterable[Global___UnservedPort] | None = ...,
         security: Global___NodeSecurity | None = ...,
+        user_port_problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "manager", b"manager", "security", b"security", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "boot_id", b"boot_id", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "id", b"id", "manager", b"manager", "message", b"message", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "boot_id", b"boot_id", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "id", b"id", "manager", b"manager", "message", b"message", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "user_port_problem", b"user_port_problem", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,62 @@
+"""The control loop that records which managers cannot serve the user port, so that it becomes a cluster issue."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+import structlog
+
+from swarmpy.api.v1 import node_pb2
+from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.node import Node
+
+log = structlog.get_logger()
+
+INTERVAL_S: Final = 2.0
+TIMEOUT_S: Final = 2.0
+
+
+class UserPortMonitor:
+    """Copies each manager's report on its user port to `Node.user_port_problem`. While the port is off, it asks none.
+
+    Args:
+        get_health: queries the manager at an address, within a timeout in seconds.
+    """
+
+    def __init__(
+        self, store: Store, clock: Clock, get_health: Callable[[str, float], Awaitable[node_pb2.HealthResponse]]
+    ) -> None:
+        self._store, self._clock, self._get_health = store, clock, get_health
+
+    async def run(self) -> None:
+        while True:
+            view = self._store.view()
+            is_open = any(cluster.spec.access.port for cluster in view.all(CLUSTERS))
+            nodes = tuple(view.find(NODES, "group", MANAGERS))
+            problems = await asyncio.gather(*map(self._query, nodes)) if is_open else [""] * len(nodes)
+            for node, problem in zip(nodes, problems, strict=True):
+                if problem != node.user_port_problem:
+                    await self._store.update(partial(_set_problem, node.id, problem))
+            await self._clock.sleep(INTERVAL_S)
+
+    async def _query(self, node: Node) -> str:
+        if node.manager is None:
+            return ""
+        try:
+            return (await self._get_health(node.manager.addr, TIMEOUT_S)).user_port_problem
+        except SwarmError as error:  # an unreachable manager is an issue of its own
+            log.debug("user_port_not_checked", node=node.id, reason=error.message)
+            return node.user_port_problem
+
+
+def _set_problem(node_id: str, problem: str, tx: Transaction) -> None:
+    if (node := tx.get(NODES, node_id)) is not None:
+        tx.update(NODES, msgspec.structs.replace(node, user_port_problem=problem))
