@@ -167,11 +167,11 @@ async def measure_failures(cluster: Cluster, args: argparse.Namespace) -> None:
     await create(cluster, "web", PUBLISHED)
     route, port = f"http://{cluster[0].address}:{HTTP_PORT}/", f"http://{cluster[1].address}:{PUBLISHED}/"
     rows = []
-    for name, operation in OPERATIONS.items():
+    for name in args.operations:
         totals = Counter[str]()
         while totals["requests"] < args.requests:
             async with wrk(route, totals), wrk(port, totals):
-                await operation(cluster.client)
+                await OPERATIONS[name](cluster.client)
                 await wait_until_settled(cluster.client, "web")
             totals["rounds"] += 1
         rows.append((name, totals["rounds"], totals["requests"], totals["failed"]))
@@ -223,6 +223,7 @@ async def run(args: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--requests", type=int, default=200_000, help="minimum requests for each operation")
+    parser.add_argument("--operations", nargs="+", choices=OPERATIONS, default=list(OPERATIONS))
     parser.add_argument("--seconds", type=int, default=60, help="duration of the load during the bad release")
     parser.add_argument("--only", choices=("failures", "bad"), help="run only one part")
     require({"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"})

@@ -53,11 +53,22 @@ def test_a_replaced_backend_is_one_element(kernel: FakeNetfilter) -> None:
     ]
 
 
+def test_a_backend_that_repeats_keeps_its_weight_until_the_canary_ends(kernel: FakeNetfilter) -> None:
+    vips = table(kernel)
+    vips.sync([Vip(WEB, (A, A, A, B))])
+    assert sorted(vips.vips[WEB]) == [A, A, A, B]
+    before = len(kernel.batches)
+    vips.sync([Vip(WEB, (A, A, A, B))])
+    assert len(kernel.batches) == before
+    assert vips.sync([Vip(WEB, (A, B))]) == frozenset()
+    assert sorted(vips.vips[WEB]) == [A, B]
+
+
 def test_nothing_is_sent_when_nothing_changes(kernel: FakeNetfilter) -> None:
     vips = table(kernel)
     vips.sync([Vip(WEB, (A, B)), Vip(D, ())])
     before = len(kernel.batches)
-    assert vips.sync([Vip(D, ()), Vip(WEB, (B, A, A))]) == frozenset()
+    assert vips.sync([Vip(D, ()), Vip(WEB, (B, A))]) == frozenset()
     assert vips.change([Vip(WEB, (B, A))], remove=[C]) == frozenset()
     assert len(kernel.batches) == before
 
