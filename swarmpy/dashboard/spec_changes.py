@@ -11,7 +11,7 @@ import msgspec
 from swarmpy.dashboard.formatting import number, size
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import enum_name
-from swarmpy.units import format_duration
+from swarmpy.units import format_duration, format_percentage
 
 _LABELS: Final = {"env": "environment", "nano_cpus": "CPU", "memory_bytes": "memory", "force_update": "restarts"}
 
@@ -48,6 +48,8 @@ def _format(name: str, value: object) -> str:
         return str(value) if name == "image" else ""
     if name == "nano_cpus":
         return number(value / 1e9)
+    if name.endswith(("_ratio", "_weight")):
+        return format_percentage(value)
     if name.endswith("_bytes"):
         return size(value)
     return format_duration(value) if name.endswith("_s") else str(value)
