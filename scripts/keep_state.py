@@ -120,6 +120,10 @@ SETUP_COMMANDS: Final = (
     "service create -d --process --name scaled --publish 8082:8000/http --constraint node.labels.zone==nowhere"
     " --replicas-min 1 --replicas-max 3 --scale-on requests=50 --idle-after 1h -- /bin/sleep 1000",
     "stack deploy -d -c {root}/compose.yaml shop",
+    "user create --role viewer --stack shop-* anna",
+    "token create --user anna --ttl never laptop",
+    "token create --role deployer --stack shop --allow port=8080,managers --ttl 3650d ci",
+    "swarm join-token --uses 2 worker",
     # The node has its own network namespace, here and in the tests. Nothing listens there, so the alerts stay queued.
     "alert add --webhook http://127.0.0.1:1/json",
     "alert add --webhook http://127.0.0.1:1/slack --format slack",
