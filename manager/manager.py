@@ -30,6 +30,7 @@ from swarmpy.api.v1 import (
     node_pb2_grpc,
     payloads_pb2_grpc,
     service_images_pb2_grpc,
+    sso_pb2_grpc,
     stats_pb2_grpc,
     tunnels_pb2_grpc,
 )
@@ -45,6 +46,7 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
 from swarmpy.manager.access.port_monitor import UserPortMonitor
 from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.access.sso.http import send_request
 from swarmpy.manager.access.token_reaper import TokenReaper
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
@@ -66,6 +68,8 @@ from swarmpy.manager.api.payloads_servicer import PayloadsServicer
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
+from swarmpy.manager.api.sso import SsoServicer
+from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.tunnels.broker import TunnelBroker
 from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
 from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
@@ -216,6 +220,7 @@ class Manager:
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)
+        self._sso_logins = SsoLogins(self._store, clock, random_bytes, self._audit, partial(send_request, os.environ))
         self._api_store = GuardedStore(self._store, (check_roles, check_changes), (self._audit.record_changes,))
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
@@ -492,6 +497,9 @@ class Manager:
         alerts_pb2_grpc.add_AlertsServicer_to_server(alerts, server)
         users = AccessServicer(self._api_store, self._clock, self._random_bytes)
         access_pb2_grpc.add_AccessServicer_to_server(users, server)
+        sso_pb2_grpc.add_SsoServicer_to_server(
+            SsoServicer(self._api_store, self._random_bytes, self._sso_logins), server
+        )
         routes = RoutesServicer(self._api_store, self._clock, self._dispatcher)
         edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
         node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self._health), server)

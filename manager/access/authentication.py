@@ -7,7 +7,7 @@ from typing import Final
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Caller
 from swarmpy.manager.access.rules import INTERNAL_SERVICES, PACKAGE, rule_for, service_of
-from swarmpy.manager.store.tables import TOKENS, USERS
+from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Grant, Token, TokenKind
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME, TOKEN_SCHEME, parse_user_token
@@ -30,7 +30,7 @@ def authenticate(view: StoreView, credential: str, now_s: float, *, source: str 
     _check_expiry(token, now_s)
     user = view.get(USERS, token.user_id)
     name = user.name if user else f"{'sso' if token.kind is TokenKind.SESSION else 'token'}:{token.name}"
-    return Caller(name, _grants_of(view, token), token.id, token.user_id, source, method)
+    return Caller(name, _checked_grants(view, token), token.id, token.user_id, source, method)
 
 
 def check_rule(caller: Caller) -> None:
@@ -54,15 +54,27 @@ def check_unchanged(view: StoreView, caller: Caller, now_s: float | None = None)
         raise _unauthenticated(f"the credential of {caller.user} was revoked: ask an admin for a new one")
     if now_s is not None:
         _check_expiry(token, now_s)
-    if _grants_of(view, token) != caller.grants:
+    if _checked_grants(view, token) != caller.grants:
         code = Code.COMPACTED if caller.method == _WATCH else Code.UNAVAILABLE
         raise SwarmError(code, f"the roles of {caller.user} changed during the call: try again")
     return token
 
 
-def _grants_of(view: StoreView, token: Token) -> tuple[Grant, ...]:
+def grants_of(view: StoreView, token: Token) -> tuple[Grant, ...]:
+    """Return a token's current grants. `view` must not be filtered."""
+    if token.issuer_id:
+        issuer = view.get(SSO_ISSUERS, token.issuer_id)
+        rules = issuer.spec.rules if issuer else ()
+        return tuple(dict.fromkeys(rule.grant for rule in rules if rule.condition in token.conditions))
     user = view.get(USERS, token.user_id)
     return token.grants if user is None else user.grants
+
+
+def _checked_grants(view: StoreView, token: Token) -> tuple[Grant, ...]:
+    grants = grants_of(view, token)
+    if token.issuer_id and not grants:
+        raise _unauthenticated(f"the session of {token.name} has ended, because its roles were revoked: log in again")
+    return grants
 
 
 def _token_digest(credential: str) -> str:

@@ -61,6 +61,8 @@ class Caller:
 
 
 LOCAL_ADMIN: Final = Caller(LOCAL_USER, (Grant(role=Role.ADMIN),))
+ANONYMOUS_USER: Final = "(anonymous)"
+"""The caller of a login. It has no grants, and no user can have this name."""
 
 _current: Final[ContextVar[Caller]] = ContextVar("caller", default=LOCAL_ADMIN)
 

@@ -14,12 +14,13 @@ import grpc.aio
 from swarmpy.aio.race import race
 from swarmpy.clock import Clock, next_poll_time_s
 from swarmpy.errors import Code, SwarmError
+from swarmpy.gateway.methods import ANONYMOUS_CREDENTIAL, ANONYMOUS_METHODS
 from swarmpy.manager.access.audit.trail import SENSITIVE_READS, AuditTrail
 from swarmpy.manager.access.authentication import authenticate, check_rule, check_unchanged
-from swarmpy.manager.access.caller import LOCAL_ADMIN, Caller, acting_as
+from swarmpy.manager.access.caller import ANONYMOUS_USER, LOCAL_ADMIN, Caller, acting_as
 from swarmpy.manager.access.rules import INTERNAL_SERVICES, service_of
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import TOKENS, USERS
+from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.watch import CompactedError, next_or_deadline
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY
@@ -74,7 +75,7 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
                     await self._audit.record_access(caller)
                 return await handle(caller, request, context)
             except SwarmError as error:
-                if self._audit is not None:
+                if self._audit is not None and caller.user != ANONYMOUS_USER:  # or anyone could fill the log
                     await self._audit.record_failure(caller, error, request)
                 raise
 
@@ -86,6 +87,8 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
         if peer is not None and peer.role is not NodeRole.MANAGER:
             raise SwarmError(Code.PERMISSION_DENIED, "only managers may relay a user's call")
         source = metadata.get(SOURCE_KEY, "")[:MAX_SOURCE_LENGTH]
+        if credential == ANONYMOUS_CREDENTIAL and method in ANONYMOUS_METHODS:
+            return Caller(ANONYMOUS_USER, (), source=source, method=method)
         identify = partial(authenticate, credential=credential, source=source, method=method)
         try:
             caller = identify(self._store.view(), now_s=self._clock.now())
@@ -123,7 +126,7 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
     async def _raise_when_changed(self, caller: Caller) -> NoReturn:
         """Raise as soon as the caller's token expires, is revoked or has other grants, even if the stream is idle."""
         while True:
-            with self._store.watch(USERS, TOKENS) as watch:
+            with self._store.watch(USERS, TOKENS, SSO_ISSUERS) as watch:
                 token = check_unchanged(self._store.view(), caller, self._clock.now())
                 deadline_s = next_poll_time_s(self._clock, token.expires_at) if token.expires_at else None
                 try:

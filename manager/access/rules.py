@@ -34,6 +34,7 @@ def _each(role: Role | None, action: str, service: str, methods: str, *, restore
 RULES: Final[Mapping[str, Rule]] = {
     **_each(None, "identify itself", "Access", "WhoAmI"),
     **_each(None, "manage its own tokens", "Access", "ListTokens RevokeToken"),
+    **_each(None, "log in", "Sso", "GetLoginSettings Login"),
     **_each(None, "check a manager's health", "Health", "Check"),
     **_each(Role.VIEWER, "view the cluster", "Control", "GetCluster GetConsensus ListNodes GetNode ListIssues Watch"),
     **_each(Role.VIEWER, "view services", "Control", "GetService ListServices ExplainService GetServiceHistory"),
@@ -58,6 +59,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **_each(Role.DEPLOYER, "copy files to or from tasks", "Containers", "CopyIn CopyOut"),
     **_each(Role.DEPLOYER, "inspect the containers of tasks", "Containers", "Get"),
     **_each(Role.ADMIN, "manage users", "Access", "CreateUser GetUser ListUsers UpdateUser RemoveUser"),
+    **_each(Role.ADMIN, "manage single sign-on", "Sso", "AddIssuer ListIssuers UpdateIssuer RemoveIssuer"),
     **_each(Role.ADMIN, "read the audit log", "Audit", "ReadAudit"),
     **_each(Role.ADMIN, "create tokens", "Access", "CreateToken"),
     **_each(Role.ADMIN, "manage alerts", "Alerts", "AddReceiver ListReceivers RemoveReceiver TestReceiver"),

@@ -55,7 +55,7 @@ class HttpWebhookSender:
         except TimeoutError:
             raise WebhookDeliveryError(f"no response within {self._timeout_s:g} s") from None
         except Exception as error:  # noqa: BLE001  # boundary: no URL or response may stop the control loops
-            raise WebhookDeliveryError(_describe(error)) from None  # the original error quotes the URL
+            raise WebhookDeliveryError(describe_failure(error)) from None  # the original error quotes the URL
         if not 200 <= status < 300:
             hint = "; redirects are not followed, so use the final URL" if 300 <= status < 400 else ""
             raise WebhookDeliveryError(f"HTTP status {status}{hint}", is_permanent=status in _BAD_MESSAGE_STATUSES)
@@ -85,7 +85,8 @@ class HttpWebhookSender:
             return response.status
 
 
-def _describe(error: Exception) -> str:
+def describe_failure(error: Exception) -> str:
+    """Return why an HTTP request failed, without quoting its URL."""
     import aiohttp
 
     match error:

@@ -20,6 +20,7 @@ MANAGER_ONLY_SERVICES: Final = frozenset(
         "swarmpy.api.v1.Stats",
         "swarmpy.api.v1.TunnelBroker",
         "swarmpy.api.v1.Access",
+        "swarmpy.api.v1.Sso",
         "swarmpy.api.v1.AuditWriter",
         "swarmpy.api.v1.Alerts",
         "swarmpy.api.v1.Routes",

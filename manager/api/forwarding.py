@@ -29,6 +29,7 @@ ALERTS_PREFIX: Final = "/swarmpy.api.v1.Alerts/"
 ROUTES_PREFIX: Final = "/swarmpy.api.v1.Routes/"
 AUDIT_PREFIX: Final = "/swarmpy.api.v1.Audit/"
 ACCESS_PREFIX: Final = "/swarmpy.api.v1.Access/"
+SSO_PREFIX: Final = "/swarmpy.api.v1.Sso/"
 STATS_PREFIX: Final = "/swarmpy.api.v1.Stats/"
 NODE_SERVICE_PREFIXES: Final = (
     "/swarmpy.api.v1.Membership/",
@@ -42,6 +43,7 @@ FORWARDED_PREFIXES: Final = (
     ROUTES_PREFIX,
     ACCESS_PREFIX,
     AUDIT_PREFIX,
+    SSO_PREFIX,
     *NODE_SERVICE_PREFIXES,
 )
 # Calls that write nothing but need state that only the leader has.

@@ -13,7 +13,9 @@ from swarmpy.api.v1 import access_pb2_grpc, control_pb2
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.authentication import grants_of
 from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.cluster import get_cluster, require_feature_level
 from swarmpy.manager.api.paging import read_page
 from swarmpy.manager.api.request_ids import checked_request_id
@@ -102,8 +104,7 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         if bool(request.user) == bool(request.grants):
             raise invalid("a token needs either a user or a role of its own: give --user, or --role and --stack")
         digest = csr_key_digest(request.csr_pem) if request.csr_pem else request.digest
-        if not _DIGEST.fullmatch(digest):
-            raise invalid("the token's digest must be a SHA-256 in 64 hexadecimal digits")
+        check_digest(digest)
         if not 0 <= request.ttl_s <= MAX_TTL_S:
             raise invalid("the token's lifetime must be at most 3650 days: for no expiry, use --ttl never")
         now_s = self._clock.now()
@@ -123,7 +124,7 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
             return add_token(tx, msgspec.structs.replace(token, user_id=user_id))
 
         created = await self._store.update(change, request_id=checked_request_id(request))
-        response = pb.TokenResponse(token=_token_to_proto(created))
+        response = pb.TokenResponse(token=token_to_proto(self._store.view(), created))
         if request.csr_pem:  # a retry signs again, which is harmless: the row identifies the key, not the certificate
             root_ca = get_cluster(self._store.view()).root_ca
             root = RootCaKeyPair(root_ca.cert_pem.encode(), root_ca.key_pem.encode())
@@ -134,8 +135,9 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         return response
 
     async def ListTokens(self, request: pb.ListTokensRequest, context: Any) -> pb.ListTokensResponse:
-        page = read_page(self._store.view(), TOKENS, control_pb2.Page(token=request.page_token), lambda _: True)
-        return pb.ListTokensResponse(tokens=map(_token_to_proto, page.rows), next_page=page.next_page)
+        view = self._store.view()
+        page = read_page(view, TOKENS, control_pb2.Page(token=request.page_token), lambda _: True)
+        return pb.ListTokensResponse(tokens=[token_to_proto(view, row) for row in page.rows], next_page=page.next_page)
 
     async def RevokeToken(self, request: pb.RevokeTokenRequest, context: Any) -> pb.RevokeTokenResponse:
         def change(tx: Transaction) -> None:
@@ -148,6 +150,11 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
 def find_user(view: StoreView, ref: str) -> User:
     """Return a user by name or id. A short prefix of an id does not count, or a typo could select someone else."""
     return find_named(view, USERS, ref, least=MIN_SPEC_ID_PREFIX)
+
+
+def check_digest(digest: str) -> None:
+    if not _DIGEST.fullmatch(digest):
+        raise invalid("the token's digest must be a SHA-256 in 64 hexadecimal digits")
 
 
 def add_token(tx: Transaction, token: Token) -> Token:
@@ -183,5 +190,8 @@ def _user_to_proto(user: User) -> pb.User:
     return cast(pb.User, to_proto(user))
 
 
-def _token_to_proto(token: Token) -> pb.Token:
+def token_to_proto(view: StoreView, token: Token) -> pb.Token:
+    """Return a token as responses have it: without its digest and, for a session, with its current grants."""
+    if token.issuer_id:
+        token = msgspec.structs.replace(token, grants=grants_of(unfiltered(view), token))
     return cast(pb.Token, to_proto(_without_digest(token)))

@@ -25,6 +25,7 @@ from swarmpy.model.payloads import Payload
 from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.sso import Issuer
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim, slot_key
 
@@ -202,6 +203,7 @@ TOKENS: Final[Table[Token]] = Table(
         IndexDefinition("name", lambda token: token.name.casefold(), normalize=str.casefold),
         IndexDefinition("digest", attrgetter("digest"), unique=True),
         IndexDefinition("user_id", attrgetter("user_id")),
+        IndexDefinition("issuer_id", attrgetter("issuer_id")),
     ),
 )
 AUDIT_RECORDS: Final[Table[AuditRecord]] = Table(
@@ -209,6 +211,13 @@ AUDIT_RECORDS: Final[Table[AuditRecord]] = Table(
 )
 AUDIT_LOG_HEAD: Final[Table[AuditLogHead]] = Table(23, "audit_log_head", "audit log head", AuditLogHead)
 JOIN_TOKENS: Final[Table[LimitedJoinToken]] = Table(21, "join_tokens", "join token", LimitedJoinToken)
+SSO_ISSUERS: Final[Table[Issuer]] = Table(
+    22,
+    "sso_issuers",
+    "issuer",
+    Issuer,
+    (IndexDefinition("name", lambda issuer: issuer.name.casefold(), unique=True, normalize=str.casefold),),
+)
 
 TABLES: Final[tuple[Table[Any], ...]] = (
     CLUSTERS,
@@ -231,6 +240,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     USERS,
     TOKENS,
     JOIN_TOKENS,
+    SSO_ISSUERS,
     AUDIT_RECORDS,
     AUDIT_LOG_HEAD,
 )

@@ -27,6 +27,7 @@ COMMANDS: Final = {
     "alert": LazyCommandEntry("swarmpy.cli.alert:alert", "Show current issues and manage alerts", SWARM_SECTION),
     "user": LazyCommandEntry("swarmpy.cli.access.user:user", "Manage users and their roles", SWARM_SECTION),
     "token": LazyCommandEntry("swarmpy.cli.access.token:token", "Manage tokens for users and CI", SWARM_SECTION),
+    "sso": LazyCommandEntry("swarmpy.cli.access.sso:sso", "Manage single sign-on", SWARM_SECTION),
     "whoami": LazyCommandEntry("swarmpy.cli.access.user:whoami", "Show your user and roles", SWARM_SECTION),
     "audit": LazyCommandEntry("swarmpy.cli.access.audit:audit", "Show who did what", SWARM_SECTION),
     "run": LazyCommandEntry(

@@ -217,8 +217,13 @@ class Session:
     def _warn_of_failover(self, message: str) -> None:
         self.warn_once(f"Warning: {message}")
 
-    def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+    def run(
+        self, work: Callable[[Client], Coroutine[Any, Any, T]], *, connect: Callable[[], Client] | None = None
+    ) -> T:
         """Connect to the node, run the coroutine function `work` with the client, and return its result.
+
+        Args:
+            connect: returns the client to use instead.
 
         Raises:
             click.Abort: the user pressed Ctrl-C.
@@ -232,7 +237,7 @@ class Session:
         results: list[T] = []
 
         async def with_client() -> None:
-            async with self._connect_shared() as client:
+            async with (connect or self._connect_shared)() as client:
                 results.append(await work(client))
 
         try:

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from swarmpy.client.routes import Routes
     from swarmpy.client.secrets import Secrets
     from swarmpy.client.services import Services
+    from swarmpy.client.sso import Sso
     from swarmpy.client.stats import Stats
     from swarmpy.client.tasks import Tasks
     from swarmpy.client.users import Users, UserTokens
@@ -304,6 +305,13 @@ class Client:
         from swarmpy.client.users import UserTokens
 
         return UserTokens(self._transport.control(access_pb2, "Access"), self._call, self.cluster)
+
+    @cached_property
+    def sso(self) -> Sso:
+        from swarmpy.api.v1 import sso_pb2
+        from swarmpy.client.sso import Sso
+
+        return Sso(self._transport.control(sso_pb2, "Sso"), self._call)
 
     @cached_property
     def audit(self) -> Audit:

@@ -156,12 +156,15 @@ class ContextStore:
         try:
             stored = json.loads(text)
             url = str(stored["url"])
-            return parse_context(name, url, str(stored.get("description", "")), str(stored.get("token_file", "")))
+            context = parse_context(name, url, str(stored.get("description", "")), str(stored.get("token_file", "")))
         except (ValueError, TypeError, KeyError, SwarmError) as error:
             path = self._path(_file_name(name))
             raise SwarmError(
                 Code.CORRUPT, f"{path} is not a valid context: run `swarmpy context rm -f {name}` and create it again"
             ) from error
+        if isinstance(context, UserPortContext) and (login := self._path(_file_name(name, "session"))).exists():
+            return context._replace(session_file=str(login))
+        return context
 
     def create(self, context: RemoteContext | UserPortContext) -> None:
         if context.name == DEFAULT_CONTEXT or self._read(_file_name(context.name)) is not None:
@@ -179,6 +182,18 @@ class ContextStore:
         """Record the cluster of a context, unless the context is not stored."""
         if self._read(_file_name(name)) is not None:
             self._write(_file_name(name, "cluster"), cluster_id)
+
+    def root_digest(self, name: str) -> str:
+        """Return the root digest of a context's last login; empty if there was none."""
+        return (self._read(_file_name(name, "root")) or "").strip()
+
+    def save_login(self, name: str, root_digest: str, token: str) -> None:
+        """Store a session's token for a context, in a file that only its owner can read."""
+        self._write(_file_name(name, "root"), root_digest)
+        self._write(_file_name(name, "session"), token)
+
+    def forget_login(self, name: str) -> None:
+        self._path(_file_name(name, "session")).unlink(missing_ok=True)
 
     def use(self, name: str) -> None:
         """Make a context the current one."""
@@ -199,8 +214,8 @@ class ContextStore:
             if not force:
                 raise precondition(f'context "{name}" is in use: switch to another one first, or use --force')
             self.use(DEFAULT_CONTEXT)
-        self._path(_file_name(name, "cluster")).unlink(missing_ok=True)
-        self._path(_file_name(name)).unlink(missing_ok=True)
+        for extension in ("cluster", "root", "session", "json"):
+            self._path(_file_name(name, extension)).unlink(missing_ok=True)
 
     def _path(self, file: str) -> Path:
         if self._directory is None:

@@ -21,12 +21,16 @@ _HOST: Final = r"[\w.:\[\]-]{1,260}"
 
 
 class UserPortContext(NamedTuple):
-    """The managers of a cluster, in the order to try them. Without a `token_file`, the environment has the token."""
+    """The managers of a cluster, in the order to try them.
+
+    The token is the first of these: `token_file`, the environment's, and the `session_file` that a login wrote.
+    """
 
     name: str
     hosts: tuple[Address, ...]
     token_file: str = ""
     description: str = ""
+    session_file: str = ""
 
     @property
     def url(self) -> str:
@@ -40,8 +44,11 @@ class UserPortContext(NamedTuple):
         if token and path:
             raise invalid(f"both {TOKEN_VARIABLE} and {TOKEN_FILE_VARIABLE} are set: unset one")
         if not token and not path:
+            if self.session_file:
+                return _read_token_file(self.session_file, f'the login of context "{self.name}"')
             raise SwarmError(
-                Code.UNAUTHENTICATED, f"{self.url} needs a token: set {TOKEN_VARIABLE} or {TOKEN_FILE_VARIABLE}"
+                Code.UNAUTHENTICATED,
+                f"{self.url} needs a token: set {TOKEN_VARIABLE} or {TOKEN_FILE_VARIABLE}, or run `swarmpy user login`",
             )
         return token or _read_token_file(path, f"the file that {TOKEN_FILE_VARIABLE} names")
 

@@ -12,6 +12,7 @@ from swarmpy.api.v1 import access_pb2, node_pb2, types_pb2
 from swarmpy.client.user_transport import Metadata, UserTransport
 from swarmpy.gateway.connections import Connection
 from swarmpy.gateway.logins import LoginLimiter
+from swarmpy.gateway.methods import ANONYMOUS_CREDENTIAL
 from swarmpy.gateway.protocol import GatewaySettings
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import fill
@@ -54,7 +55,7 @@ class ManagerLink:
     async def anonymous(self, connection: Connection) -> CredentialTransport:
         """Return the transport for a method that needs no credential. Raise RESOURCE_EXHAUSTED above the rate limit."""
         await self._logins.admit_anonymous(connection)
-        return CredentialTransport(self._channel, "anonymous", connection.source, self._settings())
+        return CredentialTransport(self._channel, ANONYMOUS_CREDENTIAL, connection.source, self._settings())
 
 
 class CredentialTransport(UserTransport):

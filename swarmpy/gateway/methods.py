@@ -14,6 +14,7 @@ USER_SERVICES: Final = {
     "Control": "control",
     "EventHistory": "events",
     "Routes": "edge",
+    "Sso": "sso",
     "Stats": "stats",
     # The manager relays these to the node that a call names.
     "Containers": "containers",
@@ -23,7 +24,8 @@ USER_SERVICES: Final = {
     "Volumes": "volumes",
 }
 
-ANONYMOUS_METHODS: Final[frozenset[str]] = frozenset()
+ANONYMOUS_CREDENTIAL: Final = "anonymous"
+ANONYMOUS_METHODS: Final = frozenset({"/swarmpy.api.v1.Sso/GetLoginSettings", "/swarmpy.api.v1.Sso/Login"})
 """The methods that need no credential, as `/package.Service/Method`. They must be unary."""
 
 

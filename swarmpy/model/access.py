@@ -72,7 +72,8 @@ class Token(Model, frozen=True):
     """A credential. It has the current grants of the user `user_id` or, without a user, its own `grants`.
 
     `digest` is the SHA-256 of the secret or of the certificate's key; no secret is stored. `expires_at` is a
-    Unix time, or 0 for never. A session's `name` is the identity that its provider reported.
+    Unix time, or 0 for never. A session's `name` is the identity that its provider reported. A session has
+    the current grants of those rules of the issuer `issuer_id` whose `conditions` its `subject` met when it logged in.
     """
 
     id: str
@@ -85,6 +86,9 @@ class Token(Model, frozen=True):
     created_by: str = ""
     version: int = 0
     created_at: float = 0.0
+    issuer_id: str = ""
+    subject: str = ""
+    conditions: tuple[str, ...] = ()
 
     def is_expired(self, now_s: float) -> bool:
         return 0 < self.expires_at <= now_s

@@ -80,11 +80,12 @@ def _decoder(struct_type: type[S]) -> msgspec.msgpack.Decoder[S]:
 def _message_type(struct_type: type[Model]) -> type[Message]:
     found = getattr(types_pb2, struct_type.__name__, None)
     if found is None:
-        from swarmpy.api.v1 import access_pb2, containers_pb2, images_pb2, volumes_pb2  # lazy: most commands need none
+        # Imported here, because most commands need none of them.
+        from swarmpy.api.v1 import access_pb2, containers_pb2, images_pb2, sso_pb2, volumes_pb2
 
         found = next(
             message
-            for module in (containers_pb2, images_pb2, volumes_pb2, access_pb2)
+            for module in (containers_pb2, images_pb2, volumes_pb2, access_pb2, sso_pb2)
             if (message := getattr(module, struct_type.__name__, None)) is not None
         )
     return typing.cast("type[Message]", found)

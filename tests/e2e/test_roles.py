@@ -76,7 +76,7 @@ def update_of_data(kind):
 
 IDLE = process_spec("idle", "sleep", "1000", replicas=0)
 CLUSTER_CALLS = {
-    None: "WhoAmI ListTokens RevokeToken",
+    None: "WhoAmI ListTokens RevokeToken GetLoginSettings Login",
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats",
 }

@@ -12,16 +12,20 @@ import grpc.aio
 import msgspec
 
 from scripts.cluster.credentials import connect_as
-from swarmpy.api.v1 import access_pb2_grpc, control_pb2_grpc, events_pb2_grpc
+from swarmpy.api.v1 import access_pb2_grpc, control_pb2_grpc, events_pb2_grpc, sso_pb2_grpc
 from swarmpy.client import Client
 from swarmpy.client.paths import sockets
 from swarmpy.manager.access.admission import check_changes
+from swarmpy.manager.access.audit import log as audit_log
+from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.servicer import ControlServicer
+from swarmpy.manager.api.sso import SsoServicer
+from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.users import AccessServicer
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model import features
@@ -34,6 +38,7 @@ from swarmpy.security.x509 import new_root
 from tests.support.api import JOIN_ADDRESS, no_logs, reason_manager_is_needed
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
+from tests.support.oidc import FakeIssuer
 from tests.support.store import put, running_store
 
 PROCESS_EXCEPTIONS = ("process", "managers")
@@ -56,6 +61,7 @@ class AccessHarness:
     def __init__(self, state_dir, store, stack):
         self.state_dir, self.store, self.clock = state_dir, store, FakeClock()
         self.admin = Client(sockets(state_dir))
+        self.issuer = FakeIssuer(self.clock)
         self.on_read_barrier = partial(asyncio.sleep, 0)
         self._stack, self._tokens = stack, 0
         stack.push_async_callback(self.admin.aclose)
@@ -91,6 +97,9 @@ async def access_api():
         control = ControlServicer(guarded, clock, random_bytes, no_logs, JOIN_ADDRESS, status, reason_manager_is_needed)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         access_pb2_grpc.add_AccessServicer_to_server(AccessServicer(guarded, clock, random_bytes), server)
+        audit = AuditTrail(store, clock, lambda record: store.update(lambda tx: audit_log.append(tx, record)))
+        logins = SsoLogins(store, clock, random_bytes, audit, harness.issuer)
+        sso_pb2_grpc.add_SsoServicer_to_server(SsoServicer(guarded, random_bytes, logins), server)
         events = EventHistory(store, clock, partial(asyncio.sleep, 0))
         events_pb2_grpc.add_EventHistoryServicer_to_server(events, server)
         server.add_insecure_port(f"unix:{sockets(state_dir).control}")

@@ -15,7 +15,7 @@ from swarmpy.manager.access.caller import Caller
 from swarmpy.manager.access.rules import PACKAGE
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import TOKENS, USERS
+from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.audit import AuditRecord, AuditTarget
 from swarmpy.rate_limit import RateLimiter
@@ -56,7 +56,7 @@ class AuditTrail:
 
     def record_changes(self, tx: Transaction, caller: Caller, changes: Sequence[RowChange[Any]]) -> None:
         """Add the record of a transaction to that transaction. This is a `WriteHook`."""
-        if audit_log.is_enabled(tx) or any(change.table in (USERS, TOKENS) for change in changes):
+        if audit_log.is_enabled(tx) or any(change.table in (USERS, TOKENS, SSO_ISSUERS) for change in changes):
             targets = changed_targets(changes)
             if targets:
                 audit_log.append(tx, call_record(caller, self._clock.now(), targets))

@@ -97,6 +97,9 @@ class Token(_message.Message):
     CREATED_BY_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     CREATED_AT_FIELD_NUMBER: _builtins.int
+    ISSUER_ID_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    CONDITIONS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     kind: _builtins.str
@@ -108,8 +111,12 @@ class Token(_message.Message):
     created_by: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
+    issuer_id: _builtins.str
+    subject: _builtins.str
     @_builtins.property
     def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]: ...
+    @_builtins.property
+    def conditions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -123,10 +130,13 @@ class Token(_message.Message):
         created_by: _builtins.str = ...,
         version: _builtins.int = ...,
         created_at: _builtins.float = ...,
+        issuer_id: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        conditions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_kind", b"_kind", "kind", b"kind"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_kind", b"_kind", "created_at", b"created_at", "created_by", b"created_by", "digest", b"digest", "expires_at", b"expires_at", "grants", b"grants", "id", b"id", "kind", b"kind", "name", b"name", "user_id", b"user_id", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_kind", b"_kind", "conditions", b"conditions", "created_at", b"created_at", "created_by", b"created_by", "digest", b"digest", "expires_at", b"expires_at", "grants", b"grants", "id", b"id", "issuer_id", b"issuer_id", "kind", b"kind", "name", b"name", "subject", b"subject", "user_id", b"user_id", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__kind: _TypeAlias = _typing.Literal["kind"]  # noqa: Y015
     _WhichOneofArgType__kind: _TypeAlias = _typing.Literal["_kind", b"_kind"]  # noqa: Y015

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarmpy.cli.access.grants import NEVER, format_expiry, format_grants, grant_options, parse_grants, parse_ttl_s
+from swarmpy.cli.access.login import exchange
 from swarmpy.cli.access.rotation import warn_if_rotating
 from swarmpy.cli.batch import apply_to_each
 from swarmpy.cli.flags.values import usage_error
@@ -27,6 +28,9 @@ COLUMNS: Final = {"ID": "ID", "NAME": "Name", "KIND": "Kind", "USER": "User", "R
 @click.group(cls=CommandGroup, synonyms={"rm": "revoke"})
 def token() -> None:
     """Manage the tokens of users and CI jobs."""
+
+
+token.add_command(exchange)
 
 
 @token.command()

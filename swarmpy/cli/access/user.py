@@ -19,6 +19,7 @@ from swarmpy.cli.access.grants import (
     parse_grants,
     split_patterns,
 )
+from swarmpy.cli.access.login import login, logout
 from swarmpy.cli.batch import apply_to_each
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
@@ -40,6 +41,8 @@ def user() -> None:
 
 
 user.add_command(bundle)
+user.add_command(login)
+user.add_command(logout)
 
 
 @user.command()

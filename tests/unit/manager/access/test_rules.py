@@ -14,7 +14,16 @@ METHODS = {
     for service in importlib.import_module(f"{v1.__name__}.{module.name}").DESCRIPTOR.services_by_name.values()
     for method in service.methods
 }
-ADMIN_TABLES = {"attachments", "alert_receivers", "alerts", "certificates", "issuer_keys", "join_tokens", "users"}
+ADMIN_TABLES = {
+    "attachments",
+    "alert_receivers",
+    "alerts",
+    "certificates",
+    "issuer_keys",
+    "join_tokens",
+    "users",
+    "sso_issuers",
+}
 TABLES_WITH_OWN_CHECK = {"payloads", "volume_claims", "deploy_records", "tokens"}
 
 

@@ -1,0 +1,1 @@
+"""Single sign-on: verifying the tokens of OpenID Connect issuers, and turning them into sessions."""

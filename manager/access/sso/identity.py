@@ -1,0 +1,65 @@
+"""From verified claims to a name and the rules that they meet. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from swarmpy.digest import hex_digest
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
+
+MAX_NAME_LENGTH: Final = 200
+
+Claims = Mapping[str, Any]
+
+
+class SsoIdentity(NamedTuple):
+    """`name` is for people to read. `subject` is a digest of `sub`, which its owner cannot choose."""
+
+    name: str
+    subject: str
+    rules: tuple[SsoRule, ...]
+
+
+def identify(spec: IssuerSpec, claims: Claims) -> SsoIdentity:
+    if spec.kind is IssuerKind.CI:
+        name = f"{spec.name}/{claims['sub']}"
+    else:
+        name = next(filter(None, values_of(claims, spec.name_claim or "email")), claims["sub"])
+    groups = set(values_of(claims, spec.groups_claim))
+    rules = tuple(
+        rule
+        for rule in spec.rules
+        if (not rule.group or rule.group in groups) and all(_meets(claims, one) for one in rule.claims)
+    )
+    printable = "".join(char if char.isprintable() else "?" for char in name[:MAX_NAME_LENGTH])
+    return SsoIdentity(printable, hex_digest(ascii(claims["sub"]))[:32], rules)
+
+
+def values_of(claims: Claims, name: str) -> list[str]:
+    """Return a claim's values as texts. A name with dots may also be a path, such as `realm_access.roles`."""
+    if name == "email" and values_of(claims, "email_verified") != ["true"]:
+        return []  # many providers let users enter any address
+    value: Any = claims
+    for part in [name] if name in claims else name.split("."):
+        value = value.get(part) if isinstance(value, Mapping) else None
+    values = value if isinstance(value, list) else [value]
+    return [one if isinstance(one, str) else str(one).lower() for one in values if isinstance(one, str | int)]
+
+
+def no_role_error(spec: IssuerSpec, identity: SsoIdentity, claims: Claims) -> SwarmError:
+    """Return the error for an identity that meets no rule. It shows its own groups, but none of the rules."""
+    reason = f"no rule of issuer {spec.name} matches its claims"
+    if spec.kind is IssuerKind.BROWSER:
+        groups = values_of(claims, spec.groups_claim)
+        reason = f"no rule matches its groups ({ascii(groups)[1:-1][:300]})"
+        if not groups:
+            reason = f"the ID token lists no groups in the claim {spec.groups_claim}, and no other rule matches"
+    return SwarmError(Code.PERMISSION_DENIED, f"{identity.name} has no role: {reason}; ask an admin for `sso grant`")
+
+
+def _meets(claims: Claims, condition: str) -> bool:
+    name, _, wanted = condition.partition("=")
+    values = values_of(claims, name)
+    return any(value.startswith(wanted[:-1]) for value in values) if wanted.endswith("*") else wanted in values

@@ -1,0 +1,169 @@
+"""The client of one issuer: its cached configuration and keys, and the exchange of authorization codes."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import math
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from urllib.parse import quote
+
+import msgspec
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.sso.http import IssuerHttp, IssuerRequest, issuer_error
+from swarmpy.model.sso import IssuerKind, IssuerSpec
+from swarmpy.model.validate.sso import is_secure_url
+from swarmpy.rate_limit import RateLimiter
+
+if TYPE_CHECKING:
+    from joserfc.jwk import Key
+
+log = structlog.get_logger()
+
+T = TypeVar("T")
+
+MIN_REFRESH_INTERVAL_S: Final = 30.0
+"""Anyone can present a JWT with an unknown key, so that causes a fetch at most this often."""
+MAX_AGE_S: Final = 600.0
+MAX_STALE_S: Final = 3600.0
+"""How long keys are used while the issuer is unreachable."""
+EXCHANGES_PER_S: Final = 5.0
+EXCHANGE_BURST: Final = 50
+
+
+class Discovery(msgspec.Struct, frozen=True):
+    """The parts of an issuer's configuration that we use. Issuers for CI jobs have no endpoints."""
+
+    issuer: str
+    jwks_uri: str
+    authorization_endpoint: str | None = None
+    token_endpoint: str | None = None
+    token_endpoint_auth_methods_supported: list[str] | None = None
+
+
+class _KeySet(msgspec.Struct):
+    keys: list[dict[str, Any]]
+
+
+class _TokenResponse(msgspec.Struct):
+    id_token: str = ""
+    error: str = ""
+
+
+class IssuerMetadata(NamedTuple):
+    discovery: Discovery
+    keys: list[Key]
+
+
+class ProviderClient:
+    """Makes all requests to one issuer. Anonymous callers cause them, so each kind is rate-limited."""
+
+    def __init__(self, spec: IssuerSpec, http: IssuerHttp, clock: Clock) -> None:
+        self._spec, self._http, self._clock = spec, http, clock
+        self._lock = asyncio.Lock()
+        self._metadata: IssuerMetadata | None = None
+        self._fetched_s = self._attempted_s = -math.inf
+        self._failure = ""
+        self._exchanges = RateLimiter(clock, per_second=EXCHANGES_PER_S, burst=EXCHANGE_BURST)
+
+    async def metadata(self, max_age_s: float = MAX_AGE_S) -> IssuerMetadata:
+        """Return the configuration and keys, refreshed if they are older than `max_age_s` and a fetch is due.
+
+        Raises:
+            SwarmError: UNAVAILABLE if they cannot be fetched, and no recent ones are cached.
+        """
+        if self._clock.monotonic() - self._fetched_s >= max_age_s:
+            async with self._lock:
+                if self._clock.monotonic() - self._attempted_s >= MIN_REFRESH_INTERVAL_S:
+                    await self._refresh()
+        if self._metadata is None or self._clock.monotonic() - self._fetched_s > MAX_STALE_S:
+            raise SwarmError(Code.UNAVAILABLE, self._failure, retryable=False)
+        return self._metadata
+
+    async def verify(self, text: str, nonce: str | None = None) -> dict[str, Any]:
+        """Return the claims of one of the issuer's JWTs. Raises UNAUTHENTICATED if it is not valid."""
+        from swarmpy.manager.access.sso.verification import check_claims, verified_claims
+
+        for max_age_s in (MAX_AGE_S, 0.0):  # the issuer may have rotated its keys
+            claims = verified_claims(text, (await self.metadata(max_age_s)).keys)
+            if claims is not None:
+                check_claims(claims, self._spec, self._clock.now(), nonce)
+                return claims
+        raise SwarmError(
+            Code.UNAUTHENTICATED,
+            f"the JWT was rejected: no key of {self._spec.url} signed it; after a key rotation, try again in "
+            f"{MIN_REFRESH_INTERVAL_S:g} s",
+        )
+
+    async def redeem(self, code: str, verifier: str, redirect_uri: str, client_secret: str) -> str:
+        """Exchange an authorization code for an ID token, which is not verified yet."""
+        if not self._exchanges.allows(""):
+            raise SwarmError(Code.RESOURCE_EXHAUSTED, "too many logins at once: try again", retryable=True)
+        discovery, client_id = (await self.metadata()).discovery, self._spec.audience
+        form = {
+            "grant_type": "authorization_code",
+            "code": code,
+            "code_verifier": verifier,
+            "redirect_uri": redirect_uri,
+        }
+        methods, authorization = discovery.token_endpoint_auth_methods_supported, ""
+        if client_secret and (not methods or "client_secret_basic" in methods):
+            pair = f"{quote(client_id, safe='')}:{quote(client_secret, safe='')}"
+            authorization = f"Basic {base64.b64encode(pair.encode()).decode()}"
+        else:
+            form |= {"client_id": client_id} | ({"client_secret": client_secret} if client_secret else {})
+        url = discovery.token_endpoint or ""
+        status, body = await self._http(IssuerRequest(url, self._spec.ca_pem, form, authorization))
+        response = _decode(url, status, body, _TokenResponse)
+        if status != 200 or not response.id_token:
+            is_misconfigured = response.error in ("", "invalid_client", "unauthorized_client")
+            fix = "an admin must check the client ID and secret" if is_misconfigured else "log in again"
+            reason = ascii(response.error[:80]) if response.error else "no ID token"
+            raise SwarmError(Code.UNAUTHENTICATED, f"the provider refused the login with {reason}: {fix}")
+        return response.id_token
+
+    async def _refresh(self) -> None:
+        # Set first, so that a caller who hangs up cannot cause one fetch after another.
+        self._attempted_s = self._clock.monotonic()
+        self._failure = issuer_error(self._spec.url, "the last request was interrupted; try again shortly").message
+        try:
+            self._metadata = await self._fetch()
+        except SwarmError as error:
+            self._failure = error.message
+            log.warning("sso_keys_not_fetched", issuer=self._spec.name, error=error.message)
+        else:
+            self._fetched_s = self._clock.monotonic()
+
+    async def _fetch(self) -> IssuerMetadata:
+        from swarmpy.manager.access.sso.verification import import_keys
+
+        url = self._spec.url
+        discovery = await self._get(f"{url.rstrip('/')}/.well-known/openid-configuration", Discovery)
+        if discovery.issuer != url:
+            raise issuer_error(url, f"it calls itself {discovery.issuer[:200]!r}, and the URL must be exactly that")
+        endpoints = [discovery.jwks_uri]
+        if self._spec.kind is IssuerKind.BROWSER:
+            endpoints += [discovery.authorization_endpoint or "", discovery.token_endpoint or ""]
+        # Only an issuer that is itself on loopback may direct the manager to a plain HTTP port.
+        if not all(is_secure_url(one) and (one.startswith("https:") or url.startswith("http:")) for one in endpoints):
+            raise issuer_error(url, "its configuration lacks an endpoint, or has one without HTTPS")
+        keys = import_keys((await self._get(discovery.jwks_uri, _KeySet)).keys)
+        if not keys:
+            raise issuer_error(url, "it publishes no RSA or EC signing key; make it sign with RS256 or ES256")
+        return IssuerMetadata(discovery, keys)
+
+    async def _get(self, url: str, kind: type[T]) -> T:
+        status, body = await self._http(IssuerRequest(url, self._spec.ca_pem))
+        if status != 200:
+            raise issuer_error(url, f"HTTP status {status}")
+        return _decode(url, status, body, kind)
+
+
+def _decode(url: str, status: int, body: bytes, kind: type[T]) -> T:
+    try:
+        return msgspec.json.decode(body, type=kind)
+    except (ValueError, RecursionError) as error:
+        raise issuer_error(url, f"the response (HTTP status {status}) is not what OpenID Connect specifies") from error
