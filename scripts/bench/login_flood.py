@@ -4,7 +4,7 @@
 
 The flood comes from another process, at the valid user's own address, and aims at a cluster that this script starts.
 Its clients send wrong tokens as fast as they get responses, on one connection each or on a new one for every attempt;
-or they only repeat the TLS handshake.
+or they only repeat the TLS handshake, which the last flood does from another loopback address.
 Heartbeats are sent every second, so a node is marked down after three seconds of silence.
 """
 
@@ -33,7 +33,7 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.security.tls_client import client_context
 from swarmpy.security.user_tokens import new_user_token, parse_user_token
 
-FLOODS: Final = ("none", "calls", "connections", "handshakes")
+FLOODS: Final = ("none", "calls", "connections", "handshakes", "handshakes-elsewhere")
 PAUSE_S: Final = 0.02
 
 
@@ -48,16 +48,16 @@ async def send_bad_logins(kind: str, host: str, root_digest: str, clients: int) 
                         await client.services.list()
 
     async def handshakes() -> None:
-        context = client_context(verify=False)
+        context, source = client_context(verify=False), "127.0.0.1" if kind == "handshakes" else "127.0.0.2"
         while True:
             with contextlib.suppress(OSError):  # the gateway closes connections above its limit
-                _, writer = await asyncio.open_connection(host, USER_PORT, ssl=context)
+                _, writer = await asyncio.open_connection(host, USER_PORT, ssl=context, local_addr=(source, 0))
                 writer.transport.abort()
 
     print("started", flush=True)
     async with asyncio.TaskGroup() as group:
         for _ in range(clients):
-            group.create_task(handshakes() if kind == "handshakes" else attempts())
+            group.create_task(handshakes() if kind.startswith("handshakes") else attempts())
 
 
 @contextlib.contextmanager

@@ -98,7 +98,7 @@ class Listener:
         await self._handshakes.wait(connection.source)
         stream = TlsStream(sock, self._context())
         async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-            await stream.handshake()
+            await stream.handshake(self._handshakes.run)
         if stream.protocol == HELLO_PROTOCOL:
             await stream.write(msgspec.json.encode(self._hello()) + b"\n")
         else:

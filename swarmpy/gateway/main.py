@@ -92,7 +92,7 @@ class Gateway:
             await runner.setup()
             stack.push_async_callback(runner.cleanup)
             await web.UnixSite(runner, backends[HTTP], backlog=socket.SOMAXCONN).start()
-            handshakes = HandshakeQueue(self._clock)
+            handshakes = stack.enter_context(closing(HandshakeQueue(self._clock)))
             accepting = Listener(self._connections, handshakes, backends, lambda: self._context, self._hello)
             await race(self._follow(updates), accepting.run(listener))
 

@@ -10,12 +10,10 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections.abc import Callable
-from typing import Final, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Final
 
 READ_BYTES: Final = 64 * 1024
-
-T = TypeVar("T")
 
 
 class TlsStream:
@@ -27,11 +25,19 @@ class TlsStream:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._send_lock = asyncio.Lock()
 
-    async def handshake(self) -> None:
-        try:
-            await self._complete(self._tls.do_handshake)
-        finally:
-            await self._flush()  # after a failure, this is the alert that gives the client the reason
+    async def handshake(self, run: Callable[[Callable[[], None]], Awaitable[None]]) -> None:
+        """Perform the handshake, computing each step with `run`. Do not use the stream after cancelling this."""
+        while True:
+            await self._exchange()
+            try:
+                await run(self._tls.do_handshake)
+            except ssl.SSLWantReadError:
+                continue
+            except ssl.SSLError:
+                await self._flush()  # the alert that gives the client the reason
+                raise
+            await self._flush()
+            return
 
     @property
     def protocol(self) -> str | None:
@@ -45,7 +51,10 @@ class TlsStream:
 
     async def read(self) -> bytes:
         """Return the next data, or empty bytes once the client has sent close_notify."""
-        return await self._complete(lambda: self._tls.read(READ_BYTES))
+        while True:
+            with contextlib.suppress(ssl.SSLWantReadError):
+                return self._tls.read(READ_BYTES)
+            await self._exchange()
 
     async def write(self, data: bytes) -> None:
         self._tls.write(data)
@@ -63,14 +72,12 @@ class TlsStream:
         while await self._receive():
             pass
 
-    async def _complete(self, operation: Callable[[], T]) -> T:
-        while True:
-            with contextlib.suppress(ssl.SSLWantReadError):
-                return operation()
-            await self._flush()
-            if not (data := await self._receive()):
-                raise ConnectionResetError("the client closed the connection")
-            self._incoming.write(data)
+    async def _exchange(self) -> None:
+        """Send the pending output, and wait for more input."""
+        await self._flush()
+        if not (data := await self._receive()):
+            raise ConnectionResetError("the client closed the connection")
+        self._incoming.write(data)
 
     async def _receive(self) -> bytes:
         await asyncio.sleep(0)  # sock_recv does not yield while data is available, so a fast client would starve others

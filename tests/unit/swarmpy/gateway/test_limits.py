@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 from swarmpy.gateway.connections import MAX_UNAUTHENTICATED, ConnectionTable
 from swarmpy.gateway.handshakes import HANDSHAKE_BURST, HANDSHAKES_PER_S, HandshakeQueue
@@ -49,19 +49,19 @@ async def test_expiry_closes_a_credentials_connections():
 
 async def test_handshakes_are_rate_limited_and_another_address_does_not_wait_for_a_flood():
     clock, started = FakeClock(), []
-    queue = HandshakeQueue(clock)
+    sources, start_s = [*["10.0.0.1"] * 200, "10.0.0.2"], clock.monotonic()
 
-    async def connect(source):
+    async def connect(queue, source):
         await queue.wait(source)
         started.append(source)
 
-    sources = [*["10.0.0.1"] * 200, "10.0.0.2"]
-    connections = asyncio.gather(*map(connect, sources))
-    await clock.advance(10 / HANDSHAKES_PER_S)
-    assert len(started) <= HANDSHAKE_BURST + 10
-    assert "10.0.0.2" in started
-    await clock.run_until_complete(asyncio.wait_for(connections, None))
-    assert sorted(started) == sources
+    async def connect_all():
+        with closing(HandshakeQueue(clock)) as queue:
+            await asyncio.gather(*(connect(queue, source) for source in sources))
+
+    await clock.run_until_complete(connect_all())
+    assert started == ["10.0.0.1", "10.0.0.2", *["10.0.0.1"] * 199]
+    assert clock.monotonic() - start_s >= (200 - HANDSHAKE_BURST) / HANDSHAKES_PER_S
 
 
 class Upload:
