@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
@@ -64,7 +63,12 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
 
 def _volume_patterns(service: Service) -> tuple[str, ...]:
     names = (mount.source for mount in service.spec.task.container.mounts if mount.type is MountType.VOLUME)
-    return tuple(re.sub(r"\{\{.*\}\}", "*", name, flags=re.DOTALL) for name in names if name)
+    return tuple(_placeholders_as_wildcard(name) for name in names if name)
+
+
+def _placeholders_as_wildcard(name: str) -> str:
+    prefix, opening, rest = name.partition("{{")
+    return f"{prefix}*{rest.rpartition('}}')[2]}" if opening else name
 
 
 def task_backend(task: Task, node: Node, *, autoscaled: bool = False) -> Backend:

@@ -17,7 +17,7 @@ TIMEOUT_S: Final = 10.0
 MAX_REQUEST_BYTES: Final = 15_000  # a request must fit in one of HAProxy's 16 kB buffers
 _WORD: Final = re.compile(r"[A-Za-z0-9._~/:*|-]+")
 _PEM_LINE: Final = re.compile(r"-----[A-Z ]+-----|[A-Za-z0-9+/=]+")
-_TABLE_ENTRY: Final = re.compile(r"key=(\S+) .*http_req_cnt=(\d+)")
+_TABLE_ENTRY: Final = re.compile(r"\S+ key=(\S+) .*http_req_cnt=(\d+)")
 _CONFIRMATIONS: Final = frozenset({"", "New server registered."})
 _SERVERS_ONLY: Final = ("4", "-1")
 _DISABLED_BY_COMMAND: Final = 1  # a bit of `srv_admin_state`
@@ -92,7 +92,7 @@ class RuntimeApi:
     async def read_fast_responses(self) -> dict[str, int]:
         """Return the number of responses that started within their route's latency limit, by `Server.path`."""
         lines = await self._query(("show", "table", FAST_TABLE))
-        return {entry[1]: int(entry[2]) for line in lines if (entry := _TABLE_ENTRY.search(line))}
+        return {entry[1]: int(entry[2]) for line in lines if (entry := _TABLE_ENTRY.match(line))}
 
     async def delete_servers(self, servers: Iterable[Server]) -> None:
         """Delete disabled servers. HAProxy keeps those that still have connections."""
