@@ -86,18 +86,18 @@ def test_vips_match_the_last_update(steps: list[list[Vip]], rng: random.Random) 
     for step in steps:
         before = {vip: set(backends) for vip, backends in table.vips.items()}
         withdrawn = table.sync(step)
-        wanted = {vip.address: set(vip.backends) for vip in step}
+        wanted = {vip.address: sorted(vip.backends) for vip in step}
         assert withdrawn == {
-            (vip, backend) for vip, backends in before.items() for backend in backends - wanted.get(vip, set())
+            (vip, backend) for vip, backends in before.items() for backend in backends.difference(wanted.get(vip, ()))
         }
         check_vips(kernel, wanted)
         if rng.random() < 0.3:
             table = VipTable(kernel, rng=rng)
             table.ensure()
-        assert {vip: set(backends) for vip, backends in table.vips.items()} == wanted
+        assert {vip: sorted(backends) for vip, backends in table.vips.items()} == wanted
 
 
-def check_vips(kernel: FakeNetfilter, wanted: dict[IPv4Address, set[IPv4Address]]) -> None:
+def check_vips(kernel: FakeNetfilter, wanted: dict[IPv4Address, list[IPv4Address]]) -> None:
     """Hold the kernel's elements and rules against what is wanted; number 0 is there for whoever meets a change."""
     table = kernel.tables[TABLE]
     verdicts = {IPv4Address(key): element.value for key, element in table.sets[VIPS].items()}
@@ -109,7 +109,7 @@ def check_vips(kernel: FakeNetfilter, wanted: dict[IPv4Address, set[IPv4Address]
     assert len(table.sets[BACKENDS]) == sum(map(len, wanted.values()))
     for vip, expected in wanted.items():
         numbered = [table.sets[BACKENDS][vip.packed + native(place)].value for place in range(len(expected))]
-        assert {IPv4Address(value) for value in numbered if isinstance(value, bytes)} == expected
+        assert sorted(IPv4Address(value) for value in numbered if isinstance(value, bytes)) == expected
         if expected:
             moduli = [
                 number(row[2]) for rule in table.chains[chain(vip)] for name, row in rule.parts() if name == "numgen"

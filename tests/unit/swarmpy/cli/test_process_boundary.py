@@ -91,7 +91,7 @@ def test_ctrl_c_while_waiting_reports_background_operation(
 def test_a_group_without_a_command_shows_its_help(shell: Shell) -> None:
     outcome = shell("swarmpy service")
     assert outcome.status == 0
-    assert "Revert a service to its previous spec" in outcome.out
+    assert "Revert a service to an earlier spec" in outcome.out
 
 
 def test_progress_display_depends_on_output_type() -> None:

@@ -146,6 +146,8 @@ class Nothing:
 
 
 class Node:
+    has_node = True
+
     def __init__(self) -> None:
         self.local_networks = self.networks = self.node = Nothing()
         self.containers = Containers()
