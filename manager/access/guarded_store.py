@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from swarmpy.manager.access.authentication import check_unchanged
 from swarmpy.manager.access.caller import Caller, current_caller
+from swarmpy.manager.access.stacks import LABELED_TABLES, stack_of
 from swarmpy.manager.access.visibility import CommitFilter, FilteredView
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.snapshot import Snapshot
@@ -15,8 +16,11 @@ from swarmpy.manager.store.tables import SERVICES, TABLES, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch
+from swarmpy.model.access import Role
 
 R = TypeVar("R")
+
+_LABELED_ROWS: Final = tuple(table.row for table in LABELED_TABLES)
 
 WriteHook: TypeAlias = Callable[[Transaction, Caller, Sequence[RowChange[Any]]], None]
 """Runs at the end of a transaction, with the rows that the handler changed. It may write, or raise to abort."""
@@ -67,5 +71,9 @@ class GuardedStore:
             return result
 
         if request_id and caller.token_id:
-            request_id = f"{caller.token_id}/{request_id}"  # a known id returns its result without any check
-        return await self._store.update(guarded, request_id=request_id)
+            request_id = f"{caller.token_id}/{request_id}"  # a known id returns its result without running `guarded`
+        result = await self._store.update(guarded, request_id=request_id)
+        # Such a result is the row as it is now, on which the caller may have lost its role.
+        if isinstance(result, _LABELED_ROWS) and not caller.may(Role.OPERATOR, stack_of(result)):
+            raise caller.denied("get the result of this request", Role.OPERATOR)
+        return result

@@ -6,6 +6,8 @@ from collections.abc import Collection, Iterable
 from functools import cached_property
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from swarmpy.manager.access.caller import Caller, current_caller
 from swarmpy.manager.access.redaction import redact
 from swarmpy.manager.access.rules import RULES
@@ -21,7 +23,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
 
 PUBLIC_TABLES: Final[frozenset[Table[Any]]] = frozenset({tables.CLUSTERS, tables.NODES})
-"""Tables that every user sees whole. The handlers remove the keys from the cluster's row."""
+"""Tables of which every user sees all rows. The handlers remove the keys from the cluster's row."""
 
 _SHAREABLE: Final[dict[Table[Any], Kind]] = {
     tables.NETWORKS: Kind.NETWORK,
@@ -73,16 +75,19 @@ class FilteredView:
     def show(self, table: Table[T], row: T) -> T | None:
         """Return the row as the caller may see it, or None if it is hidden."""
         if table in PUBLIC_TABLES:
-            return row
+            return self._without_hidden_ports(row) if table is tables.NODES and self._redacted else row
         role = self._role_on_row(table, row)
         if role is None:
             return None
         return redact(row) if role is Role.VIEWER and self._redacted else row
 
     def _show_all(self, table: Table[T], rows: Collection[T]) -> Collection[T]:
-        if table in PUBLIC_TABLES:
-            return rows
         return [shown for row in rows if (shown := self.show(table, row)) is not None]
+
+    def _without_hidden_ports(self, node: Any) -> Any:
+        if not node.unserved_ports or self._caller.may(Role.VIEWER, ""):
+            return node
+        return replace(node, unserved_ports=tuple(one for one in node.unserved_ports if one.port in self._ports))
 
     def _role_on_row(self, table: Table[Any], row: Any) -> Role | None:
         if table in LABELED_TABLES:
@@ -99,6 +104,12 @@ class FilteredView:
             stack = stack_of_service(self.base, service_id)
             self._service_roles[service_id] = None if stack is None else self._caller.role_on(stack)
         return self._service_roles[service_id]
+
+    @cached_property
+    def _ports(self) -> set[int]:
+        """The ports that visible services publish."""
+        services = (one for one in self.base.all(tables.SERVICES) if self._caller.may(Role.VIEWER, one.stack))
+        return {port.published for one in services for port in (*one.spec.endpoint.ports, *one.endpoint.ports)}
 
     @cached_property
     def _exceptions(self) -> Exceptions:

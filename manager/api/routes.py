@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.manager.access.visibility import may_see, visible
+from swarmpy.manager.access.visibility import may_see, unfiltered, visible
 from swarmpy.manager.api.cluster import get_cluster
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.certificates.keys import read_secret
@@ -17,6 +17,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import PublishMode, Transport
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.route_claims import claims_of_others
+from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.validate.routes import MAX_ROUTES
 from swarmpy.security.server_certificates import parse_bundle
@@ -64,9 +65,19 @@ def check_routes(view: StoreView, spec: ServiceSpec, service_id: str, now_s: flo
 
 def check_new_secret_data(view: StoreView, name: str, data: bytes, now_s: float) -> None:
     """Raise INVALID_ARGUMENT if routes use a secret and cannot use its new data."""
-    hosts = [host for route in _all_routes(view) if _is_among(name, route.tls_secret) for host in route.hosts]
+    routed = [service for service in unfiltered(view).all(SERVICES) if service.spec.routes]
+    _check_data_for_routes(filter(may_see, routed), name, data, now_s)
+    try:
+        _check_data_for_routes(filterfalse(may_see, routed), name, data, now_s)
+    except SwarmError as error:
+        raise invalid(f"a route of another stack uses secret {name} and cannot use this data: ask an admin") from error
+
+
+def _check_data_for_routes(services: Iterable[Service], name: str, data: bytes, now_s: float) -> None:
+    routes = [route for service in services for route in service.spec.routes]
+    hosts = [host for route in routes if _is_among(name, route.tls_secret) for host in route.hosts]
     _check_certificate(name, data, hosts, now_s)
-    if any(_is_among(name, route.basic_auth) for route in _all_routes(view)):
+    if any(_is_among(name, route.basic_auth) for route in routes):
         _check_htpasswd(name, data)
 
 

@@ -15,10 +15,10 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, read_page
 from swarmpy.manager.api.tunnels.task_calls import authorize_task_call
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, TOKENS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, TOKENS
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, UnservedPort
 from swarmpy.model.release import ReleasePolicy, UpdateHook
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.secret import SecretSpec
@@ -198,6 +198,23 @@ async def test_a_request_id_does_not_return_another_callers_result(api):
         assert [await guarded.update(lambda tx, n=n: n, request_id="r") for n in (1, 2)] == [1, 1]
 
 
+async def test_a_repeated_request_does_not_return_a_service_that_is_now_hidden_or_redacted(api):
+    """The result of a known request id is the row as it is now."""
+    service = await deploy(api, image_spec("shop"))
+    anna = await api.admin.users.create("anna", [grant("operator", "shop")])
+    token = (await api.admin.tokens.create("laptop", user="anna")).token
+    guarded = GuardedStore(api.store)
+
+    async def repeat():
+        with acting_as(Caller("anna", anna.grants, token.id)):
+            return await guarded.update(lambda tx: tx.get(SERVICES, service.id), request_id="r")
+
+    assert await repeat() == await repeat() == service
+    for role in ("viewer", "shop"), ("operator", "blog"):
+        anna = await api.admin.users.update(anna, [grant(*role)])
+        assert (await expect_error(repeat())).code is Code.PERMISSION_DENIED
+
+
 async def test_a_hidden_object_looks_like_a_missing_one(api):
     client = await api.user(grant("deployer", "shop"))
     calls = {
@@ -335,6 +352,27 @@ async def test_issues_are_those_of_the_callers_stacks(api):
     for stack in ("blog", "shop"):
         await deploy(api, replace(image_spec(stack), routes=(RouteSpec(host=f"{stack}.example", port=80),)))
     assert {issue.name for issue in await (await api.user(grant("viewer", "shop"))).cluster.issues()} == {"shop_web"}
+
+
+async def test_a_node_reports_only_the_unserved_ports_of_visible_services(api):
+    for stack, port in (("blog", 8080), ("shop", 8081)):
+        await deploy(api, in_stack(stack, web_spec(ports=(PortSpec(target=80, published=port),))))
+    await put(api.store, NODES, Node(id="n1", unserved_ports=(UnservedPort(port=8080), UnservedPort(port=8081))))
+    for pattern, expected in (("shop", [8081]), ("*", [8080, 8081])):
+        client = await api.user(grant("viewer", pattern))
+        for node in (await client.nodes.get("n1"), *await client.nodes.list()):
+            assert [one.port for one in node.unserved_ports] == expected
+
+
+async def test_a_rotation_must_suit_the_routes_of_hidden_services(api):
+    client = await api.user(grant("deployer", "shop"))
+    secret = in_stack("shop", SecretSpec(name="users", data=b"anna:$2y$05$hash"))
+    await client.secrets.create(secret)
+    route = RouteSpec(host="blog.example", port=80, basic_auth="shop_users")
+    await deploy(api, replace(image_spec("blog"), routes=(route,)))
+    message = (await expect_error(client.secrets.update("shop_users", replace(secret, data=b"text")))).message
+    assert ("another stack" in message, "blog" in message) == (True, False)
+    await client.secrets.update("shop_users", replace(secret, data=b"otto:$2y$05$hash"))
 
 
 async def test_conflicts_do_not_name_hidden_services(api):
