@@ -64,7 +64,7 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
                 raise SwarmError(
                     Code.ALREADY_EXISTS, f"user {user.name} already exists: add roles with `swarmpy user grant`"
                 )
-            if len(tx.all(USERS)) >= MAX_USERS:
+            if tx.size(USERS) >= MAX_USERS:
                 raise precondition(f"a cluster can have {MAX_USERS} users: remove some first")
             return tx.create(USERS, user)
 
@@ -173,7 +173,7 @@ def add_token(tx: Transaction, token: Token) -> Token:
         tx.delete(TOKENS, other.id)
     if token.user_id and tx.count(TOKENS, "user_id", token.user_id) >= MAX_TOKENS_PER_USER:
         raise precondition(f"a user can have {MAX_TOKENS_PER_USER} tokens: revoke some first")
-    if len(tx.all(TOKENS)) >= MAX_TOKENS:
+    if tx.size(TOKENS) >= MAX_TOKENS:
         raise precondition(f"a cluster can have {MAX_TOKENS} tokens: revoke some first")
     return tx.create(TOKENS, token)
 

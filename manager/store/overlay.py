@@ -76,6 +76,12 @@ class PendingWritesView:
             return self._state.rows(table).count(index, key)
         return len(self.find(table, index, key))
 
+    def size(self, table: Table[T]) -> int:
+        base, layer = self._state.rows(table), self._layers.get(table)
+        if layer is None:
+            return len(base)
+        return len(base) - sum(row_id in base for row_id in layer.shadow) + len(layer.rows)
+
     def after(self, table: Table[T], row_id: str, limit: int) -> list[T]:
         base = self._state.rows(table)
         layer = self._layers.get(table)

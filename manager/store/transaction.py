@@ -23,6 +23,9 @@ class Transaction(StoreView, Protocol):
     def is_full(self) -> bool:
         """Whether further writes should go into another transaction. While this is false, any one row still fits."""
 
+    def size(self, table: Table[T]) -> int:
+        """Return the number of rows. Unlike `all`, this does not copy a table that has pending writes."""
+
     def create(self, table: Table[T], obj: T) -> T:
         """Add a row and return it with its version. Raises ALREADY_EXISTS for a duplicate id or unique key."""
 
@@ -69,6 +72,9 @@ class OverlayTransaction:
 
     def count(self, table: Table[T], index: str, key: str) -> int:
         return self._overlay.count(table, index, key)
+
+    def size(self, table: Table[T]) -> int:
+        return self._overlay.size(table)
 
     def after(self, table: Table[T], row_id: str, limit: int) -> list[T]:
         return self._overlay.after(table, row_id, limit)
