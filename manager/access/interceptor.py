@@ -27,6 +27,9 @@ from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY
 from swarmpy.security.names import from_alternative_names
 
 MAX_SOURCE_LENGTH: Final = 100
+CONTACT_INTERVAL_S: Final = 10.0
+MAX_CUT_OFF_S: Final = 30.0
+"""How long users' streams continue on a manager that cannot reach a leader. It is much longer than an election."""
 
 _Handle = Callable[[Caller, Any, Any], Awaitable[Any]]
 
@@ -45,6 +48,7 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
         self, store: Store, clock: Clock, read_barrier: Callable[[], Awaitable[None]], audit: AuditTrail | None = None
     ) -> None:
         self._store, self._clock, self._read_barrier, self._audit = store, clock, read_barrier, audit
+        self._up_to_date_at_s = clock.monotonic()
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
         """Return the wrapped handler of `details.method`. Calls between nodes, such as heartbeats, are not wrapped."""
@@ -109,7 +113,8 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
 
     async def _stream(self, inner: Any, caller: Caller, request: Any, context: Any) -> None:
         if caller.token_id:
-            await race(self._write_responses(inner, caller, request, context), self._raise_when_changed(caller))
+            serve = self._write_responses(inner, caller, request, context)
+            await race(serve, self._raise_when_changed(caller), self._raise_when_cut_off())
         else:
             await self._write_responses(inner, caller, request, context)
 
@@ -133,3 +138,18 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
                     await next_or_deadline(watch, self._clock, deadline_s)
                 except CompactedError:
                     continue  # a snapshot replaced the state, which the next pass reads
+
+    async def _raise_when_cut_off(self) -> NoReturn:
+        """Raise once this manager has long been unable to learn of revocations. All streams share the read barriers."""
+        started_s = self._clock.monotonic()
+        while True:
+            await self._clock.sleep(CONTACT_INTERVAL_S)
+            if self._clock.monotonic() < self._up_to_date_at_s + CONTACT_INTERVAL_S:
+                continue
+            try:
+                await self._read_barrier()
+                self._up_to_date_at_s = self._clock.monotonic()
+            except SwarmError as error:
+                if self._clock.monotonic() >= max(started_s, self._up_to_date_at_s) + MAX_CUT_OFF_S:
+                    message = "this manager cannot reach a leader to confirm your access: connect to another manager"
+                    raise SwarmError(Code.UNAVAILABLE, message) from error

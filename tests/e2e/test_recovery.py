@@ -12,16 +12,20 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import Cluster, Node, until
+from swarmpy.addresses import USER_PORT
 from swarmpy.client import Client
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES
+from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.node import Node as NodeRow
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.snapshot.reader import SnapshotFile
+from tests.support.api import expect_error
 from tests.support.snapshots import write
 from tests.support.swarm import Swarm, process_spec
+from tests.support.users import grant
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("recovery")]
 
@@ -79,6 +83,25 @@ async def test_swarm_is_restored_from_a_snapshot_after_losing_its_manager() -> N
         await swarm.create(process_spec("next", "sleep", "1000"))
         await swarm.running("next", 1)
         assert not (manager.state_dir / "manager" / "restore.snapshot").exists()
+
+
+async def test_a_snapshot_restores_the_user_port_and_the_tokens_that_were_valid_then() -> None:
+    async with Cluster(spec=ClusterSpec(access=AccessSpec(port=USER_PORT))) as cluster:
+        manager = cluster.manager
+        await manager.client.users.create("anna", [grant("viewer", "shop")])
+        revoked_before, revoked_after = [(await manager.client.tokens.create(name, user="anna")).text for name in "ab"]
+        await manager.client.tokens.revoke("a")
+        file = await save(manager, cluster.root / "a.snap")
+        await manager.client.tokens.revoke("b")
+        created_after = (await manager.client.tokens.create("c", user="anna")).text
+
+        await manager.cli("swarm", "leave", "--force")
+        await manager.cli("swarm", "snapshot", "restore", str(file))
+        async with Client.connect_to(manager.address, revoked_after) as client:
+            assert (await client.users.whoami()).grants == (grant("viewer", "shop"),)
+        for token in (revoked_before, created_after):
+            async with Client.connect_to(manager.address, token) as client:
+                assert (await expect_error(client.users.whoami())).code is Code.UNAUTHENTICATED
 
 
 async def test_rejected_restore_leaves_the_node_unchanged() -> None:

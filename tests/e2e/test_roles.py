@@ -7,8 +7,10 @@ import importlib
 import itertools
 import json
 import shlex
-from contextlib import AsyncExitStack, aclosing, suppress
+import sys
+from contextlib import AsyncExitStack, aclosing, closing, suppress
 from dataclasses import dataclass
+from subprocess import PIPE
 
 import grpc
 import pytest
@@ -32,6 +34,7 @@ from swarmpy.model.network import NetworkSpec
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.secret import SecretSpec
+from swarmpy.model.spec import PortSpec
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.dial import manager_channel, unix_channel, user_port_channel
@@ -243,7 +246,8 @@ async def test_calls_on_the_cluster(team):
             continue  # the node has its own policy, and `Prune` needs no argument
         key = short_name(method), role
         actual[key] = outcome(await team.call(token, method))
-        expected[key] = "allowed" if has_role(role, needs.get(method.name, ADMIN)) else "denied"
+        needed = ADMIN if is_node_call(method) else needs.get(method.name, ADMIN)
+        expected[key] = "allowed" if has_role(role, needed) else "denied"
     assert {key: value for key, value in actual.items() if value != expected[key]} == {}
 
 
@@ -303,6 +307,41 @@ async def test_revoking_a_token_ends_its_logs_and_exec_session(team):
                     pass
             assert raised.value.code is Code.UNAUTHENTICATED
         assert (await expect_error(client.services.list())).code is Code.UNAUTHENTICATED
+
+
+ECHO_SERVER = """
+import contextlib, os, socket
+with socket.create_server((os.environ["HOST"], int(os.environ["PORT"]))) as server:
+    while True:
+        with server.accept()[0] as peer, contextlib.suppress(OSError):
+            while data := peer.recv(100):
+                peer.sendall(data)
+"""
+
+
+async def test_revoking_a_token_ends_its_port_forward(team):
+    spec = process_spec("echo", sys.executable, "-c", ECHO_SERVER, ports=(PortSpec(target=8000, publish=False),))
+    await team.create(in_stack("echo", spec))
+    await team.running("echo_echo", 1)
+    token = (await team.client.tokens.create("forwarder", grants=[grant(DEPLOYER, "echo")])).text
+    environ = {**team.follower.environ, "SWARMPY_HOST": team.follower.address, "SWARMPY_TOKEN": token}
+    command = (sys.executable, "-m", "swarmpy", "service", "port-forward", "echo_echo", ":8000")
+    process = await asyncio.create_subprocess_exec(*command, env=environ, stdout=PIPE, stderr=PIPE)
+    try:
+        port = int((await process.stdout.readline()).split()[1].rpartition(b":")[2])
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with closing(writer):
+            writer.write(b"hello\n")
+            assert await reader.readline() == b"hello\n"
+            await team.client.tokens.revoke("forwarder")
+            with pytest.raises(ConnectionResetError):
+                await reader.read()
+        assert b"was revoked" in (await process.communicate())[1]
+        assert process.returncode == 1
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await team.remove("echo_echo")
 
 
 async def test_an_expired_token_is_refused(team):

@@ -14,7 +14,7 @@ import click
 
 from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.cli.session import Session
-from swarmpy.errors import SwarmError, invalid, precondition
+from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.parsing.port_numbers import parse_port_number
 from swarmpy.reasons import Reason
 
@@ -101,7 +101,7 @@ async def _forward(session: Session, client: Client, ref: str, listeners: Sequen
 
 
 async def _serve_connection(session: Session, client: Client, ref: str, port: int, sock: socket.socket) -> None:
-    """Relay one connection. Its failure affects no other connection."""
+    """Relay one connection. Its failure affects no other connection, unless the token is no longer valid."""
     from swarmpy.rpc.tcp_relay import reset_on_close
 
     with sock:
@@ -110,6 +110,8 @@ async def _serve_connection(session: Session, client: Client, ref: str, port: in
             await connection.relay(sock)
         except SwarmError as error:
             reset_on_close(sock)
+            if error.code is Code.UNAUTHENTICATED:
+                raise
             session.warn(f"Connection failed: {error.message}")
         except OSError:
             return  # the local program reset the connection, as browsers often do

@@ -6,10 +6,13 @@ from contextlib import aclosing
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.errors import Code
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.interceptor import CONTACT_INTERVAL_S, MAX_CUT_OFF_S
 from swarmpy.manager.access.token_reaper import KEEP_EXPIRED_S, TokenReaper
-from swarmpy.manager.store.tables import CLUSTERS, TOKENS
+from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
 from swarmpy.model.access import Grant, Role, Token, TokenKind
+from swarmpy.model.node import Node
+from swarmpy.model.states import NodeState
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME, parse_user_token
 from tests.support.api import expect_error, web_spec
 from tests.support.clock import settle
@@ -67,6 +70,31 @@ async def test_revoking_a_token_ends_only_its_own_streams(api):
         assert (await expect_error(anext(ended))).code is Code.UNAUTHENTICATED
         await api.admin.services.create(in_stack("shop", web_spec()))
         assert len((await anext(continued)).changes) == 1
+
+
+async def test_a_manager_that_stays_cut_off_ends_the_streams_of_users(api):
+    """It would never learn that their tokens were revoked."""
+
+    async def fail():
+        raise SwarmError(Code.UNAVAILABLE, "no leader")
+
+    async def set_node_state(state):
+        await put(api.store, NODES, replace(api.store.view().get(NODES, "n1") or Node(id="n1"), state=state))
+
+    client, succeed = await api.user(VIEWER), api.on_read_barrier
+    await set_node_state(NodeState.READY)
+    async with aclosing(client.watch_detailed_events()) as events, aclosing(api.admin.watch_detailed_events()) as local:
+        await anext(events), await anext(local)
+        for barrier in (fail, succeed, fail, succeed):
+            api.on_read_barrier = barrier
+            await api.clock.advance(MAX_CUT_OFF_S - CONTACT_INTERVAL_S)
+        await set_node_state(NodeState.DOWN)
+        await anext(events), await anext(local)
+        api.on_read_barrier = fail
+        await api.clock.advance(MAX_CUT_OFF_S)
+        await set_node_state(NodeState.READY)
+        assert "cannot reach a leader" in (await expect_error(anext(events))).message
+        assert [event.action for event in (await anext(local))[0]] == ["up"]
 
 
 async def test_a_change_of_roles_applies_to_existing_tokens_and_restarts_watches(api):
@@ -157,6 +185,19 @@ async def test_users_and_tokens_wait_until_all_managers_are_upgraded(api):
     await put(api.store, CLUSTERS, replace(api.store.view().get(CLUSTERS, "c"), feature_level=6))
     for call in (api.admin.users.create("alice"), api.user(VIEWER)):
         assert "upgrade all managers first" in (await expect_error(call)).message
+
+
+async def test_the_limit_on_tokens_counts_pending_writes(api):
+    await put(api.store, TOKENS, *(Token(id=name, name=name, digest=name) for name in "abc"))
+
+    def change(tx):
+        tx.delete(TOKENS, "a")
+        tx.update(TOKENS, tx.get(TOKENS, "b"))
+        for name in "de":
+            tx.create(TOKENS, Token(id=name, name=name, digest=name))
+        return tx.size(TOKENS), len(tx.all(TOKENS))
+
+    assert await api.store.update(change) == (4, 4)
 
 
 async def test_lists_have_every_page(api):
