@@ -1,21 +1,31 @@
-"""The cost of authorization and audit: a service update and a list of all services, with and without users.
+"""The cost of authorization and audit: a service update, the call that lists services, and `swarmpy service ls`.
 
-    python -m scripts.bench authorization [--users 1000] [--tokens 10000] [--services 1000] [--managers 1]
+    python -m scripts.bench authorization [--users 1000] [--tokens 10000] [--services 1000] [--seconds 30]
 
 Two clusters get the same services. One has no user port, and is called as the local admin. The other has the port, the
-users and the tokens, and is called as a user: on the leader's socket, which adds only authorization and audit, and
-through the port, which also adds TLS and the gateway. The callers take turns, so that noise affects all of them.
+users and the tokens. In each round every caller runs once, in random order, so that noise affects all of them. A cost
+is the median of the rounds' differences between two callers, as a share of the local admin's time.
+
+Calls are made as a user on the leader's socket, which adds only authorization and audit, and through the port, which
+also adds TLS and the gateway. The command cannot use a token on the socket, so there a user is compared with an admin's
+token through the port, whose lists are not filtered. The lookup of its token therefore counts toward the gateway.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import math
+import os
+import random
+import subprocess
 import sys
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
-from typing import Final
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -34,12 +44,32 @@ from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceMode, ServiceS
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 
-BASELINE: Final = "local admin, no users"
+Timer: TypeAlias = Callable[[], Awaitable[float]]
+"""Runs an operation once, and returns its time in milliseconds."""
+
+BASELINE: Final = "local admin"
 SERVICES_PER_STACK: Final = 10
 CONCURRENCY: Final = 32
-WRITES_PER_ROUND: Final = 5
-DEPLOYER: Final = Grant(role=Role.DEPLOYER, stacks=("team-*",), allow=("managers",))
-VIEWER: Final = Grant(role=Role.VIEWER, stacks=("team-*",))
+SETTLE_S: Final = 0.005
+"""The pause after a write, in which the leader's control loops react to it without delaying the next caller."""
+GRANTS: Final = {
+    "deployer": Grant(role=Role.DEPLOYER, stacks=("team-*",), allow=("managers",)),
+    "viewer": Grant(role=Role.VIEWER, stacks=("team-*",)),
+    "admin": Grant(role=Role.ADMIN),
+}
+
+
+@dataclass(frozen=True)
+class Operation:
+    """An operation with a timer for each caller, and its share of the measuring time.
+
+    `costs` has, for each cost, the caller that pays it and the one that does not.
+    """
+
+    name: str
+    share: float
+    timers: Mapping[str, Timer]
+    costs: Mapping[str, tuple[str, str]]
 
 
 def service_spec(number: int) -> ServiceSpec:
@@ -78,78 +108,120 @@ async def create_unused_tokens(leader: Node, count: int, users: int) -> None:
         await repeat(count, create)
 
 
-async def time_write_ms(client: Client) -> float:
+async def create_users(leader: Node, users: int, tokens: int) -> dict[str, str]:
+    """Create the users and tokens, and return a token for each of `GRANTS`."""
+    admin = leader.client
+    await repeat(users - len(GRANTS), lambda n: admin.users.create(f"user{n}", [GRANTS["viewer"]]))
+    await create_unused_tokens(leader, tokens - len(GRANTS), users - len(GRANTS))
+    for name, grant in GRANTS.items():
+        await admin.users.create(name, [grant])
+    return {name: (await admin.tokens.create(name, user=name)).text for name in GRANTS}
+
+
+async def time_write_ms(client: Client, number: int) -> float:
     """Time an update that changes the image, and so creates a version and passes the whole allow-list."""
-    service = (await client.services.get(service_spec(0).name)).service
+    service = (await client.services.get(service_spec(number).name)).service
     container = replace(service.spec.task.container, image=f"registry.invalid/web:{service.spec_version + 1}")
     spec = replace(service.spec, task=replace(service.spec.task, container=container))
     started_s = time.perf_counter()
     await client.services.update(service, spec)
-    return (time.perf_counter() - started_s) * 1000
+    took_ms = (time.perf_counter() - started_s) * 1000
+    await asyncio.sleep(SETTLE_S)
+    return took_ms
 
 
 async def time_list_ms(client: Client, services: int) -> float:
     started_s = time.perf_counter()
-    found = len(await client.services.list())
-    if found != services:
-        raise RuntimeError(f"listed {found} services, expected {services}")
+    check_count(len(await client.services.list()), services)
     return (time.perf_counter() - started_s) * 1000
 
 
-async def connect_callers(stack: AsyncExitStack, args: argparse.Namespace) -> dict[str, Client]:
-    """Start and fill both clusters, and return a client for each caller."""
-    leaders = []
-    for spec in (ClusterSpec(), ClusterSpec(access=AccessSpec(port=USER_PORT))):
-        cluster = await stack.enter_async_context(Cluster(managers=args.managers, spec=spec))
-        leaders.append(await cluster.leader())
-    plain, leader = leaders
-    admin = leader.client
-    await repeat(args.services, lambda n: plain.client.services.create(service_spec(n)))
-    await repeat(args.services, lambda n: admin.services.create(service_spec(n)))
-    await repeat(args.users, lambda n: admin.users.create(f"user{n}", [VIEWER if n else DEPLOYER]))
-    await create_unused_tokens(leader, args.tokens - 2, args.users)
-    deployer, viewer = [(await admin.tokens.create(f"bench{n}", user=f"user{n}")).text for n in range(2)]
+async def time_command_ms(options: Sequence[str], environ: Mapping[str, str], services: int) -> float:
+    command = [sys.executable, "-m", "swarmpy", *options, "service", "ls"]
+    started_s = time.perf_counter()
+    done = await asyncio.to_thread(subprocess.run, command, env=environ, stdout=subprocess.PIPE, check=True)
+    check_count(len(done.stdout.splitlines()) - 1, services)
+    return (time.perf_counter() - started_s) * 1000
+
+
+def check_count(found: int, services: int) -> None:
+    if found != services:
+        raise RuntimeError(f"listed {found} services, expected {services}")
+
+
+async def prepare(stack: AsyncExitStack, args: argparse.Namespace) -> list[Operation]:
+    """Start and fill both clusters."""
+
+    async def start(spec: ClusterSpec) -> Node:
+        leader = await (await stack.enter_async_context(Cluster(managers=args.managers, spec=spec))).leader()
+        await repeat(args.services, lambda n: leader.client.services.create(service_spec(n)))
+        return leader
+
+    plain, leader = await asyncio.gather(start(ClusterSpec()), start(ClusterSpec(access=AccessSpec(port=USER_PORT))))
+    tokens = await create_users(leader, args.users, args.tokens)
     clients = {
         BASELINE: plain.connect(),
-        "deployer": connect_as(leader.state_dir, TOKEN_SCHEME + deployer),
-        "viewer": connect_as(leader.state_dir, TOKEN_SCHEME + viewer),
-        "deployer through the port": Client.connect_to(leader.address, deployer),
+        "deployer": connect_as(leader.state_dir, TOKEN_SCHEME + tokens["deployer"]),
+        "port": Client.connect_to(leader.address, tokens["deployer"]),
+        "viewer": connect_as(leader.state_dir, TOKEN_SCHEME + tokens["viewer"]),
     }
-    return {name: await stack.enter_async_context(client) for name, client in clients.items()}
+    for client in clients.values():
+        await stack.enter_async_context(client)
+    writes = {name: partial(time_write_ms, clients[name], n) for n, name in enumerate((BASELINE, "deployer", "port"))}
+    lists = {name: partial(time_list_ms, client, args.services) for name, client in clients.items()}
+    commands = {BASELINE: partial(time_command_ms, ("--state-dir", str(plain.state_dir)), os.environ, args.services)}
+    for name, token in tokens.items():
+        environ = {**os.environ, "SWARMPY_HOST": leader.address, "SWARMPY_TOKEN": token}
+        commands[name] = partial(time_command_ms, (), environ, args.services)
+    deployer, viewer, hop = ("deployer", BASELINE), ("viewer", BASELINE), ("port", "deployer")
+    command_costs = {"deployer": ("deployer", "admin"), "viewer": ("viewer", "admin"), "gateway": ("admin", BASELINE)}
+    return [
+        Operation("write", 0.2, writes, {"deployer": deployer, "gateway": hop}),
+        Operation("list call", 0.15, lists, {"deployer": deployer, "viewer": viewer, "gateway": hop}),
+        Operation("service ls", 0.65, commands, command_costs),
+    ]
 
 
-async def measure(args: argparse.Namespace) -> dict[str, Mapping[str, float]]:
-    """Return the median time in milliseconds, by operation and caller."""
+async def run_rounds(timers: Mapping[str, Timer], duration_s: float) -> list[dict[str, float]]:
+    """Return each round's times by caller. A first round warms up connections and caches, and is discarded."""
+    rounds: list[dict[str, float]] = []
+    deadline_s = time.monotonic() + duration_s
+    while len(rounds) < 2 or time.monotonic() < deadline_s:
+        rounds.append({name: await timers[name]() for name in random.sample(list(timers), len(timers))})
+    return rounds[1:]
+
+
+def median_interval(values: Sequence[float]) -> tuple[float, float]:
+    """Return a 95 % confidence interval of the median, from the order statistics."""
+    ordered = sorted(values)
+    rank = max(0, math.floor(len(ordered) / 2 - 0.98 * math.sqrt(len(ordered))))
+    return ordered[rank], ordered[-1 - rank]
+
+
+async def measure(args: argparse.Namespace) -> None:
     async with AsyncExitStack() as stack:
-        clients = await connect_callers(stack, args)
-        writes: dict[str, list[float]] = {name: [] for name in clients if name != "viewer"}
-        lists: dict[str, list[float]] = {name: [] for name in clients}
-        for _ in range(args.rounds * WRITES_PER_ROUND):
-            for name, times in writes.items():
-                times.append(await time_write_ms(clients[name]))
-        for _ in range(args.rounds):
-            for name, times in lists.items():
-                times.append(await time_list_ms(clients[name], args.services))
-    measured = {"write": writes, "list": lists}
-    return {what: {name: median(times) for name, times in by_caller.items()} for what, by_caller in measured.items()}
+        results = [(one, await run_rounds(one.timers, one.share * args.seconds)) for one in await prepare(stack, args)]
+    rows: list[Row] = []
+    for operation, rounds in results:
+        baseline_ms = median([times[BASELINE] for times in rounds])
+        for cost, (payer, other) in operation.costs.items():
+            differences = [times[payer] - times[other] for times in rounds]
+            added_ms, (low_ms, high_ms) = median(differences), median_interval(differences)
+            share, interval = added_ms / baseline_ms, f"{low_ms / baseline_ms:+.1%} to {high_ms / baseline_ms:+.1%}"
+            rows.append((operation.name, len(rounds), baseline_ms, cost, added_ms, f"{share:+.1%}", interval))
+            name = f"authorization {operation.name} {cost}".replace(" ", "_")
+            report(name, baseline_ms + added_ms, baseline_ms, "ms")
+    print_table(["operation", "rounds", "local admin ms", "cost of", "added ms", "added", "95 % interval"], rows)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--users", type=int, default=1000, help="at least 2")
+    parser.add_argument("--users", type=int, default=1000, help="at least 4, and one for each 100 tokens")
     parser.add_argument("--tokens", type=int, default=10_000)
-    parser.add_argument("--services", type=int, default=1000)
+    parser.add_argument("--services", type=int, default=1000, help="at least 3")
     parser.add_argument("--managers", type=int, default=1, help="1 has the fastest writes, so it is the hardest case")
-    parser.add_argument("--rounds", type=int, default=30)
-    medians = asyncio.run(measure(parser.parse_args()))
-    rows: list[Row] = [
-        (what, name, took_ms, f"{took_ms / by_caller[BASELINE] - 1:+.1%}")
-        for what, by_caller in medians.items()
-        for name, took_ms in by_caller.items()
-    ]
-    print_table(["operation", "caller", "p50 ms", "added (target: 10 % on the socket)"], rows)
-    for what, by_caller in medians.items():
-        report(f"authorization_{what}", by_caller["deployer"], by_caller[BASELINE], "ms")
+    parser.add_argument("--seconds", type=float, default=30, help="how long to measure, after filling the clusters")
+    asyncio.run(measure(parser.parse_args()))
     return 0
 
 
