@@ -33,9 +33,14 @@ async def run_dashboard(node: Node) -> AsyncIterator[tuple[asyncio.subprocess.Pr
 
 
 @asynccontextmanager
-async def open_browser() -> AsyncIterator[BrowserContext]:
-    """Yield a new profile in the system's Chromium."""
+async def open_browser(*args: str, trusts_any_certificate: bool = False) -> AsyncIterator[BrowserContext]:
+    """Yield a new profile in the system's Chromium, which is started with `args`."""
     if (path := shutil.which("chromium")) is None:
         raise RuntimeError("Chromium is not installed: apt-get install chromium")
-    async with async_playwright() as playwright, await playwright.chromium.launch(executable_path=path) as browser:
-        yield await browser.new_context(viewport={"width": 1280, "height": 800}, reduced_motion="reduce")
+    async with (
+        async_playwright() as playwright,
+        await playwright.chromium.launch(executable_path=path, args=args) as browser,
+    ):
+        yield await browser.new_context(
+            viewport={"width": 1280, "height": 800}, reduced_motion="reduce", ignore_https_errors=trusts_any_certificate
+        )

@@ -46,7 +46,7 @@ async def restart(client: Client, service_id: str, form: Form) -> list[str]:
     return [f"{verb} {written.service.name}", *written.warnings]
 
 
-async def change_image(environ: Mapping[str, str], client: Client, service_id: str, form: Form) -> list[str]:
+async def change_image(environ: Mapping[str, str] | None, client: Client, service_id: str, form: Form) -> list[str]:
     """Change the image and pin its digest with the resolver of `service update`, which uses the user's logins."""
     image = form.get("image", "").strip()
     if not image:
@@ -54,10 +54,13 @@ async def change_image(environ: Mapping[str, str], client: Client, service_id: s
     current = (await client.services.get(service_id)).service.spec
     if current.task.runtime is not Runtime.CONTAINER:
         raise invalid("this service runs a plain process, which has no image")
-    warnings = io.StringIO()
-    session = Session(out=warnings, err=warnings, environ=environ)
-    resolver = ServiceImageResolver(session, client, ResolveImagePolicy.ALWAYS, with_auth=False)
-    pinned = (await resolver.resolve(_with_image(image, current))).task.container.image
+    warnings, pinned = io.StringIO(), image
+    if environ is not None:
+        session = Session(out=warnings, err=warnings, environ=environ)
+        resolver = ServiceImageResolver(session, client, ResolveImagePolicy.ALWAYS, with_auth=False)
+        pinned = (await resolver.resolve(_with_image(image, current))).task.container.image
+    elif "@" not in image:
+        warnings.write("The tag is not pinned to a digest, so nodes may run different versions of the image.")
     written = await client.services.modify(service_id, partial(_with_image, pinned))
     return [f"Updating {written.service.name} to {image}", *warnings.getvalue().splitlines(), *written.warnings]
 
@@ -108,8 +111,24 @@ async def set_availability(availability: Availability, client: Client, node_id: 
     return [f"{'Draining' if availability is Availability.DRAIN else 'Activated'} {node.name}"]
 
 
-def build_actions(environ: Mapping[str, str]) -> dict[str, Action]:
-    """Return the actions by their name in URLs."""
+async def remove_user(client: Client, user_id: str, form: Form) -> list[str]:
+    user = await client.users.get(user_id)
+    await client.users.remove(user.id)
+    return [f"Removed {user.name}"]
+
+
+async def revoke_token(client: Client, token_id: str, form: Form) -> list[str]:
+    await client.tokens.revoke(token_id)
+    return ["Revoked the token"]
+
+
+def build_actions(environ: Mapping[str, str] | None) -> dict[str, Action]:
+    """Return the actions by their name in URLs.
+
+    Args:
+        environ: locates the user's registry logins. With None no registry is contacted, since the users of a shared
+            dashboard must not make it connect to hosts of their choice.
+    """
     return {
         "scale": scale,
         "restart": restart,
@@ -117,6 +136,8 @@ def build_actions(environ: Mapping[str, str]) -> dict[str, Action]:
         "rollback": roll_back,
         "restore": restore,
         **{enum_name(action): partial(control_update, action) for action in ReleaseAction if action},
+        "remove-user": remove_user,
+        "revoke": revoke_token,
         "drain": partial(set_availability, Availability.DRAIN),
         "activate": partial(set_availability, Availability.ACTIVE),
     }

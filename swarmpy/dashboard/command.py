@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.session import Session
+from swarmpy.dashboard.shared import commands as shared
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 _STDIN = 0
 
 
-@click.command()
+@click.group(cls=CommandGroup, invoke_without_command=True)
 @click.option(
     "-p",
     "--port",
@@ -32,6 +34,8 @@ def dashboard(session: Session, port: int | None) -> None:
 
     It runs until you press Ctrl-C. Press Enter for a new link.
     """
+    if click.get_current_context().invoked_subcommand is not None:
+        return
     import asyncio
     import signal
 
@@ -59,6 +63,10 @@ def dashboard(session: Session, port: int | None) -> None:
                 await stopped.wait()
 
     session.run(work)
+
+
+dashboard.add_command(shared.publish)
+dashboard.add_command(shared.serve)
 
 
 def _program(session: Session) -> str:

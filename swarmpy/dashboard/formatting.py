@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any, Final
 from urllib.parse import quote
 
+from swarmpy.cli.access.grants import format_expiry, format_grants
 from swarmpy.cli.output import summaries
 from swarmpy.dashboard import status
 from swarmpy.ids import short_id
@@ -85,6 +86,8 @@ FILTERS: Final[dict[str, Any]] = {
     "cpu": cpu,
     "duration": format_duration,
     "enum": enum_name,
+    "expiry": format_expiry,
+    "grants": format_grants,
     "image_or_command": summaries.image_or_command,
     "latency": latency,
     "local_time": local_time,

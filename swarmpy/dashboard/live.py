@@ -51,7 +51,7 @@ class LivePage:
         clock, sent_html = self._state.clock, ""
         while True:
             changed, started_s = self._state.next_change(), clock.monotonic()
-            page, html = self._renderer.fragment(url)
+            page, html = self._renderer.fragment(self._state, url)
             took_s = clock.monotonic() - started_s
             await self._send({} if html == sent_html else {"html": html, "title": page.title})
             sent_html = html

@@ -73,6 +73,12 @@ class QueryCache:
             self._due.put_nowait((query, fetch))
         return query
 
+    def clear(self) -> None:
+        """Forget all results. Those of queries that are still running are never returned."""
+        self._entries = {}
+        while not self._due.empty():
+            self._due.get_nowait()
+
     async def run(self) -> NoReturn:
         """Run the due queries until cancelled."""
         async with asyncio.TaskGroup() as group:

@@ -26,15 +26,15 @@ def _replace_program(program: str, command: str) -> str:
 
 
 class Renderer:
-    """Renders the page at a URL from the shared state.
+    """Renders the page at a URL from a session's state, of which it keeps nothing.
 
     Args:
         name: identifies the cluster in the page's header.
         program: replaces `swarmpy` at the start of the commands that pages show.
+        is_shared: whether users sign in and out with tokens of their own.
     """
 
-    def __init__(self, state: ClusterState, name: str, program: str) -> None:
-        self._state = state
+    def __init__(self, name: str, program: str, *, is_shared: bool = False) -> None:
         self._templates = jinja2.Environment(
             loader=jinja2.FileSystemLoader(TEMPLATE_DIR),
             autoescape=True,
@@ -44,40 +44,42 @@ class Renderer:
             auto_reload=False,
         )
         self._templates.filters.update(formatting.FILTERS, for_cluster=partial(_replace_program, program))
-        self._templates.globals.update(formatting.GLOBALS, cluster_name=name, has_terminal=XTERM_FILE.exists())
+        self._templates.globals.update(
+            formatting.GLOBALS, cluster_name=name, has_terminal=XTERM_FILE.exists(), is_shared=is_shared
+        )
         for template in FIRST_TEMPLATES:
             self._templates.get_template(template)
 
     def template(self, name: str, **values: Any) -> str:
         return self._templates.get_template(name).render(values)
 
-    def fragment(self, url: URL) -> tuple[Page, str]:
+    def fragment(self, state: ClusterState, url: URL) -> tuple[Page, str]:
         """Return the page and the HTML of its live part."""
-        view = PageContext(self._state, url)
+        view = PageContext(state, url)
         page = build_page(view)
-        return page, self._render(view, page, page.template)
+        return page, self._render(state, view, page, page.template)
 
-    async def document(self, url: URL) -> tuple[Page, str]:
+    async def document(self, state: ClusterState, url: URL) -> tuple[Page, str]:
         """Return the page and its complete HTML document."""
-        view = PageContext(self._state, url)
+        view = PageContext(state, url)
         page = build_page(view)
         view.issues()  # counted in the sidebar of every page
         if view.is_loading:
-            await wait_with_timeout(self._state.clock, FIRST_VIEW_WAIT_S, self._until_loaded(view))
-            view = PageContext(self._state, url)
+            await wait_with_timeout(state.clock, FIRST_VIEW_WAIT_S, self._until_loaded(state, view))
+            view = PageContext(state, url)
             page = build_page(view)
-        return page, self._render(view, page, "document.html")
+        return page, self._render(state, view, page, "document.html")
 
-    async def _until_loaded(self, view: PageContext) -> None:
+    async def _until_loaded(self, state: ClusterState, view: PageContext) -> None:
         while view.is_loading:
-            await self._state.next_change().wait()
+            await state.next_change().wait()
 
-    def _render(self, view: PageContext, page: Page, template: str) -> str:
+    def _render(self, state: ClusterState, view: PageContext, page: Page, template: str) -> str:
         return self.template(
             template,
             view=view,
             page=page,
-            state=self._state,
+            state=state,
             mirror=view.mirror,
             navigation=navigation(view),
             issue_count=len(view.issues().value or ()),

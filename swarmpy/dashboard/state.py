@@ -1,4 +1,4 @@
-"""The cluster state that all browser tabs share: an in-memory copy of it, its freshness, and cached queries."""
+"""The cluster state that a session's tabs share: an in-memory copy of it, its freshness, and cached queries."""
 
 from __future__ import annotations
 
@@ -6,14 +6,17 @@ import asyncio
 from contextlib import aclosing
 from typing import Final, NoReturn
 
+from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client import Change, Client, Code, Consensus, ObjectKind, SwarmError
 from swarmpy.clock import Clock
 from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.queries import QueryCache
+from swarmpy.model.access import LOCAL_USER, CallerIdentity, Grant, Role
 
 RETRY_PAUSE_S: Final = 0.5
 PROBE_INTERVAL_S: Final = 1.0
 PROBE_TIMEOUT_S: Final = 3.0
+IDENTITY_INTERVAL_S: Final = 5.0
 NO_LEADER: Final = "the managers have no leader: an election is in progress, or the quorum is lost"
 RELOADING: Final = "reloading the cluster's state"
 
@@ -34,10 +37,13 @@ class ClusterState:
         self.clock = clock
         self.mirror = ClusterMirror()
         self.queries = QueryCache(clock, self._notify)
+        self.identity = CallerIdentity(LOCAL_USER, (Grant(Role.ADMIN),))
+        """Decides which controls the pages offer. The manager decides what is allowed."""
         self.consensus: Consensus | None = None
         self.confirmed_at = 0.0
         """The Unix time at which the mirror was last known to be current, or 0."""
         self._watch_error = self._probe_error = ""
+        self._identified_s = clock.monotonic()
         self._changed = asyncio.Event()
 
     @property
@@ -52,6 +58,16 @@ class ClusterState:
     def _notify(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()
+
+    async def identify(self) -> None:
+        """Read the roles of the client's token, if it has one. After a change, forget what the old ones showed."""
+        if self.client.has_node:
+            return
+        identity = await self.client.users.whoami()
+        if identity.grants != self.identity.grants:
+            self.mirror = ClusterMirror()
+            self.queries.clear()
+        self.identity = identity
 
     async def load(self) -> None:
         """Replace the in-memory copy of the cluster state with a full listing from the manager.
@@ -71,14 +87,23 @@ class ClusterState:
         self._notify()
 
     async def run(self) -> None:
-        """Follow the cluster until cancelled. Call `load` first."""
+        """Follow the cluster until cancelled. Call `identify` and `load` first.
+
+        Raises:
+            SwarmError: the client's token has expired, was revoked, or has no role left.
+        """
+        with unwrap_exception_group():
+            await self._run()
+
+    async def _run(self) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.queries.run())
             following = group.create_task(self._follow(needs_load=False))
             while True:
                 before = self.consensus
                 await self._probe()
-                if before is not None and self.consensus is not None and _may_have_diverged(before, self.consensus):
+                has_diverged = before and self.consensus and _may_have_diverged(before, self.consensus)
+                if has_diverged or await self._have_roles_changed():
                     following.cancel()
                     self._watch_error = RELOADING
                     following = group.create_task(self._follow(needs_load=True))
@@ -88,6 +113,7 @@ class ClusterState:
         while True:
             try:
                 if needs_load:
+                    await self.identify()
                     await self.load()
                 async with aclosing(self.client.watch(kinds=_KINDS, since=self.mirror.revision)) as stream:
                     async for batch in stream:
@@ -95,10 +121,27 @@ class ClusterState:
                         self._watch_error = ""
                         self._notify()
             except SwarmError as error:
+                self._raise_if_access_ended(error)
                 self._watch_error = RELOADING if error.code is Code.COMPACTED else error.message
                 self._notify()
             needs_load = True  # the cluster may have been restored or replaced in the meantime
             await self.clock.sleep(RETRY_PAUSE_S)
+
+    async def _have_roles_changed(self) -> bool:
+        """Check now and then. A change also ends the watch, unless it happens while that is reconnecting."""
+        now_s = self.clock.monotonic()
+        if self.identity.token is None or self._probe_error or now_s < self._identified_s + IDENTITY_INTERVAL_S:
+            return False
+        self._identified_s = now_s
+        try:
+            return (await self.client.users.whoami(timeout_s=PROBE_TIMEOUT_S)).grants != self.identity.grants
+        except SwarmError as error:
+            self._raise_if_access_ended(error)
+            return False  # the next probe reports what is wrong
+
+    def _raise_if_access_ended(self, error: SwarmError) -> None:
+        if self.identity.token is not None and error.code in (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED):
+            raise error
 
     async def _probe(self) -> None:
         before = self._probe_error
@@ -106,6 +149,7 @@ class ClusterState:
             self.consensus = await self.client.cluster.consensus(timeout_s=PROBE_TIMEOUT_S)
             self._probe_error = "" if self.consensus.leader_id else NO_LEADER
         except SwarmError as error:
+            self._raise_if_access_ended(error)
             self._probe_error = error.message
         if not self.stale_reason:
             self.confirmed_at = self.clock.now()

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from swarmpy.dashboard.pages import events, nodes, overview, resources, routes, search, services
+from swarmpy.dashboard.pages import access, events, nodes, overview, resources, routes, search, services
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError
 
 _LIST_PAGES: Final[Mapping[str, Callable[[PageContext], Page]]] = {
@@ -22,6 +22,11 @@ _LIST_PAGES: Final[Mapping[str, Callable[[PageContext], Page]]] = {
     "configs": resources.config_list,
     "secrets": resources.secret_list,
     "search": search.search_results,
+}
+_ADMIN_PAGES: Final[Mapping[str, Callable[[PageContext], Page]]] = {
+    "users": access.user_list,
+    "tokens": access.token_list,
+    "audit": access.audit_log,
 }
 _OBJECT_PAGES: Final[Mapping[str, Callable[[PageContext, str], Page]]] = {
     "services": services.service_detail,
@@ -43,6 +48,8 @@ def build_page(view: PageContext) -> Page:
         match view.url.parts[1:] or ("",):
             case (section,) | (section, "") if section in _LIST_PAGES:
                 return _LIST_PAGES[section](view)
+            case (section,) | (section, "") if section in _ADMIN_PAGES and view.may("admin"):
+                return _ADMIN_PAGES[section](view)
             case (section, ref) if section in _OBJECT_PAGES:
                 return _OBJECT_PAGES[section](view, ref)
         raise PageNotFoundError("There is no such page")
@@ -55,7 +62,7 @@ def navigation(view: PageContext) -> dict[str, list[NavigationItem]]:
     mirror = view.mirror
     jobs = sum(service.spec.mode.kind.is_job for service in mirror.services.values())
     stacks = {service.stack for service in mirror.services.values()} - {""}
-    return {
+    groups = {
         "Cluster": [
             NavigationItem("", "Overview"),
             NavigationItem("nodes", "Nodes", len(mirror.nodes)),
@@ -74,3 +81,10 @@ def navigation(view: PageContext) -> dict[str, list[NavigationItem]]:
             NavigationItem("secrets", "Secrets", len(mirror.secrets)),
         ],
     }
+    if view.may("admin"):
+        groups["Access"] = [
+            NavigationItem("users", "Users"),
+            NavigationItem("tokens", "Tokens"),
+            NavigationItem("audit", "Audit log"),
+        ]
+    return groups

@@ -16,6 +16,7 @@ from swarmpy.client import Client
 from swarmpy.dashboard.logs import LogRequest
 from swarmpy.dashboard.queries import CachedQueryResult
 from swarmpy.dashboard.state import ClusterState
+from swarmpy.model.access import Role, is_granted
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.units import is_whole_number
 
@@ -73,6 +74,10 @@ class PageContext:
         self.now = state.clock.now()
         self.text = self.parameter("q").strip()
         """The text in the page's filter box."""
+
+    def may(self, role: str, stack: str = "") -> bool:
+        """Return whether the user has a role on a stack, and should be offered the controls that need it."""
+        return is_granted(self._state.identity.grants, Role(role), stack)
 
     def parameter(self, name: str) -> str:
         return self.url.query.get(name, "")

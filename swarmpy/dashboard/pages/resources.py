@@ -78,8 +78,8 @@ def config_detail(view: PageContext, ref: str) -> Page:
 def volume_list(view: PageContext) -> Page:
     """List the volumes that services mount or, if a node is selected, the volumes that exist on that node."""
     mirror, users = view.mirror, volume_users(view.mirror)
-    nodes = by_name(mirror.nodes.values())
-    if view.parameter("node"):
+    nodes = by_name(mirror.nodes.values()) if view.may("admin") else []
+    if view.parameter("node") and nodes:
         node = find(mirror.nodes, "node", view.parameter("node"))
         volumes = view.query(("volumes", node.id), lambda client: client.on_node(node.id).volumes.list())
         shown = view.paginate([one for one in volumes.value or () if view.matches(one.name)])

@@ -22,6 +22,7 @@ from swarmpy.model.task import Task
 from swarmpy.model.task_counts import TaskCounts
 
 TABS: Final = ("tasks", "metrics", "logs", "terminal", "placement", "history", "configuration")
+TAB_ROLES: Final = {"logs": "operator", "terminal": "deployer"}
 MAX_TASK_CHOICES: Final = 200
 
 
@@ -116,8 +117,9 @@ def service_detail(view: PageContext, ref: str) -> Page:
     mirror = view.mirror
     service = find(mirror.services, "service", ref)
     is_job = service.spec.mode.kind.is_job
-    tabs = ("runs", *TABS) if is_job else TABS
-    tab = view.parameter("tab") if view.parameter("tab") in tabs else tabs[0]
+    all_tabs = ("runs", *TABS) if is_job else TABS
+    tabs = [tab for tab in all_tabs if view.may(TAB_ROLES.get(tab, "viewer"), service.stack)]
+    tab = view.parameter("tab") if view.parameter("tab") in tabs else all_tabs[0]
     tasks = sorted(
         mirror.tasks_of(service.id),
         key=lambda t: (-t.iteration, t.place, is_retired(service, t), -t.created_at, -t.version),

@@ -2,7 +2,7 @@
 
 import { showLogs } from "./logs.js";
 import { patch } from "./patch.js";
-import { withKey } from "./session.js";
+import { socketUrl, withKey } from "./session.js";
 
 const RECONNECT_MS = 1000;
 const SILENCE_MS = 10000; // the server sends a message every two seconds
@@ -29,15 +29,23 @@ function subscribe() {
   if (socket?.readyState === WebSocket.OPEN) socket.send(location.pathname + location.search);
 }
 
+/** Replace the page with the sign-in form if the shared dashboard's session has ended. */
+async function checkSession() {
+  if (!document.getElementById("sign-out")) return;
+  const response = await fetch("/suggestions").catch(() => setOffline(true));
+  if (response?.status === 401) location.reload();
+}
+
 function connect() {
   if (socket || document.hidden) return;
-  socket = new WebSocket(withKey(`ws://${location.host}/live`));
+  socket = new WebSocket(socketUrl("/live"));
   expectMessage(SILENCE_MS);
   socket.onopen = subscribe;
   socket.onclose = () => {
     socket = null;
     expectMessage(RECONNECT_MS / 2); // not at once: leaving the page closes the socket too
     setTimeout(connect, RECONNECT_MS);
+    checkSession();
   };
   socket.onmessage = ({ data }) => {
     const message = JSON.parse(data);
@@ -154,7 +162,7 @@ async function post(form) {
   try {
     const body = new URLSearchParams(new FormData(form));
     const response = await fetch(withKey(form.action), { method: "POST", body });
-    if (response.status === 401) return { error: "You are signed out. Open a new login link." };
+    if (response.status === 401) return { error: "You are signed out. Sign in again." };
     return await response.json();
   } catch {
     return { error: "The dashboard did not respond, so the change may or may not have been made." };

@@ -1,6 +1,6 @@
 // The terminal frame. terminal.py describes the messages.
 
-import { withKey } from "./session.js";
+import { socketUrl } from "./session.js";
 import { FitAddon } from "./vendor/addon-fit.mjs";
 import { Terminal } from "./vendor/xterm.mjs";
 
@@ -30,7 +30,7 @@ function sendSize() {
 
 function connect() {
   let reason = "the connection to the dashboard was lost";
-  socket = new WebSocket(withKey(`ws://${location.host}${location.pathname}/socket`));
+  socket = new WebSocket(socketUrl(`${location.pathname}/socket`));
   socket.binaryType = "arraybuffer";
   socket.onopen = sendSize;
   socket.onmessage = ({ data }) => {

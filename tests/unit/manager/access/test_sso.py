@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import json
+import ssl
 from contextlib import aclosing
 
 import pytest
@@ -11,6 +12,8 @@ from aiohttp.test_utils import TestServer
 from joserfc import jwk, jwt
 from msgspec.structs import replace
 
+from swarmpy.api.v1 import sso_pb2, sso_pb2_grpc
+from swarmpy.client.paths import sockets
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.access.sso import provider
@@ -20,7 +23,9 @@ from swarmpy.manager.api.sso_logins import MAX_SESSIONS_PER_IDENTITY
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS
 from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
 from swarmpy.model.validate.sso import normalize_issuer
+from swarmpy.rpc.dial import unix_channel
 from swarmpy.security.pkce import challenge_of
+from tests.support.edge import self_signed
 from tests.support.oidc import AUDIENCE, URL, new_key
 from tests.support.users import access_api, grant
 
@@ -264,3 +269,26 @@ async def test_requests_follow_no_redirect_and_read_a_bounded_response():
     async with TestServer(app) as server:
         assert (await send_request({}, IssuerRequest(str(server.make_url("/moved")), "")))[0] == 302
         await refused(Code.UNAVAILABLE, "larger", send_request({}, IssuerRequest(str(server.make_url("/large")), "")))
+
+
+async def test_a_private_ca_is_trusted_only_if_it_is_given(tmp_path):
+    certificate, context = self_signed("localhost"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    (tmp_path / "server.pem").write_bytes(certificate.chain_pem + certificate.key_pem)
+    context.load_cert_chain(tmp_path / "server.pem")
+    server = TestServer(web.Application())
+    await server.start_server(ssl=context)
+    async with server:
+        url = f"https://localhost:{server.port}/"
+        assert (await send_request({}, IssuerRequest(url, certificate.chain_pem.decode())))[0] == 404
+        await refused(Code.UNAVAILABLE, "not trusted", send_request({}, IssuerRequest(url, "")))
+
+
+async def test_a_retried_login_returns_its_session_without_redeeming_the_code_again(api):
+    await api.admin.sso.add(PEOPLE)
+    pending = await api.anonymous.sso.start_login(REDIRECT)
+    code = api.issuer.authorize(pending.url, groups=["devs"])
+    request = sso_pb2.SsoLoginRequest(digest="0" * 64, code=code, verifier=pending.verifier, redirect_uri=REDIRECT)
+    async with unix_channel(sockets(api.state_dir).control) as channel:
+        log_in = sso_pb2_grpc.SsoStub(channel).Login
+        assert await log_in(request) == await log_in(request)
+    assert len(api.store.view().all(TOKENS)) == 1

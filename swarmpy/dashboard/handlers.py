@@ -1,0 +1,145 @@
+"""The request handlers of signed-in browsers, for both the loopback dashboard and the shared one."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Any, Final
+
+from aiohttp import WSCloseCode, web
+from aiohttp.typedefs import Middleware
+
+from swarmpy.aio.race import race
+from swarmpy.client import SwarmError
+from swarmpy.dashboard import auth
+from swarmpy.dashboard.actions import Action
+from swarmpy.dashboard.assets import STATIC_DIR
+from swarmpy.dashboard.live import LivePage
+from swarmpy.dashboard.pages.search import SUGGESTIONS, find_objects
+from swarmpy.dashboard.rendering import Renderer
+from swarmpy.dashboard.state import ClusterState
+from swarmpy.dashboard.terminal import run_terminal
+
+MAX_REQUEST_BYTES: Final = 64 * 1024
+MAX_SOCKETS_PER_SESSION: Final = 64
+PING_INTERVAL_S: Final = 30.0
+SHUTDOWN_TIMEOUT_S: Final = 1.0
+
+
+@dataclass(eq=False)
+class BrowserSession:
+    """The cluster as one user sees it. Setting `ended` stops its live pages, logs and terminals."""
+
+    state: ClusterState
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    open_sockets: int = 0
+
+
+def html_response(text: str, status: int = HTTPStatus.OK) -> web.Response:
+    return web.Response(body=text.encode(errors="replace"), status=status, content_type="text/html", charset="utf-8")
+
+
+def new_application(guard: Middleware) -> web.Application:
+    """Return an application with the security headers and the static files. `guard` checks every request."""
+    app = web.Application(middlewares=[guard], client_max_size=MAX_REQUEST_BYTES)
+    app.on_response_prepare.extend((auth.add_security_headers, _cache_static_files))
+    app.router.add_static("/static", STATIC_DIR, name="static")
+    return app
+
+
+@asynccontextmanager
+async def running(app: web.Application, listener: socket.socket) -> AsyncIterator[None]:
+    runner = web.AppRunner(app, access_log=None, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
+    await runner.setup()
+    try:
+        await web.SockSite(runner, listener).start()
+        yield
+    finally:
+        await runner.cleanup()
+
+
+async def _cache_static_files(request: web.Request, response: web.StreamResponse) -> None:
+    """Let the browser keep static files for its session. A restart, as after an upgrade, changes the cookie."""
+    if request.path.startswith("/static/") and response.status == HTTPStatus.OK:
+        response.headers.update({"Cache-Control": "private, max-age=86400", "Vary": "Cookie"})
+
+
+class PageHandlers:
+    """Serves pages, actions and WebSockets. `session_of` returns the session of a request that passed the guard."""
+
+    def __init__(
+        self, session_of: Callable[[web.Request], BrowserSession], renderer: Renderer, actions: Mapping[str, Action]
+    ) -> None:
+        self._session_of = session_of
+        self._renderer = renderer
+        self._actions = actions
+        self._sockets: set[web.WebSocketResponse] = set()
+
+    def add_to(self, app: web.Application) -> None:
+        """Add the routes. They must come last, because one of them matches every path."""
+        app.on_shutdown.append(self._close_sockets)
+        app.router.add_get("/live", self._live)
+        app.router.add_get("/terminal/{task}", self._terminal_frame)
+        app.router.add_get("/terminal/{task}/socket", self._terminal)
+        app.router.add_get("/suggestions", self._suggestions)
+        app.router.add_post("/actions/{action}/{id}", self._action)
+        app.router.add_get("/{path:.*}", self._page)
+
+    async def _page(self, request: web.Request) -> web.Response:
+        page, html = await self._renderer.document(self._session_of(request).state, request.rel_url)
+        return html_response(html, page.status)
+
+    async def _suggestions(self, request: web.Request) -> web.Response:
+        matches = find_objects(self._session_of(request).state.mirror, request.query.get("q", ""))
+        html = self._renderer.template("suggestions.html", matches=matches[:SUGGESTIONS], total=len(matches))
+        return html_response(html)
+
+    async def _action(self, request: web.Request) -> web.Response:
+        action = self._actions.get(request.match_info["action"])
+        if action is None:
+            raise web.HTTPNotFound
+        form = {name: value for name, value in (await request.post()).items() if isinstance(value, str)}
+        try:
+            message, *warnings = await action(self._session_of(request).state.client, request.match_info["id"], form)
+        except SwarmError as error:
+            status = HTTPStatus.SERVICE_UNAVAILABLE if error.retryable else HTTPStatus.BAD_REQUEST
+            return web.json_response({"error": error.message}, status=status)
+        return web.json_response({"message": message, "warnings": warnings})
+
+    async def _live(self, request: web.Request) -> web.WebSocketResponse:
+        return await self._websocket(request, lambda opened, state: LivePage(opened, state, self._renderer).serve())
+
+    async def _terminal_frame(self, request: web.Request) -> web.Response:
+        response = html_response(self._renderer.template("terminal.html"))
+        response.headers[auth.POLICY_HEADER] = auth.TERMINAL_POLICY
+        return response
+
+    async def _terminal(self, request: web.Request) -> web.WebSocketResponse:
+        task_id = request.match_info["task"]
+        return await self._websocket(request, lambda opened, state: run_terminal(opened, state.client, task_id))
+
+    async def _websocket(
+        self, request: web.Request, serve: Callable[[web.WebSocketResponse, ClusterState], Coroutine[Any, Any, None]]
+    ) -> web.WebSocketResponse:
+        session = self._session_of(request)
+        if session.open_sockets >= MAX_SOCKETS_PER_SESSION:
+            raise web.HTTPTooManyRequests(text="too many tabs are open: close some")
+        websocket = web.WebSocketResponse(heartbeat=PING_INTERVAL_S, max_msg_size=MAX_REQUEST_BYTES, compress=False)
+        session.open_sockets += 1
+        try:
+            await websocket.prepare(request)
+            self._sockets.add(websocket)
+            await race(serve(websocket, session.state), session.ended.wait())
+        finally:
+            session.open_sockets -= 1
+            self._sockets.discard(websocket)
+        return websocket
+
+    async def _close_sockets(self, app: web.Application) -> None:
+        async with asyncio.TaskGroup() as group:
+            for websocket in self._sockets:
+                group.create_task(websocket.close(code=WSCloseCode.GOING_AWAY, drain=False))

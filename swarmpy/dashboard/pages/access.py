@@ -1,0 +1,48 @@
+"""The admins' pages of users, tokens and the audit log."""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+from typing import Final
+
+from swarmpy.client import Client
+from swarmpy.dashboard.pages.base import Page, PageContext
+from swarmpy.model.audit import AuditRecord
+
+AUDIT_RECORDS_SHOWN: Final = 1000
+_END_OF_LOG: Final = 2**62
+
+
+def user_list(view: PageContext) -> Page:
+    users = view.query("users", lambda client: client.users.list())
+    shown = view.paginate([one for one in users.value or () if view.matches(one.name)])
+    return Page("users.html", "Users", {"users": users, "shown": shown})
+
+
+def token_list(view: PageContext) -> Page:
+    tokens = view.query("tokens", lambda client: client.tokens.list())
+    users = {one.id: one for one in view.query("users", lambda client: client.users.list()).value or ()}
+    rows = [
+        one
+        for one in tokens.value or ()
+        if view.matches(one.name, one.kind, users[one.user_id].name if one.user_id in users else "")
+    ]
+    return Page("tokens.html", "Tokens", {"tokens": tokens, "users": users, "shown": view.paginate(rows)})
+
+
+def audit_log(view: PageContext) -> Page:
+    records = view.query("audit", _fetch_latest_records)
+    rows = [
+        one
+        for one in records.value or ()
+        if view.matches(one.user, one.source, one.call, one.result, *(target.name for target in one.targets))
+    ]
+    values = {"records": records, "shown": view.paginate(rows), "limit": AUDIT_RECORDS_SHOWN}
+    return Page("audit.html", "Audit log", values)
+
+
+async def _fetch_latest_records(client: Client) -> list[AuditRecord]:
+    async with aclosing(client.audit.read(after=_END_OF_LOG)) as pages:
+        last = (await anext(pages)).last
+    after = max(0, last - AUDIT_RECORDS_SHOWN)
+    return [record async for page in client.audit.read(after=after) for record in page.records][::-1]

@@ -1,0 +1,196 @@
+"""Single sign-on against a real provider process, in Chromium: the CLI, a CI job, and the dashboard on its route."""
+
+import asyncio
+import json
+import os
+import re
+import shlex
+import socket
+import sys
+from contextlib import AsyncExitStack, asynccontextmanager
+from types import SimpleNamespace
+
+import aiohttp
+import pytest
+import pytest_asyncio
+from msgspec.structs import replace
+from playwright.async_api import expect
+from yarl import URL
+
+from scripts.cluster import command_line
+from scripts.cluster.dashboard import open_browser
+from swarmpy.addresses import USER_PORT
+from swarmpy.dashboard.assets import XTERM_FILE
+from swarmpy.dashboard.shared.commands import DEFAULT_USER
+from swarmpy.model.access_spec import AccessSpec
+from swarmpy.model.route import EdgeSpec
+from swarmpy.model.states import NodeRole
+from tests.support.ports import free_port
+from tests.support.swarm import Swarm, process_spec
+from tests.support.users import grant, in_stack
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.slow,
+    pytest.mark.needs("chromium", "haproxy"),
+    pytest.mark.asyncio(loop_scope="module"),
+]
+
+HOST, HTTP_PORT, HTTPS_PORT = "swarm.test", 8080, 8443
+SITE = f"https://{HOST}:{HTTPS_PORT}"
+PEOPLE = (
+    {"sub": "anna", "email": "anna@acme.test", "email_verified": True, "groups": ["devs"]},
+    {"sub": "eve", "groups": ["guests"]},
+    {"sub": "job", "repository": "acme/shop", "ref": "refs/heads/main"},
+)
+expect.set_options(timeout=30_000)
+
+
+@asynccontextmanager
+async def started(*args, **options):
+    process = await asyncio.create_subprocess_exec(sys.executable, "-m", *args, **options)
+    try:
+        yield process
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.communicate()
+
+
+async def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def team():
+    port, swarm = free_port(), Swarm(1)
+    edge = EdgeSpec(http_port=HTTP_PORT, https_port=HTTPS_PORT)
+    swarm.spec = replace(swarm.spec, edge=edge, access=AccessSpec(port=USER_PORT))
+    users = [f"--user-claims={json.dumps(one)}" for one in PEOPLE]
+    async with AsyncExitStack() as stack:
+        await stack.enter_async_context(started("oidc_provider_mock", f"--port={port}", "--require-nonce=true", *users))
+        await stack.enter_async_context(swarm)
+        follower = await swarm.add("follower")
+        await swarm.join([follower], NodeRole.MANAGER)
+        for name in ("shop", "blog"):
+            await swarm.create(in_stack(name, process_spec("web", "sh", "-c", "echo hello; exec sleep 1000")))
+        await swarm.until(lambda: is_listening(port), what="the provider listens")
+        issuer, cli = f"http://127.0.0.1:{port}", follower.cli
+        added = await cli(
+            "sso", "add", "--client-id=swarm", "--client-secret-file=-", "acme", issuer, stdin=b"secret\n"
+        )
+        await cli("sso", "grant", "--group=devs", "--role=deployer", "--stack=shop", "--allow=process,managers", "acme")
+        # The provider's page names a style sheet on the internet, so the browser may resolve only our own hosts.
+        rules = f"MAP {HOST} {follower.address}, MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"
+        browser = await stack.enter_async_context(
+            open_browser(f"--host-resolver-rules={rules}", "--no-proxy-server", trusts_any_certificate=True)
+        )
+        yield SimpleNamespace(swarm=swarm, node=follower, issuer=issuer, digest=added.err.split()[-1], browser=browser)
+
+
+async def remote(environ, line, *, status=0):
+    done = await command_line.run(shlex.split(line), environ)
+    assert done.status == status, done.err
+    return done.out + done.err if status else done.out
+
+
+async def cli_login(page, environ, person, *options):
+    command = ("swarmpy", "user", "login", "--no-browser", "--port=0", *options)
+    async with started(*command, env=environ, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE) as login:
+        assert b"open this link" in (line := await login.stderr.readline()), line
+        await page.goto((await login.stderr.readline()).decode())
+        await page.get_by_role("button", name=person).click()
+        await expect(page.locator("pre")).to_contain_text("log")
+        return b"".join(await login.communicate()).decode()
+
+
+async def test_a_person_logs_in_from_the_cli(team, tmp_path):
+    environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "SWARMPY_CONTEXT": "prod"}
+    await remote(environ, f"context create prod tcp://{team.node.address}")
+    assert "user login" in await remote(environ, "whoami", status=1)
+    page = await team.browser.new_page()
+    assert "Logged in as anna@acme.test" in await cli_login(page, environ, "anna", f"--root-digest={team.digest}")
+    stored = tmp_path / ".config/swarmpy/contexts/prod.session"
+    assert stored.stat().st_mode & 0o777 == 0o600
+    assert await remote(environ, "service ls --format {{.Name}}") == "shop_web\n"
+
+    async with started("swarmpy", "dashboard", "--port=0", env=environ, stdout=asyncio.subprocess.PIPE) as dashboard:
+        await page.goto((await dashboard.stdout.readline()).decode())
+        await expect(page.get_by_role("row", name="shop_web")).to_be_visible()
+        await expect(page.locator("#identity")).to_have_text("sso:anna@acme.test")
+        stolen = environ | {"SWARMPY_TOKEN": stored.read_text()}
+        await remote(environ, "user logout")
+        assert await dashboard.wait() == 1
+    assert not stored.exists()
+    assert "revoked" in await remote(stolen, "whoami", status=1)
+    assert "no rule matches its groups ('guests')" in await cli_login(page, environ, "eve")
+    await page.close()
+
+
+async def test_a_job_exchanges_its_jwt(team):
+    await team.node.cli("sso", "add", "--ci-audience=deploy", "ci", team.issuer)
+    await team.node.cli("sso", "grant", "--claim=repository=acme/shop", "--role=operator", "--stack=shop", "ci")
+    client = {"client_id": "deploy", "redirect_uri": "http://localhost/"}
+    async with aiohttp.ClientSession(team.issuer) as http:
+        query = client | {"response_type": "code", "scope": "openid", "nonce": "1"}
+        async with http.post("/oauth2/authorize", params=query, data={"sub": "job"}, allow_redirects=False) as response:
+            form = {"grant_type": "authorization_code", "code": URL(response.headers["Location"]).query["code"]}
+        async with http.post("/oauth2/token", data=client | form | {"client_secret": "any"}) as response:
+            jwt = (await response.json())["id_token"]
+    environ = {"PATH": os.environ["PATH"], "SWARMPY_HOST": team.node.address, "SWARMPY_ROOT_DIGEST": team.digest}
+    environ["SWARMPY_TOKEN"] = await remote(environ | {"SWARMPY_JWT": jwt}, "token exchange")
+    await remote(environ, "service scale -d shop_web=1")
+    assert "sso:ci/job" in await remote(environ, "whoami")
+    await team.node.cli("sso", "revoke", "--claim=repository=acme/shop", "ci")
+    assert "has ended" in await remote(environ, "whoami", status=1)
+
+
+async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
+    user = DEFAULT_USER if os.geteuid() == 0 else ""
+    assert (await team.node.cli("dashboard", "publish", f"--user={user}", f"{HOST},tls=internal")).out == f"{SITE}\n"
+
+    async def is_served():
+        async with aiohttp.ClientSession() as http:
+            url, headers = f"https://{team.node.address}:{HTTPS_PORT}/", {"Host": f"{HOST}:{HTTPS_PORT}"}
+            try:
+                async with http.get(url, headers=headers, ssl=False, server_hostname=HOST) as response:
+                    return response.status == 401
+            except aiohttp.ClientError:
+                return False
+
+    await team.swarm.until(is_served, what="the route serves the dashboard")
+    anna = await team.browser.new_page()
+    await anna.goto(f"{SITE}/services")
+    await anna.get_by_role("link", name="Use single sign-on").click()
+    await anna.get_by_role("button", name="anna").click()
+    await expect(anna.locator("tbody tr")).to_have_count(1)
+    await anna.get_by_role("link", name="shop_web").click()
+    await anna.get_by_role("button", name="Restart").click()
+    await anna.locator("dialog[open] [type=submit]").click()
+    await anna.get_by_role("link", name="History").click()
+    await expect(anna.locator("#version-2")).to_contain_text("sso:anna@acme.test")
+    await team.swarm.client.converge((await team.swarm.client.services.get("shop_web")).service)
+    await anna.get_by_role("link", name="Logs").click()
+    await expect(anna.locator("#log")).to_contain_text("hello")
+    pages = [anna]
+    if XTERM_FILE.exists():
+        (task,) = await team.swarm.running("shop_web", 1)
+        pages.append(shell := await team.browser.new_page())
+        await shell.goto(f"{SITE}/services/shop_web?tab=terminal&task={task.id}")
+        await expect(shell.frame_locator("iframe").locator(".xterm-rows")).to_contain_text(re.compile(r"[$#]"))
+
+    admin = await team.browser.browser.new_page(ignore_https_errors=True)
+    await admin.goto(f"{SITE}/audit")
+    await admin.get_by_label("paste a token").fill(
+        (await team.swarm.client.tokens.create("boss", grants=[grant("admin")])).text
+    )
+    await admin.get_by_role("button", name="Sign in").click()
+    await expect(admin.get_by_role("row", name="UpdateService").first).to_contain_text("sso:anna@acme.test")
+    await admin.get_by_role("link", name="Tokens").click()
+    await admin.get_by_role("row", name="anna").get_by_role("button", name="Revoke").click()
+    await admin.locator("dialog[open] [type=submit]").click()
+    for page in pages:
+        await expect(page).to_have_title("Sign in · swarmpy")
+    await admin.get_by_role("button", name="Sign out").click()
+    await expect(admin).to_have_title("Sign in · swarmpy")
