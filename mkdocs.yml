@@ -18,6 +18,7 @@ nav:
           - recovery.md
           - moving.md
           - alerts.md
+          - sso.md
           - audit.md
           - dashboard.md
           - troubleshooting.md

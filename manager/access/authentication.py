@@ -26,7 +26,9 @@ def authenticate(view: StoreView, credential: str, now_s: float, *, source: str 
     token = next(iter(view.find(TOKENS, "digest", digest)), None)
     if token is None or (token.kind is TokenKind.CERTIFICATE) != is_certificate:
         noun = "certificate" if is_certificate else "token"
-        raise _unauthenticated(f"the {noun} was revoked, or is not one of this cluster: ask an admin for a new one")
+        raise _unauthenticated(
+            f"the {noun} was revoked, or is not one of this cluster: log in again, or ask an admin for a new one"
+        )
     _check_expiry(token, now_s)
     user = view.get(USERS, token.user_id)
     name = user.name if user else f"{'sso' if token.kind is TokenKind.SESSION else 'token'}:{token.name}"
@@ -51,7 +53,9 @@ def check_unchanged(view: StoreView, caller: Caller, now_s: float | None = None)
     """
     token = view.get(TOKENS, caller.token_id)
     if token is None:
-        raise _unauthenticated(f"the credential of {caller.user} was revoked: ask an admin for a new one")
+        raise _unauthenticated(
+            f"the credential of {caller.user} was revoked: log in again, or ask an admin for a new one"
+        )
     if now_s is not None:
         _check_expiry(token, now_s)
     if _checked_grants(view, token) != caller.grants:
