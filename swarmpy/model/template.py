@@ -8,7 +8,8 @@ import msgspec
 
 from swarmpy.model.constraints import SERVICE, parse
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
-from swarmpy.model.spec import Placement, ServiceSpec, TaskSpec
+from swarmpy.model.spec import Mount, Placement, ServiceSpec, TaskSpec
+from swarmpy.model.volume import OWNER_LABEL
 
 Template = tuple[TaskSpec, set[tuple[object, ...]]]
 
@@ -32,7 +33,15 @@ def task_template(task: TaskSpec, ports: Iterable[ServicePort]) -> Template:
         max_replicas=task.placement.max_replicas,
         strategy=task.placement.strategy,
     )
-    return msgspec.structs.replace(task, placement=distribution), port_keys
+    container = msgspec.structs.replace(task.container, mounts=tuple(map(without_owner, task.container.mounts)))
+    return msgspec.structs.replace(task, placement=distribution, container=container), port_keys
+
+
+def without_owner(mount: Mount) -> Mount:
+    """Return a mount without `OWNER_LABEL`, which comes and goes as deployers and admins deploy the same file."""
+    if OWNER_LABEL not in mount.labels:
+        return mount
+    return msgspec.structs.replace(mount, labels={key: one for key, one in mount.labels.items() if key != OWNER_LABEL})
 
 
 def target_ports(spec: ServiceSpec) -> tuple[ServicePort, ...]:

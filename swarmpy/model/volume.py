@@ -13,6 +13,9 @@ LOCAL: Final = "local"
 ANONYMOUS: Final = "com.docker.volume.anonymous"
 """The label by which Docker clients recognize anonymous volumes."""
 
+OWNER_LABEL: Final = "swarmpy.volume.owner"
+"""The stack's name, on a deployer's mounts. The node then refuses a volume that another stack has created."""
+
 OPTIONS: Final = ("type", "device", "o")
 """The `local` driver's options, as in `mount -t type -o o device`. `type` and `device` must be given together."""
 

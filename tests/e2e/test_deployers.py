@@ -13,6 +13,7 @@ import pytest_asyncio
 from scripts.cluster import ROOT
 from scripts.cluster.command_line import Output
 from swarmpy.errors import SwarmError
+from swarmpy.model.spec import STACK_LABEL
 from tests.support.overlay_swarm import OverlaySwarm
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers")]
@@ -103,6 +104,18 @@ async def test_a_typical_stack_runs_on_workers_and_a_forbidden_key_changes_nothi
         refused = await ci(line)
         assert refused.status
         assert f"`--allow bind={tmp_path}`" in refused.err
+
+
+async def test_a_removed_stacks_volume_is_not_inherited_by_a_stack_with_a_shorter_name(swarm):
+    job = "service create --no-resolve-image --mode replicated-job --restart-condition none"
+    mount = "--mount type=volume,source=blog_eu_data,target=/data web:1 sh -c"
+    owner, other = await deployer(swarm, "eu", "blog_eu", "subnets"), await deployer(swarm, "blog", "blog", "subnets")
+    written = await owner(f"{job} -l {STACK_LABEL}=blog_eu --name blog_eu_db {mount} 'echo 1 >/data/rows'")
+    assert written.status == 0, written.err
+    await swarm.client.services.remove("blog_eu_db")
+    read = await other(f"{job} -l {STACK_LABEL}=blog --name blog_copy {mount} 'cat /data/rows'")
+    assert read.status
+    assert "volume blog_eu_data on this node belongs to another stack" in read.out + read.err
 
 
 async def test_an_example_stack_lists_the_exceptions_that_it_needs(swarm):

@@ -19,7 +19,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.volume import LOCAL, OWNER_LABEL
 from swarmpy.worker.concurrency.file_tree_pool import run_tree_operation
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.records import PluginVolumeRecordStore
@@ -103,6 +103,7 @@ class VolumeCatalog:
         """
         async with self._lock(wanted.name):
             found = await self._ensure(wanted)
+            _check_owner(found, wanted)
             if found.driver:
                 _check_plugin_options(found, wanted)
                 return found
@@ -283,6 +284,16 @@ class VolumeCatalog:
 
     def _lock(self, name: str) -> asyncio.Lock:
         return self._locks.setdefault(name, asyncio.Lock())
+
+
+def _check_owner(found: Volume, wanted: Volume) -> None:
+    """A name does not prove ownership: `shop_eu_data` may have been left by the stack `shop` or by `shop_eu`."""
+    stack, owner = wanted.labels.get(OWNER_LABEL), found.labels.get(OWNER_LABEL) or found.labels.get(STACK_LABEL)
+    if stack and owner and owner != stack:
+        raise precondition(
+            f"volume {found.name} on this node belongs to another stack: use another name, or ask an admin to remove "
+            f"the volume or to grant `--allow volume={found.name}`, and deploy again"
+        )
 
 
 def _check_plugin_options(found: Volume, wanted: Volume) -> None:

@@ -11,6 +11,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.labels import PruneFilter
 from swarmpy.model.spec import STACK_LABEL, Mount
 from swarmpy.model.states import MountType
+from swarmpy.model.volume import OWNER_LABEL
 from swarmpy.worker.containerd.types import Container
 from swarmpy.worker.volume.store import Volume, anonymous_name
 from tests.support.container_tasks import task
@@ -128,6 +129,21 @@ async def test_new_options_never_hide_local_data(node: VolumeNode) -> None:
         await node.catalog.provide(wanted, update=True)
     del node.containerd.records["old"]
     assert (await node.catalog.provide(wanted, update=True)).options == FIRST
+
+
+@pytest.mark.parametrize("label", [STACK_LABEL, OWNER_LABEL])
+@pytest.mark.parametrize(("creator", "other"), [("shop_eu", "shop"), ("shop", "shop_eu")])
+async def test_a_deployers_task_cannot_mount_another_stacks_volume(node: VolumeNode, label, creator, other) -> None:
+    await node.catalog.provide(Volume(name="shop_eu_data", labels={label: creator}))
+    with pytest.raises(SwarmError, match=r"belongs to another stack.*--allow volume=shop_eu_data"):
+        await node.catalog.provide(Volume(name="shop_eu_data", labels={OWNER_LABEL: other}))
+    for labels in ({OWNER_LABEL: creator}, {STACK_LABEL: other}):
+        assert (await node.catalog.provide(Volume(name="shop_eu_data", labels=labels))).labels == {label: creator}
+
+
+async def test_a_deployers_task_can_mount_a_volume_that_was_created_by_hand(node: VolumeNode) -> None:
+    await node.catalog.create(Volume(name="shop_data", options=FIRST))
+    assert (await node.catalog.provide(Volume(name="shop_data", labels={OWNER_LABEL: "shop"}))).options == FIRST
 
 
 async def test_a_stack_cannot_drop_the_options_of_its_volume(node: VolumeNode) -> None:
