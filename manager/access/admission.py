@@ -1,7 +1,7 @@
 """Admission of the writes of callers other than admins: the allow-list, applied to the rows that they change.
 
-`check_changes` decides, at the end of every transaction. `check_spec` and `confine_spec` run earlier, in the service
-API, and `review` gives the same result for a dry run.
+`check_changes` decides, at the end of every transaction. `check_spec` and the `confine` functions run earlier, in the
+service API, and `review` gives the same result for a dry run.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def review(
     if needs and isinstance(before, Service) and isinstance(spec, ServiceSpec):
         if is_scaling(before.spec, spec):
             return []
-        if _is_rollback(view, before, spec, changes):
+        if _is_rollback(view, access, before, spec, changes) and not _adds_files_to_job(before.spec, spec):
             return _added(access, spec, before.spec)
     return [*needs, *_dependent_needs(view, access, before)] if is_new_data else needs
 
@@ -121,6 +121,33 @@ def confine_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> 
     if needs:
         raise _denied(caller, f"{'update' if before else 'create'} service {spec.name}", needs)
     return confined
+
+
+def confine_rollback(view: StoreView, spec: ServiceSpec, service: Service) -> ServiceSpec:
+    """Return the spec to store when the current caller restores an earlier one: it does not return to managers."""
+    caller = current_caller()
+    return spec if caller.is_admin else _access(view, caller, service.stack).restored(spec, service.spec)
+
+
+def confine_rollback_target(view: StoreView, target: ServiceSpec, service: Service, spec: ServiceSpec) -> ServiceSpec:
+    """Return what an automatic rollback may restore after the current caller has stored `spec`.
+
+    `target` is older than the current spec while an update is unfinished. If that update removes access, the caller
+    could get it back with an update that is meant to fail, so the current spec becomes the target.
+    """
+    caller = current_caller()
+    if caller.is_admin or is_scaling(service.spec, spec):
+        return target
+    return service.spec if _added(_access(view, caller, service.stack), target, service.spec) else target
+
+
+def check_abort(view: StoreView, service: Service) -> None:
+    """Raise PERMISSION_DENIED if aborting an update would restore access that the current caller is not allowed."""
+    caller = current_caller()
+    if caller.is_admin or service.previous_spec is None:
+        return
+    if needs := _added(_access(view, caller, service.stack), service.previous_spec, service.spec):
+        raise _denied(caller, f"return service {service.name} to its previous spec", needs)
 
 
 def confine(
@@ -194,11 +221,13 @@ def _except_name(needs: Iterable[Need]) -> list[Need]:
 def _added(access: StackAccess, spec: ServiceSpec, before: ServiceSpec) -> list[Need]:
     """Return the excess of a spec that the service does not already have."""
     needs = [] if differs_only_in(before, spec, SCALING_FIELDS) else _excess(access, spec)
-    known = {(need.what, need.exception) for need in _excess(access, before)} if needs else set()
-    return [need for need in needs if (need.what, need.exception) not in known]
+    known = {need._replace(path="") for need in _excess(access, before)} if needs else set()
+    return [need for need in needs if need._replace(path="") not in known]
 
 
-def _is_rollback(view: StoreView, service: Service, spec: ServiceSpec, changes: Sequence[RowChange[Any]]) -> bool:
+def _is_rollback(
+    view: StoreView, access: StackAccess, service: Service, spec: ServiceSpec, changes: Sequence[RowChange[Any]]
+) -> bool:
     """Return whether the service has had this spec before, which means that its author was allowed to store it."""
     history = list(view.find(SERVICE_HISTORY, "service_id", service.id))
     records = [view.get(DEPLOY_RECORDS, service.id)]
@@ -208,14 +237,27 @@ def _is_rollback(view: StoreView, service: Service, spec: ServiceSpec, changes: 
         elif change.table is DEPLOY_RECORDS and change.id == service.id:
             records.append(change.before)
     earlier = (service.previous_spec, *(one.spec for one in history), *(one.before for one in records if one))
-    return any(one is not None and differs_only_in(one, spec, _KEPT_BY_ROLLBACK) for one in earlier)
+    restorable = (access.restored(one, service.spec) for one in earlier if one is not None)
+    return any(differs_only_in(one, spec, _KEPT_BY_ROLLBACK) for one in restorable)
+
+
+def _adds_files_to_job(before: ServiceSpec, spec: ServiceSpec) -> bool:
+    """A job's next run gets the latest data of its files, and rotations check only the files that it mounts now."""
+    return spec.mode.kind.is_job and not _mounted_ids(spec) <= _mounted_ids(before)
+
+
+def _mounted_ids(spec: ServiceSpec) -> set[str]:
+    return {reference.payload.rpartition(".")[0] for _, reference in mounted_files(spec.task.container)}
 
 
 def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator[Need]:
-    """Yield the excess of the stack's services that mount a secret or config, since a file can control a program."""
-    for service in view.all(SERVICES):
-        references = mounted_files(service.spec.task.container) if service.stack == access.stack else ()
-        if any(reference.payload.startswith(f"{row.id}.") for _, reference in references):
+    """Yield the excess of the stack's services that use a secret or config.
+
+    A file can control a program, and a route's passwords decide who can use it.
+    """
+    for service in (one for one in view.all(SERVICES) if one.stack == access.stack):
+        in_routes = {name.casefold() for route in service.spec.routes for name in route.secret_names}
+        if row.id in _mounted_ids(service.spec) or (isinstance(row, Secret) and row.name.casefold() in in_routes):
             # Other services are confined when they get the new data, but a job gets it with any restart.
             is_job = service.spec.mode.kind.is_job
             for need in _except_name(access.refusals(service.spec)) if is_job else _excess(access, service.spec):

@@ -15,6 +15,7 @@ from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.changes import is_scaling
+from swarmpy.model.allowlist.stack_access import keep_off_managers
 from swarmpy.model.service import Service
 
 
@@ -69,4 +70,5 @@ def _check_other(view: StoreView, caller: Caller, change: RowChange[Any]) -> Non
 
 def _is_operation(before: Service, after: Service) -> bool:
     """Return whether a change is one that operators may make: at most scaling, a restart, and a rollback."""
-    return any(spec and is_scaling(spec, after.spec) for spec in (before.spec, before.previous_spec))
+    previous = before.previous_spec and keep_off_managers(before.previous_spec, before.spec)
+    return any(spec and is_scaling(spec, after.spec) for spec in (before.spec, previous))

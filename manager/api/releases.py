@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import invalid, precondition
+from swarmpy.manager.access.admission import check_abort
 from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.retries import resume_update
@@ -42,6 +43,8 @@ def control_update(ref: str, action_number: int, now_s: float, tx: Transaction) 
     is_aborting = requested_action(service) is ReleaseAction.ABORT and service.update_status.state not in PAUSED
     if obstacle := "its update is being aborted" if is_aborting else _OBSTACLES[action](service):
         raise precondition(f"cannot {enum_name(action)} service {service.name}: {obstacle}")
+    if action is ReleaseAction.ABORT:
+        check_abort(tx, service)
     changed = replace(service, release_request=ReleaseRequest(spec_version=service.spec_version, action=action))
     if action in (ReleaseAction.RESUME, ReleaseAction.PROMOTE) and _is_paused(service):
         # A new `updated_at` starts a new rollout, in which earlier failures no longer count.

@@ -11,7 +11,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.manager.access.admission import check_spec, confine_spec
+from swarmpy.manager.access.admission import check_spec, confine_rollback, confine_rollback_target, confine_spec
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.attachments import check_feature_level, resolve_networks
 from swarmpy.manager.api.autoscaling import carry_over_replicas
@@ -252,7 +252,7 @@ def restore_spec(
     versions = tx.find(SERVICE_VERSIONS, "service_id", service.id)
     if not restored_from and (found := find_matching_version(spec, versions)):
         restored_from = found.number
-    resolved = pin_payloads(tx, resolve_networks(tx, spec))
+    resolved = confine_rollback(tx, pin_payloads(tx, resolve_networks(tx, spec)), service)
     replaced = _replace_spec(tx, service, resolved, auth, now_s, restored_from)
     return replaced if spec.mode.kind.is_job else tx.update(SERVICES, _mark_rolling_back(replaced))
 
@@ -302,7 +302,7 @@ def _replace_spec(
         raise invalid(f"the mode of service {service.name} cannot be changed: create a new service instead")
     check_ports(tx, spec, service.id)
     check_routes(tx, spec, service.id, now_s)
-    before = rollback_target(service, spec)
+    before = confine_rollback_target(tx, rollback_target(service, spec), service, spec)
     changed = msgspec.structs.replace(
         service, spec=spec, previous_spec=before, updated_at=now_s, spec_revision=tx.revision
     )

@@ -65,6 +65,7 @@ class GuardedApis:
         self.secrets, self.configs = ConfigOrSecretApi(SECRET, *parts), ConfigOrSecretApi(CONFIG, *parts)
         self.rollbacks = RollbacksApi(self.guarded, parts[1])
         self.config_versions = ConfigOrSecretUpdater(CONFIG, self.services, *parts)
+        self.secret_versions = ConfigOrSecretUpdater(SECRET, self.services, *parts)
 
     def service(self, name="shop_web"):
         (service,) = self.store.view().find(SERVICES, "name", name)

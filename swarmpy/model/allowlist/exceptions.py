@@ -51,6 +51,7 @@ class Need(NamedTuple):
         what: a noun phrase for messages.
         kind: with `value`, the exception that allows it; None if there is none.
         hint: how to do without it.
+        detail: settings that decide how much it gives, but are too long or too sensitive for `what`.
     """
 
     path: str
@@ -58,6 +59,7 @@ class Need(NamedTuple):
     kind: Kind | None = None
     value: str = ""
     hint: str = ""
+    detail: str = ""
 
     @property
     def exception(self) -> str:

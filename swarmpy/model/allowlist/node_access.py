@@ -60,8 +60,8 @@ def isolation_needs(isolation: Isolation) -> Iterator[Need]:
         ("seccomp", "a custom seccomp profile"),
         ("apparmor", "a custom AppArmor profile"),
     ):
-        if getattr(isolation, field):
-            yield Need(field, what, Kind.PRIVILEGED)
+        if value := getattr(isolation, field):
+            yield Need(field, what, Kind.PRIVILEGED, detail=str(value))
     for field in ("pid", "ipc", "uts", "cgroup"):
         if getattr(isolation, field) is NamespaceMode.HOST:
             yield Need(field, f"the host {field} namespace", Kind.PRIVILEGED)
@@ -74,7 +74,8 @@ def isolation_needs(isolation: Isolation) -> Iterator[Need]:
 def mount_needs(mount: Mount) -> Iterator[Need]:
     """The options of the `local` driver can mount any directory or device of the node."""
     if mount.driver not in ("", LOCAL) or mount.driver_options:
-        yield Need("", "a volume with a custom driver or driver options", Kind.VOLUME_DRIVER, mount.driver or LOCAL)
+        what, options = "a volume with a custom driver or driver options", str(sorted(mount.driver_options.items()))
+        yield Need("", what, Kind.VOLUME_DRIVER, mount.driver or LOCAL, detail=options)
     if mount.options.get("propagation", "rprivate") not in ("private", "rprivate"):
         yield Need("options['propagation']", "mount propagation", Kind.PRIVILEGED)
     if mount.type not in (MountType.VOLUME, MountType.TMPFS):

@@ -1,7 +1,8 @@
 """What a spec needs outside its stack: other objects, names that other stacks use, and the managers.
 
 A stack owns the networks, secrets and configs that have its label. Volumes are not stored in the cluster, so it owns
-those whose names start with `<stack>_`, and everything that it creates must have such a name.
+those whose names start with `<stack>_`, and everything that it creates must have such a name. The node also checks
+that no other stack has created the volume.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from swarmpy.model.network import PREDEFINED, NetworkSpec
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import STACK_LABEL, Mount, NetworkAttachment, ServiceSpec
 from swarmpy.model.states import MountType
+from swarmpy.model.template import without_owner
+from swarmpy.model.volume import OWNER_LABEL
 
 WORKERS_ONLY: Final = "node.role==worker"
 CONSTRAINTS_PATH: Final = "task.placement.constraints"
@@ -63,13 +66,24 @@ class StackAccess:
         """Return the spec without two defaults that reach outside the stack, unless exceptions allow them.
 
         Tasks may run on managers by default. Compose also gives a service its short name as an alias on each network;
-        on a shared one, `db` would get a part of the connections that other stacks make to their own `db`.
+        on a shared one, `db` would get a part of the connections that other stacks make to their own `db`. The
+        stack's volumes get `OWNER_LABEL`.
         """
-        placement = spec.task.placement
-        if not self.exceptions.allow(Kind.MANAGERS) and not _has_constraint(spec, _OFF_MANAGERS + _ON_MANAGERS):
-            placement = replace(placement, constraints=(*placement.constraints, WORKERS_ONLY))
-        networks = tuple(self._without_short_alias(spec, attachment) for attachment in spec.task.networks)
-        return replace(spec, task=replace(spec.task, placement=placement, networks=networks))
+        task = (spec if self.exceptions.allow(Kind.MANAGERS) else _on_workers(spec)).task
+        networks = tuple(self._without_short_alias(spec, attachment) for attachment in task.networks)
+        mounts = tuple(self._with_owner(spec, mount) for mount in task.container.mounts)
+        return replace(spec, task=replace(task, networks=networks, container=replace(task.container, mounts=mounts)))
+
+    def restored(self, earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
+        """Return the spec that a rollback from `current` to `earlier` stores."""
+        return earlier if self.exceptions.allow(Kind.MANAGERS) else keep_off_managers(earlier, current)
+
+    def _with_owner(self, spec: ServiceSpec, mount: Mount) -> Mount:
+        mount = without_owner(mount)
+        is_own = mount.type is MountType.VOLUME and _sample(mount.source, spec).startswith(f"{self.stack}_")
+        if not is_own or self.exceptions.allow(Kind.VOLUME, _volume_pattern(mount)):
+            return mount
+        return replace(mount, labels={**mount.labels, OWNER_LABEL: self.stack})
 
     def _without_short_alias(self, spec: ServiceSpec, attachment: NetworkAttachment) -> NetworkAttachment:
         short = self._short_name(spec)
@@ -128,10 +142,7 @@ class StackAccess:
         if "{{" in name:
             yield Need(path, f"the volume {mount.source}", hint=_TEMPLATE_HINT)
         elif not self._owns_name(name):
-            # For a name with placeholders, only a pattern that covers all their values will do.
-            literal, placeholder, _ = mount.source.partition("{{")
-            value = f"{literal}*" if placeholder else literal
-            yield Need(path, f"the volume {mount.source} outside the stack", Kind.VOLUME, value)
+            yield Need(path, f"the volume {mount.source} outside the stack", Kind.VOLUME, _volume_pattern(mount))
 
     def _object_needs(self, path: str, kind: Kind, ref: str) -> Iterator[Need]:
         if name := self._foreign_name(kind, ref):
@@ -170,6 +181,25 @@ class StackAccess:
 
     def _short_name(self, spec: ServiceSpec) -> str:
         return spec.name.removeprefix(f"{self.stack}_").lower()
+
+
+def keep_off_managers(earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
+    """Return an earlier spec, constrained to workers if the current one is."""
+    return _on_workers(earlier) if _has_constraint(current, _OFF_MANAGERS) else earlier
+
+
+def _on_workers(spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec with `WORKERS_ONLY`, unless it already selects a role."""
+    if _has_constraint(spec, _OFF_MANAGERS + _ON_MANAGERS):
+        return spec
+    placement = replace(spec.task.placement, constraints=(*spec.task.placement.constraints, WORKERS_ONLY))
+    return replace(spec, task=replace(spec.task, placement=placement))
+
+
+def _volume_pattern(mount: Mount) -> str:
+    """Return a volume's name or, if it has placeholders, the pattern that covers all their values."""
+    literal, placeholder, _ = mount.source.partition("{{")
+    return f"{literal}*" if placeholder else literal
 
 
 def _has_constraint(spec: ServiceSpec, wanted: tuple[str, ...]) -> bool:

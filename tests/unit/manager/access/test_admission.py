@@ -7,14 +7,17 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.admission import check_exec
 from swarmpy.manager.access.caller import Caller, acting_as
+from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
 from swarmpy.manager.store.tables import NODES, SECRETS, SERVICES
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.secret import SecretSpec
+from swarmpy.model.service import UpdateStatus
 from swarmpy.model.spec import (
     DeviceMapping,
     EndpointSpec,
@@ -29,8 +32,10 @@ from swarmpy.model.spec import (
     ServiceMode,
     Ulimit,
 )
-from swarmpy.model.states import ModeKind, MountType, NamespaceMode, NetworkDriver, Runtime
+from swarmpy.model.states import ModeKind, MountType, NamespaceMode, NetworkDriver, Runtime, UpdateState
 from swarmpy.model.task import Task
+from swarmpy.model.template import task_template
+from swarmpy.model.volume import OWNER_LABEL
 from tests.support.api import expect_error
 from tests.support.deployers import acting, changed, deployer, in_stack, service_spec, two_stacks
 
@@ -65,12 +70,25 @@ async def refused(call):
     return error.message
 
 
+async def set_update_state(swarm, state):
+    """Write a state as the orchestrator does. ROLLBACK_STARTED is its automatic rollback."""
+    plan = ServiceChangePlan(swarm.service(), (), UpdateStatus(state=state))
+    await swarm.store.update(lambda tx: apply(tx, plan, now=1.0, new_id=str))
+    return swarm.service().spec
+
+
+async def restore(swarm, number):
+    service = swarm.service()
+    return (await swarm.rollbacks.restore_version(service.id, service.version, number, ""))[0]
+
+
 @pytest.fixture
 async def swarm():
     async with two_stacks() as apis:
         yield apis
 
 
+ON_WORKERS = Placement(constraints=("node.role==worker",))
 SOCKET = bind("/var/run/docker.sock")
 NEED_AN_EXCEPTION = [
     ("process", as_process(service_spec(image="", command=("id",)))),
@@ -258,6 +276,34 @@ async def test_stacks_whose_names_overlap_cannot_use_each_others_volumes(swarm):
         await swarm.create(volume("shop_eu_data", "shop_eu_copy", "shop_eu"))
 
 
+async def test_the_node_is_asked_to_check_who_owns_a_volume(swarm):
+    """Only the node knows that `shop_eu_data` was left by a removed stack. The request does not replace tasks."""
+
+    def owner(service):
+        return service.spec.task.container.mounts[0].labels.get(OWNER_LABEL)
+
+    with acting():
+        service = await swarm.create(volume("shop_eu_data", labels={OWNER_LABEL: "shop_eu"}))
+    assert owner(service) == "shop"
+    assert task_template(service.spec.task, ()) == task_template(volume("shop_eu_data").task, ())
+    with acting("volume=shop_eu_data"):
+        assert owner(await swarm.update(changed(service.spec, image="web:2"))) is None
+
+
+@pytest.mark.parametrize(("creator", "user"), [("shop_eu", "shop"), ("shop", "shop_eu")])
+async def test_leftover_objects_stay_with_their_stack_when_names_overlap(swarm, creator, user):
+    await swarm.networks.create(NetworkSpec(name="shop_eu_net", labels=in_stack(creator)), "")
+    await swarm.secrets.create(SecretSpec(name="shop_eu_key", labels=in_stack(creator), data=b"1"), "")
+    await swarm.configs.create(ConfigSpec(name="shop_eu_conf", labels=in_stack(creator), data=b"1"), "")
+    uses = {
+        "networks": (NetworkAttachment("shop_eu_net"),),
+        "secrets": (FileReference("shop_eu_key"),),
+        "configs": (FileReference("shop_eu_conf"),),
+    }
+    with acting(stack=user):
+        assert (await refused(swarm.create(service_spec(f"{user}_web", user, **uses)))).count("outside the stack") == 3
+
+
 @pytest.mark.parametrize("constraints", [(), ("node.role==*",), ("node.role==worker|manager",), ("node.id==manager",)])
 async def test_tasks_are_kept_off_managers(swarm, constraints):
     with acting():
@@ -304,16 +350,12 @@ async def test_a_rollback_cannot_restore_what_an_admin_removed(swarm):
 
 
 async def test_history_restores_only_versions_that_add_nothing(swarm):
-    async def restore(number):
-        service = swarm.service()
-        return (await swarm.rollbacks.restore_version(service.id, service.version, number, ""))[0]
-
     await swarm.create(changed(SOCKET, privileged=True))
     for image in ("web:2", "web:3", "web:4"):
         await swarm.update(changed(SOCKET, image=image))
     with acting():
-        assert "`--allow privileged`" in await refused(restore(1))
-        assert (await restore(2)).spec == changed(SOCKET, image="web:2")
+        assert "`--allow privileged`" in await refused(restore(swarm, 1))
+        assert (await restore(swarm, 2)).spec == changed(SOCKET, image="web:2")
 
 
 async def test_an_operator_can_roll_back_a_service_that_keeps_its_port(swarm):
@@ -321,7 +363,63 @@ async def test_an_operator_can_roll_back_a_service_that_keeps_its_port(swarm):
     with acting("port=8080"):
         await swarm.update(changed(publishing(published=8080), image="web:2"))
     with acting(role=Role.OPERATOR):
-        assert (await swarm.roll_back()).spec == publishing(published=8080)
+        restored = (await swarm.roll_back()).spec
+    assert restored == changed(publishing(published=8080), placement=ON_WORKERS)
+
+
+@pytest.mark.parametrize("role", [Role.DEPLOYER, Role.OPERATOR])
+async def test_a_rollback_does_not_return_to_managers(swarm, role):
+    with acting("managers"):
+        await swarm.create(service_spec())
+    await swarm.update(service_spec(image="web:2", placement=ON_WORKERS))
+    with acting(role=role):
+        assert (await restore(swarm, 1)).spec == service_spec(placement=ON_WORKERS)
+    with acting("managers"):
+        assert (await restore(swarm, 1)).spec == service_spec()
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (
+            volume("shop_data", driver_options={"type": "none", "o": "bind", "device": "/"}),
+            volume("shop_data", driver_options={"type": "none", "o": "bind", "device": "/srv/shop"}),
+        ),
+        (service_spec(device_rules=("b 8:0 rwm",)), service_spec(device_rules=("c 10:229 rwm",))),
+        (service_spec(apparmor="unconfined"), service_spec(apparmor="strict")),
+    ],
+)
+async def test_a_rollback_cannot_restore_options_that_an_admin_narrowed(swarm, old, new):
+    await swarm.create(old)
+    await swarm.update(new)
+    with acting():
+        await refused(swarm.roll_back())
+
+
+async def test_an_automatic_rollback_undoes_a_deployers_failed_update(swarm):
+    await swarm.create(SOCKET)
+    with acting():
+        await swarm.update(service_spec(image="broken"))
+    assert await set_update_state(swarm, UpdateState.ROLLBACK_STARTED) == SOCKET
+
+
+async def test_an_automatic_rollback_cannot_be_used_to_restore_what_an_admin_removed(swarm):
+    """While the admin's update is unfinished, the spec before it would stay the target of rollbacks."""
+    await swarm.create(SOCKET)
+    await swarm.update(service_spec())
+    with acting():
+        assert (await swarm.update(service_spec(mode=ServiceMode(replicas=2)))).previous_spec.task == SOCKET.task
+        await swarm.update(service_spec(image="broken"))
+    assert (await set_update_state(swarm, UpdateState.ROLLBACK_STARTED)).task == service_spec().task
+
+
+@pytest.mark.parametrize("role", [Role.DEPLOYER, Role.OPERATOR])
+async def test_an_abort_cannot_restore_what_an_admin_removed(swarm, role):
+    await swarm.create(SOCKET)
+    await swarm.update(service_spec())
+    with acting(role=role):
+        message = await refused(swarm.services.control_update("shop_web", ReleaseAction.ABORT, ""))
+    assert "`--allow bind=/var/run/docker.sock`" in message
 
 
 async def test_a_config_cannot_be_rotated_into_a_service_with_more_access(swarm):
@@ -347,6 +445,23 @@ async def test_a_config_cannot_be_rotated_into_a_job_that_may_run_on_managers(sw
         assert "`--allow managers`" in await refused(
             swarm.config_versions.update(spec.name, 0, spec, pb.DataUpdate(), "")
         )
+
+
+async def test_the_passwords_of_a_route_to_a_service_with_more_access_cannot_be_rotated(swarm):
+    await swarm.create(changed(SOCKET, routes=(RouteSpec("admin.example", 80, basic_auth="shop_key"),)))
+    spec = SecretSpec(name="shop_key", labels=in_stack("shop"), data=b"ci:$6$x")
+    with acting("host=admin.example"):
+        rotation = swarm.secret_versions.update(spec.name, 0, spec, pb.DataUpdate(), "")
+        assert "service shop_web uses it" in await refused(rotation)
+
+
+async def test_a_rollback_cannot_bring_a_rotated_config_into_a_job_with_more_access(swarm):
+    """The job's next run would get the latest data, which the deployer was free to write while nothing used it."""
+    job = changed(SOCKET, mode=ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1))
+    await swarm.create(changed(job, configs=(FileReference("shop_conf"),)))
+    await swarm.update(job)
+    with acting("managers"):
+        await refused(swarm.roll_back())
 
 
 async def test_exec_is_refused_in_tasks_with_more_access(swarm):
