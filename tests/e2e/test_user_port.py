@@ -74,7 +74,7 @@ async def bundle(cluster, directory, *grant):
 
 @pytest.mark.needs("docker")
 async def test_dockers_cli_deploys_with_a_bundle_and_gets_only_its_role(cluster, tmp_path):
-    docker = await bundle(cluster, tmp_path / "anna", "--role", "deployer", "--stack", "blog", "--allow", "managers")
+    docker = await bundle(cluster, tmp_path / "anna", "--role", "deployer", "--stack", "blog")
     assert (tmp_path / "anna" / "key.pem").stat().st_mode & 0o777 == 0o600
     (tmp_path / "compose.yaml").write_text(DOCKER_STACK)
     done = await docker("stack deploy -c compose.yaml blog")
@@ -140,8 +140,10 @@ async def test_revocation_ends_a_stream_with_its_reason(cluster):
 
 
 async def test_a_deploy_needs_only_two_variables_and_survives_the_leaders_death(cluster, tmp_path):
-    grant = ("--role", "deployer", "--stack", "shop", "--allow", "process,managers")
-    token = (await cluster.manager.cli("token", "create", *grant, "ci")).out.strip()
+    grant = ("--role", "deployer", "--stack", "shop", "--allow", "process")
+    created = await cluster.manager.cli("token", "create", *grant, "ci")
+    assert "adding `--allow managers`" in created.err
+    token = created.out.strip()
     leader = await cluster.leader()
     hosts = ",".join(node.address for node in sorted(cluster.nodes, key=lambda node: node is not leader))
     environ, file = {"SWARMPY_HOST": hosts, "SWARMPY_TOKEN": token}, tmp_path / "compose.yaml"

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
+from msgspec.structs import replace
 
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.docker_json.timestamps import format_ago
 from swarmpy.errors import SwarmError
 from swarmpy.model.access import Grant, Role, Token
-from swarmpy.model.allowlist.exceptions import HELP
+from swarmpy.model.allowlist.exceptions import HELP, Kind
+from swarmpy.model.states import NodeRole
 from swarmpy.model.validate.access import normalize_grants
 from swarmpy.units import human_duration, parse_lifetime_s
+
+if TYPE_CHECKING:
+    from swarmpy.cli.session import Session
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -40,6 +45,21 @@ def parse_grants(role: str | None, stacks: Sequence[str], allow: Sequence[str]) 
             raise usage_error("--stack and --allow need --role")
         return ()
     return normalize_grants([Grant(role=Role(role), stacks=split_patterns(stacks), allow=tuple(allow))])
+
+
+def allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
+    """Add the exception `managers` to a deployer's grant, with a warning, if its tasks would have no other node."""
+    from swarmpy.client import NodeFilter
+
+    if grant.role is not Role.DEPLOYER or Kind.MANAGERS in grant.allow:
+        return grant
+    if session.run(lambda client: client.nodes.list(NodeFilter(roles=(NodeRole.WORKER,)))):
+        return grant
+    session.warn(
+        f"Warning: adding `--allow {Kind.MANAGERS}`, because the swarm has no workers. A task that escapes its "
+        "container on a manager controls the swarm. The exception stays when workers join: replace the grant then."
+    )
+    return replace(grant, allow=(*grant.allow, Kind.MANAGERS.value))
 
 
 def parse_ttl_s(text: str) -> float:

@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from msgspec.structs import replace
 
-from swarmpy.cli.access.grants import ROLES, Command, format_grant, grant_options, parse_grants
+from swarmpy.cli.access.grants import (
+    ROLES,
+    Command,
+    allow_managers_if_needed,
+    format_grant,
+    grant_options,
+    parse_grants,
+)
 from swarmpy.cli.batch import apply_to_each
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
@@ -118,7 +125,8 @@ def grant(
     """
     if role is None:
         raise usage_error("specify the role to grant with --role")
-    new = SsoRule(grant=parse_grants(role, stacks, allow)[0], group=group, claims=tuple(sorted(set(claims))))
+    granted = allow_managers_if_needed(session, parse_grants(role, stacks, allow)[0])
+    new = SsoRule(grant=granted, group=group, claims=tuple(sorted(set(claims))))
 
     def key(rule: SsoRule) -> tuple[object, ...]:
         return rule.condition, rule.grant.role, rule.grant.stacks

@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy.cli.access.grants import NEVER, format_expiry, format_grants, grant_options, parse_grants, parse_ttl_s
+from swarmpy.cli.access.grants import (
+    NEVER,
+    allow_managers_if_needed,
+    format_expiry,
+    format_grants,
+    grant_options,
+    parse_grants,
+    parse_ttl_s,
+)
 from swarmpy.cli.access.login import exchange
 from swarmpy.cli.access.rotation import warn_if_rotating
 from swarmpy.cli.batch import apply_to_each
@@ -51,6 +59,7 @@ def create(
     grants, ttl_s = parse_grants(role, stacks, allow), parse_ttl_s(ttl)
     if bool(user) == bool(grants):
         raise usage_error("specify either --user, or --role and --stack")
+    grants = tuple(allow_managers_if_needed(session, one) for one in grants)
 
     async def work(client: Client) -> None:
         cluster = (await client.cluster.get()).cluster

@@ -12,6 +12,7 @@ from swarmpy import template
 from swarmpy.cli.access.bundle import bundle
 from swarmpy.cli.access.grants import (
     ROLES,
+    allow_managers_if_needed,
     format_expiry,
     format_grant,
     format_grants,
@@ -51,7 +52,7 @@ user.add_command(logout)
 @click.pass_obj
 def create(session: Session, name: str, role: str | None, stacks: Sequence[str], allow: Sequence[str]) -> None:
     """Create a user. To let it connect, run `swarmpy token create --user NAME TOKEN`."""
-    grants = parse_grants(role, stacks, allow)
+    grants = [allow_managers_if_needed(session, one) for one in parse_grants(role, stacks, allow)]
     session.echo(session.run(lambda client: client.users.create(name, grants)).name)
 
 
@@ -66,7 +67,7 @@ def grant(session: Session, name: str, role: str | None, stacks: Sequence[str], 
     """
     if role is None:
         raise usage_error("specify the role to grant with --role")
-    (new,) = parse_grants(role, stacks, allow)
+    new = allow_managers_if_needed(session, parse_grants(role, stacks, allow)[0])
 
     def add(current: User) -> list[Grant]:
         return [*(one for one in current.grants if (one.role, one.stacks) != (new.role, new.stacks)), new]

@@ -1,11 +1,20 @@
 """The flags of `swarmpy user` and `swarmpy token`. tests/e2e/test_roles.py runs the commands on a cluster."""
 
+import asyncio
+import io
+
 import click
 import pytest
 
-from swarmpy.cli.access.grants import format_expiry, format_grants, parse_grants, parse_ttl_s
+from swarmpy.cli.access.grants import allow_managers_if_needed, format_expiry, format_grants, parse_grants, parse_ttl_s
 from swarmpy.cli.access.user import without_grants
+from swarmpy.cli.session import Session
+from swarmpy.manager.store.tables import NODES
 from swarmpy.model.access import Token
+from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.states import NodeRole
+from tests.support.store import put
+from tests.support.users import access_api
 
 GRANTS = (
     *parse_grants("viewer", ["shop,blog"], []),
@@ -25,6 +34,22 @@ GRANTS = (
 )
 def test_revoking_removes_only_the_given_role_and_stacks(role, patterns, left):
     assert format_grants(without_grants(GRANTS, role, patterns)) == left
+
+
+async def test_a_deployer_gets_the_managers_only_while_there_is_no_worker():
+    async def complete(grants):
+        err = io.StringIO()
+        session = Session(out=io.StringIO(), err=err, environ={}, state_dir=api.state_dir)
+        completed = [await asyncio.to_thread(allow_managers_if_needed, session, one) for one in grants]
+        return completed, err.getvalue().count("adding `--allow managers`")
+
+    async with access_api() as api:
+        await put(api.store, NODES, Node(id="m1", spec=NodeSpec(role=NodeRole.MANAGER)))
+        completed, warnings = await complete(GRANTS)
+        assert ([one.allow for one in completed], warnings) == ([(), (*GRANTS[1].allow, "managers"), ()], 1)
+        assert await complete(completed) == (completed, 0)
+        await put(api.store, NODES, Node(id="w1", spec=NodeSpec(role=NodeRole.WORKER)))
+        assert await complete(GRANTS) == (list(GRANTS), 0)
 
 
 def test_stacks_without_a_role_are_a_usage_error():
