@@ -43,13 +43,14 @@ class _Need(NamedTuple):
 
 
 class ServiceScaler:
-    """Decides for one service. It remembers the recent load, so a new leader waits a whole window before scaling down.
+    """Decides for one service. Times are monotonic.
 
-    Times are monotonic.
+    It removes tasks only after it has seen the load for a whole window, so a new leader or a gap in the reports
+    starts the wait again.
     """
 
     def __init__(self, now_s: float) -> None:
-        self._since_s = self._active_s = now_s
+        self._measured_since_s = self._active_s = now_s
         self._spec_revision = 0
         self._peaks: deque[tuple[float, _Need]] = deque()  # the needs that no later one has reached, oldest first
 
@@ -61,21 +62,25 @@ class ServiceScaler:
             return self.wake(service, now_s) if load.traffic.is_active else None
         is_updating = service.update_status.state in IN_PROGRESS
         # A service that cannot start stays up, so that its failure is noticed before a client needs it.
-        is_busy = load.traffic.is_active or is_updating or not load.has_ready_task
+        is_busy = load.traffic.is_active or is_updating or not load.has_ready_task or not load.all_nodes_reported
         if is_busy or service.spec_revision != self._spec_revision:
             self._active_s, self._spec_revision = now_s, service.spec_revision
         idle_after_s = max(policy.idle_after_s, 2 * load.period_s)
-        if service.scales_to_zero and load.all_nodes_reported and now_s - self._active_s >= idle_after_s:
+        if service.scales_to_zero and now_s - self._active_s >= idle_after_s:
             return Change(0, f"no traffic for {format_duration(idle_after_s)}")
         current, need = service.desired_replicas, max(_needs(service, policy, load.traffic, load.cpu), default=None)
-        if need is None:
+        if need is None or _has_gap(policy, load):
+            self._measured_since_s = math.inf
+        else:
+            self._measured_since_s = min(self._measured_since_s, now_s)
+        if need is None or (is_updating and not load.has_ready_task):  # more tasks would not help the waiting clients
             return None
         window_s = policy.scale_down_after_s
         peak = self._record(need, now_s, window_s)
         if need.tasks > current * (1 + TOLERANCE) and current < policy.max_replicas:
             return _bounded(policy, need, need.arithmetic)
-        may_shrink = not is_updating and _is_complete(policy, load) and now_s - self._since_s >= window_s
-        if may_shrink and policy.clamp(peak.replicas) < current:
+        is_measured = now_s - self._measured_since_s >= window_s and (load.cpu.is_complete or not policy.cpu_ratio)
+        if is_measured and not is_updating and policy.clamp(peak.replicas) < current:
             return _bounded(policy, peak, f"peak of the last {format_duration(window_s)}: {peak.arithmetic}")
         return None
 
@@ -98,10 +103,10 @@ class ServiceScaler:
         return self._peaks[0][1]
 
 
-def _is_complete(policy: AutoscalingPolicy, load: ServiceLoad) -> bool:
-    """Return whether all of the load was measured. Otherwise it is a lower bound, which can only justify more tasks."""
-    needs_traffic = policy.requests_per_s or policy.connections
-    return (load.cpu.is_complete or not policy.cpu_ratio) and (load.all_nodes_reported or not needs_traffic)
+def _has_gap(policy: AutoscalingPolicy, load: ServiceLoad) -> bool:
+    """Return whether the demand is unknown: a node does not report, or no task is ready to serve it."""
+    lacks_traffic = policy.counts_traffic and not load.all_nodes_reported
+    return lacks_traffic or bool(load.cpu.silent_node_ids) or not load.has_ready_task
 
 
 def _needs(service: Service, policy: AutoscalingPolicy, traffic: TrafficLoad, cpu: CpuLoad) -> Iterator[_Need]:

@@ -25,11 +25,15 @@ class TrafficLoad:
 
 @dataclass(frozen=True, slots=True)
 class CpuLoad:
-    """The CPU use of `tasks` of a service's tasks, in cores. `is_complete` is false if some could not be counted."""
+    """The CPU use of `tasks` of a service's tasks, in cores. `is_complete` is false if some could not be counted.
+
+    `silent_node_ids` are the nodes that do not report on a task although it is past its warm-up.
+    """
 
     cores: float = 0.0
     tasks: int = 0
     is_complete: bool = False
+    silent_node_ids: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,10 +75,13 @@ class CpuMeter:
         self._ready_since_s = {task.id: self._ready_since_s.get(task.id, now_s) for task in ready}
         warm: list[float] = []
         warming: list[float] = []
+        silent: set[str] = set()
         for task in ready:
             sample = samples.get(task.node_id)
             usage = None if sample is None else sample.report.tasks.get(task.id)
             if sample is None or usage is None or usage.cpu_cores is None:
+                if now_s - self._ready_since_s[task.id] >= WARM_UP_S:
+                    silent.add(task.node_id)
                 continue
             age_s = sample.received_s - self._ready_since_s[task.id]
             if age_s >= WARM_UP_S:
@@ -82,7 +89,7 @@ class CpuMeter:
             elif age_s >= sample.report.period_s:  # an earlier sample may overlap those from before it shared the load
                 warming.append(usage.cpu_cores)
         if not warm:
-            return CpuLoad()
+            return CpuLoad(silent_node_ids=frozenset(silent))
         mean = fmean(warm)
         cores = sum(warm) + sum(min(one, mean) for one in warming)
-        return CpuLoad(cores, len(warm) + len(warming), is_complete=len(warm) == len(ready))
+        return CpuLoad(cores, len(warm) + len(warming), len(warm) == len(ready), frozenset(silent))

@@ -50,6 +50,7 @@ class Autoscaler:
         self._tracked: dict[str, _Tracked] = {}
         self._awaited: set[str] = set()
         self._has_awaited = asyncio.Event()
+        self._silent_since_s: dict[str, float] = {}
 
     def wake(self, service_ids: Iterable[str]) -> None:
         """Note that clients are waiting for these services, which starts the idle ones."""
@@ -57,16 +58,22 @@ class Autoscaler:
         if self._awaited:
             self._has_awaited.set()
 
+    def silent_nodes(self) -> dict[str, float]:
+        """Return the nodes whose missing stats keep a service from scaling down, and for how many seconds they have."""
+        now_s = self._clock.monotonic()
+        return {node_id: now_s - since_s for node_id, since_s in self._silent_since_s.items()}
+
     async def run(self) -> None:
         try:
             while True:
                 with self._store.watch(SERVICES) as watch:
                     if not self._track_services():
+                        self._silent_since_s = {}
                         await watch.wait()
                 await self._check_load()
                 await self._wake_until(self._clock.monotonic() + self._stats.period_s / CHECKS_PER_REPORT)
         finally:
-            self._tracked, self._awaited = {}, set()
+            self._tracked, self._awaited, self._silent_since_s = {}, set(), {}
 
     def _track_services(self) -> bool:
         """Track the services that are autoscaled and not stopped, and return whether there are any."""
@@ -82,8 +89,11 @@ class Autoscaler:
         if not self._tracked:
             return
         samples = self._stats.samples()
-        traffic, is_complete = sum_traffic(samples.values(), self._tracked), self._have_all_nodes_reported(samples)
-        changes = []
+        traffic, unreported = sum_traffic(samples.values(), self._tracked), self._nodes_without_traffic(samples)
+        # A node on which sampling is expensive reports less often than it was asked to.
+        period_s = max([self._stats.period_s, *(sample.report.period_s for sample in samples.values())])
+        silent: set[str] = set()
+        needs_traffic, changes = False, []
         for service_id, tracked in self._tracked.items():
             view, now_s = self._store.view(), self._clock.monotonic()
             service = view.get(SERVICES, service_id)
@@ -94,21 +104,26 @@ class Autoscaler:
                 traffic=traffic[service_id],
                 cpu=tracked.cpu.measure(tasks, samples, now_s) if service.spec.autoscaling.cpu_ratio else CpuLoad(),
                 has_ready_task=any(task.is_endpoint for task in tasks),
-                all_nodes_reported=is_complete,
-                period_s=self._stats.period_s,
+                all_nodes_reported=not unreported,
+                period_s=period_s,
             )
+            silent |= load.cpu.silent_node_ids
+            needs_traffic |= service.scales_to_zero or service.spec.autoscaling.counts_traffic
             if change := tracked.scaler.decide(service, load, now_s):
                 changes.append((service, change))
             await asyncio.sleep(0)
+        now_s, silent = self._clock.monotonic(), (silent | unreported if needs_traffic else silent)
+        self._silent_since_s = {node_id: self._silent_since_s.get(node_id, now_s) for node_id in silent}
         await self._store.update_each(changes, self._write)
 
-    def _have_all_nodes_reported(self, samples: Mapping[str, NodeStatsSample]) -> bool:
-        """Return whether the traffic is known for every node that may have clients."""
-        return all(
-            node.id in samples and samples[node.id].report.traffic is not None
+    def _nodes_without_traffic(self, samples: Mapping[str, NodeStatsSample]) -> set[str]:
+        """Return the IDs of the nodes that may have clients, but whose traffic is unknown."""
+        return {
+            node.id
             for node in self._store.view().all(NODES)
             if node.state is not NodeState.DOWN and Capability.DATA_PLANE in node.description.capabilities
-        )
+            if node.id not in samples or samples[node.id].report.traffic is None
+        }
 
     async def _wake_until(self, deadline_s: float) -> None:
         """Start idle services for their waiting clients, without delay, until the next check is due."""

@@ -27,6 +27,11 @@ class AutoscalingPolicy(Model, frozen=True):
         """Whether the load sets the replica count. If not, the service only scales between zero and its `replicas`."""
         return bool(self.cpu_ratio or self.requests_per_s or self.connections)
 
+    @property
+    def counts_traffic(self) -> bool:
+        """Whether a target depends on the traffic through every node, not only on the service's own tasks."""
+        return bool(self.requests_per_s or self.connections)
+
     def clamp(self, replicas: int) -> int:
         """Return the nearest count within the bounds. Only idleness takes a service below one replica."""
         return max(1, self.min_replicas, min(replicas, self.max_replicas))

@@ -5,6 +5,7 @@ set NAME=VALUE...        change the simulation (see `Simulation`)
 run SECONDS              let time pass
 client                   a client waits for the service
 new-leader               restart the loop
+silent-nodes             list the nodes whose missing stats block a service
 """
 
 import asyncio
@@ -47,6 +48,8 @@ class Simulation:
     cpu: float = 0  # cores that the clients' work needs; tasks share it, up to their limit
     startup_cpu: float = 0  # cores that each task uses during its first 20 s
     silent: float = 0  # whether the second node sends no reports
+    slow_period: float = 5  # the period that the second node announces
+    unmeasured: float = 0  # whether the first node leaves its tasks out of its reports
     broken: float = 0  # whether new tasks fail to become ready
     updating: float = 0
 
@@ -91,6 +94,8 @@ class Rig:
                     setattr(self.simulation, name, float(value))
             elif command == "client":
                 self.autoscaler.wake(["web", "unknown"])
+            elif command == "silent-nodes":
+                self.lines += [f"{key} is silent for {s:g}s" for key, s in self.autoscaler.silent_nodes().items()]
             elif command == "new-leader":
                 await self.stop(1)
                 self._loops.append(asyncio.create_task(self.autoscaler.run()))
@@ -135,11 +140,14 @@ class Rig:
         limit = self.service.spec.task.limits.nano_cpus / 1e9 or 64
         share = simulation.cpu / max(1, sum(task.ready for task in tasks))
         cores = {t.id: share * t.ready + simulation.startup_cpu * (now_s - t.created_at <= 20) for t in tasks}
+        cores = {} if simulation.unmeasured else cores
         report = StatsReport(tasks={key: ResourceSample(min(limit, one)) for key, one in cores.items()}, traffic=())
         row = Traffic("web", active=int(simulation.connections), requests=int(simulation.requests * self.period_s))
         self._samples = {"a": NodeStatsSample(report, now_s, [row], [])}
         if not simulation.silent:
-            self._samples["b"] = NodeStatsSample(StatsReport(traffic=()), now_s, [], [])
+            self._samples["b"] = NodeStatsSample(
+                StatsReport(period_s=simulation.slow_period, traffic=()), now_s, [], []
+            )
 
     def _print_event(self):
         before, self._seen = self._seen, self.service
