@@ -16,6 +16,8 @@ from swarmpy.model.network import NetworkAddress, NetworkRow
 
 WAKE_TIMEOUT_S: Final = 60
 """How long a client waits for a task of a service that scales to zero."""
+WAKE_CLIENTS_PER_S: Final = 400
+"""The rate at which a node then lets the waiting clients of a port, or of routes, connect."""
 
 
 class Transport(enum.IntEnum):

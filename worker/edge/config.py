@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from string import Template
 from typing import Final, NamedTuple
 
-from swarmpy.model.endpoints import WAKE_TIMEOUT_S
+from swarmpy.model.endpoints import WAKE_CLIENTS_PER_S, WAKE_TIMEOUT_S
 
 MAX_ROUTES: Final = 1024
 """HAProxy cannot add backends at run time, so each possible route has two, at 10 kB each."""
@@ -71,6 +71,7 @@ def render_script(*, is_jailed: bool) -> str:
         auth_socket=f"{directory}/{AUTH_SOCKET}",
         wake_socket=f"{directory}/{WAKE_SOCKET}",
         wait_s=WAIT_FOR_TASK_S,
+        wake_clients_per_s=WAKE_CLIENTS_PER_S,
         wake_timeout_s=WAKE_TIMEOUT_S,
     )
 
@@ -233,18 +234,36 @@ local function request_wake(service)
     end
 end
 
+-- When the next request may reach each service that has just woken. All at once would overflow a task's listen backlog.
+local next_release_ms = {}
+
+local function wait_for_turn(service)
+    local now = core.now()
+    local now_ms = now.sec * 1000 + now.usec // 1000
+    local turn_ms = next_release_ms[service] or 0
+    if turn_ms < now_ms or turn_ms > now_ms + $wake_timeout_s * 1000 then  -- the latter if the clock was set back
+        turn_ms = now_ms
+    end
+    next_release_ms[service] = turn_ms + 1000 / $wake_clients_per_s
+    core.msleep(math.floor(turn_ms - now_ms))
+end
+
 core.register_action("wait_for_task", {"http-req"}, function(txn)
     local route, started = txn:get_var("txn.id"), core.now().sec
-    local service = waiting:lookup(route)
+    local service, woken = waiting:lookup(route), nil
     while service do
         local scales_to_zero = service ~= "1"
         if core.now().sec > started + (scales_to_zero and $wake_timeout_s or $wait_s) then
             return
         elseif scales_to_zero then
+            woken = service
             request_wake(service)
         end
         core.msleep(50)
         service = waiting:lookup(route)
+    end
+    if woken then
+        wait_for_turn(woken)
     end
 end)
 

@@ -22,6 +22,7 @@ from swarmpy.worker.dataplane.proxy.listener import Listener
 from swarmpy.worker.dataplane.proxy.pool import BackendPool, DrainingTaskSet, ServiceProxyState
 from swarmpy.worker.dataplane.proxy.reactor import EpollReactor, Socket
 from swarmpy.worker.dataplane.proxy.udp import UdpRelay, make_relay
+from swarmpy.worker.dataplane.proxy.waking import WakePacer
 
 _SWEEP_INTERVAL_S: Final = 0.1
 _FLOW_CHECKS_PER_SWEEP: Final = 8
@@ -71,6 +72,7 @@ class LoadBalancer:
         self._listeners: dict[ListenKey, Listener | UdpRelay] = {}
         self._services: dict[str, ServiceProxyState] = {}
         self._draining_services: set[ServiceProxyState] = set()
+        self._wake_pacer = WakePacer(loop)
         self._retry_at_s = 0.0
         self._idle_at_s = 0.0
         self._seen_bytes: dict[ProxyConnection, int] = {}
@@ -90,7 +92,10 @@ class LoadBalancer:
         for service_id, endpoint in services.items():
             self._service(service_id).scales_to_zero = endpoint.scales_to_zero
         for service_id, ready in backends.items():
-            self._service(service_id).set_backends(ready)
+            service = self._service(service_id)
+            service.set_backends(ready)
+            for pool in service.pools.values() if service.scales_to_zero else ():
+                self._retry_waiting(pool)
         for listener in self._listeners.values() if services else ():
             changed = services.get(listener.pool.service.service_id)
             if changed is not None:
@@ -299,7 +304,7 @@ class LoadBalancer:
         if now_s >= self._retry_at_s:
             self._retry_at_s = now_s + shared.limits.rest_s
             for pool in dict.fromkeys(connection.pool for connection in shared.held):
-                pool.retry()
+                self._retry_waiting(pool)
             ending, self._draining_services = self._draining_services, set()
             for service in ending:
                 self._forget_if_unused(service)
@@ -309,6 +314,12 @@ class LoadBalancer:
             self._sweep_later()
         else:
             shared.reactor.at_next_event = self._sweep_later
+
+    def _retry_waiting(self, pool: BackendPool) -> None:
+        if pool.service.scales_to_zero and pool.members:
+            self._wake_pacer.release(pool)
+        else:
+            pool.retry()
 
     def _expire_idle_flows(self, now_s: float) -> None:
         """Check a few of each service's UDP flows, and close those that have expired."""

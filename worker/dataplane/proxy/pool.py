@@ -334,7 +334,8 @@ class BackendPool:
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Replace the pool's backends with those of `backends` that serve this port, and wake the waiting clients.
 
-        Backends that are no longer listed get no new connections.
+        Backends that are no longer listed get no new connections. If the service scales to zero, its waiting clients
+        are left to a `WakePacer`.
         """
         known = {member.address: member for member in (*self.leaving, *self.members.values())}
         desired: dict[str, PooledBackend] = {}
@@ -365,7 +366,7 @@ class BackendPool:
             member.withdrawn = False
         for member in removed:
             self._withdraw(member)
-        if desired:
+        if desired and not self.service.scales_to_zero:
             self.wake()
 
     def wake(self) -> None:

@@ -17,7 +17,7 @@ from swarmpy.model.endpoints import (
     Transport,
 )
 from swarmpy.worker.dataplane.proxy.api import ListenKey
-from tests.support.balancer import SERVICE, TARGET, backend, eventually, rig
+from tests.support.balancer import SERVICE, TARGET, backend, echo, eventually, rig
 from tests.support.http_peers import named_backend, read_response
 
 IDLE = {SERVICE: ServiceEndpoint(SERVICE, "web", scales_to_zero=True)}
@@ -38,6 +38,18 @@ async def test_waiting_client_is_reported_repeatedly_and_outlasts_the_usual_time
         async with await asyncio.start_server(greet, "127.0.0.1", 0) as server:
             made.set_ready_backends([backend("task", server.sockets[0].getsockname()[1])])
             assert await reader.read() == b"awake"
+
+
+async def test_waiting_clients_reach_the_first_task_a_few_at_a_time():
+    async with rig() as made:
+        made.balancer.apply(IDLE, {SERVICE: ()})
+        clients = [await made.open() for _ in range(21)]
+        await eventually(lambda: made.counters().held == 21)
+        made.set_ready_backends([await made.servers.start("task", echo)])
+        assert made.counters("task").connections == 4
+        for reader, writer in clients:
+            writer.write(b"hi")
+            assert await reader.readexactly(2) == b"hi"
 
 
 async def test_client_is_refused_if_no_task_starts():
