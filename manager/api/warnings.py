@@ -1,11 +1,14 @@
-"""Warnings for services that are valid but cannot be scheduled yet. The scheduler reports the same in `service ps`."""
+"""Warnings for services that are valid, but cannot be scheduled yet or may stop unexpectedly."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator
 
 from swarmpy.manager.api.routes import route_warnings
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.network import PREDEFINED
 from swarmpy.model.node import Node
 from swarmpy.model.required_capabilities import missing_capability_warning, needed_capabilities, provides
 from swarmpy.model.spec import ServiceSpec
@@ -24,15 +27,25 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
     ]
     if spec.mode.kind.is_global and not desired_node_ids(spec.task.placement, nodes):
         warnings.append("no node is currently eligible for the service: its tasks start as soon as one is")
-    if spec.autoscaling is not None and not spec.mode.replicas:
-        warnings.append("with 0 replicas the service is stopped, and neither load nor clients start it: scale it to 1")
     reserved = spec.task.reservations
     if not any(_has_capacity(n, reserved.nano_cpus, reserved.memory_bytes) for n in nodes):
         warnings.append(
             "no node is large enough for the reservation "
             f"({reserved.nano_cpus / 1e9:g} CPUs, {reserved.memory_bytes} bytes of memory): the tasks will wait"
         )
-    return [*warnings, *route_warnings(view, spec)]
+    return [*warnings, *_autoscaling_warnings(spec), *route_warnings(view, spec)]
+
+
+def _autoscaling_warnings(spec: ServiceSpec) -> Iterator[str]:
+    if spec.autoscaling is None:
+        return
+    if not spec.mode.replicas:
+        yield "with 0 replicas the service is stopped, and neither load nor clients start it: scale it to 1"
+    elif spec.autoscaling.idle_after_s and any(one.target not in PREDEFINED for one in spec.task.networks):
+        yield (
+            "tasks that call the service over its networks neither keep it up nor wake it, so it can stop while they "
+            "use it: if there are any, let them use its route or published port, or remove the idle time"
+        )
 
 
 def _has_capacity(node: Node, nano_cpus: int, memory_bytes: int) -> bool:
