@@ -225,8 +225,7 @@ class Manager:
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
         )
-        sender, disks, routes = HttpWebhookSender(os.environ), self._stats.disk_ratios, self._dispatcher.route_problems
-        self._alerts = AlertLoop(self._store, clock, random_bytes, sender, disks, self._raft.read_barrier, routes)
+        self._alerts = self._create_alert_loop()
         self._broker = LogBroker(self._dispatcher, random_bytes)
         self._tunnels = TunnelRegistry(random_bytes)
         self._authority = CertificateAuthority(self._store, clock, random_bytes)
@@ -252,6 +251,18 @@ class Manager:
             self._create_loops,
             failure_handler.transfer_leadership,
             failure_handler.wait_for_disk_space,
+        )
+
+    def _create_alert_loop(self) -> AlertLoop:
+        return AlertLoop(
+            self._store,
+            self._clock,
+            self._random_bytes,
+            HttpWebhookSender(os.environ),
+            self._stats.disk_ratios,
+            self._raft.read_barrier,
+            self._dispatcher.route_problems,
+            self._autoscaler.silent_nodes,
         )
 
     def _create_raft(self, config: RaftThreadConfig, sealer: StorageCipher) -> RaftThread:
@@ -489,6 +500,7 @@ class Manager:
             DnsQueryRelay(self._dispatcher, self._store, self._random_bytes).query,
             self._stats.disk_ratios,
             self._dispatcher.route_problems,
+            self._autoscaler.silent_nodes,
         )
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self._stats, self._api_store), server)

@@ -92,6 +92,13 @@ def for_user_port(node: Node) -> IssueAdvice:
     return IssueAdvice(_quote(node.user_port_problem), f"{fix}; for other causes, read that manager's log")
 
 
+def for_missing_stats(node: Node) -> IssueAdvice:
+    return IssueAdvice(
+        "the traffic through it or the CPU use of its tasks is unknown, so autoscaled services keep their replicas",
+        f"upgrade {node.name} if it runs an older release; otherwise read `journalctl -u swarmpyd` there",
+    )
+
+
 def for_full_disk(node: Node) -> IssueAdvice:
     return IssueAdvice(
         "a file system with the node's state, images or volumes is nearly full; tasks cannot start once it is full",

@@ -26,6 +26,8 @@ DISK_CRITICAL: Final = 0.95
 DISK_RECOVERED: Final = 0.80
 JOIN_GRACE_S: Final = 30.0
 """How long a new node may take to connect before it counts as down."""
+STATS_GRACE_S: Final = 90.0
+"""How long the autoscaler may lack a node's stats before that is an issue. Reports can be a minute apart."""
 FORGOTTEN_UPDATE_S: Final = 3600.0
 """How long an update may wait for the user to promote or resume it before that is an issue."""
 
@@ -64,6 +66,7 @@ def find_issues(
     disk_usage: Mapping[str, float],
     now: float,
     route_problems: Mapping[str, Sequence[str]] | None = None,
+    silent_nodes: Mapping[str, float] | None = None,
 ) -> DetectedIssues:
     """Return the cluster's issues, in one pass over its nodes, services and tasks.
 
@@ -71,11 +74,14 @@ def find_issues(
         disk_usage: the used fraction of each node's disk, by node id. Nodes that have not reported are absent.
         now: the Unix time.
         route_problems: the problems of each node that has reported on its routes, by node id.
+        silent_nodes: for how many seconds the autoscaler has lacked stats that it needs, by node id.
     """
     findings = DetectedIssues()
     down = {node.id: node for node in view.all(NODES) if node.state is NodeState.DOWN}
     for node in view.all(NODES):
         _record(findings, "node", node, _check_node(node, disk_usage.get(node.id), now))
+        if silent_nodes and node.id in silent_nodes and node.id not in down:
+            _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
     settings = edge_settings(view)
     has_edge = any(node.id not in down and serves_routes(node, settings) for node in view.all(NODES))
     if has_edge and any(service.spec.routes for service in view.all(SERVICES)):
@@ -141,6 +147,14 @@ def _check_node(node: Node, disk_usage: float | None, now: float) -> _Checks:
         severity = Severity.CRITICAL if disk_usage > DISK_CRITICAL else Severity.WARNING
         summary = f"has used {disk_usage:.0%} of its disk"
         yield _IssueDetails(Condition.DISK_USAGE, severity, summary, advice.for_full_disk(node))
+
+
+def _check_silent_node(node: Node, silent_s: float, now: float) -> _Checks:
+    if silent_s < STATS_GRACE_S:
+        yield Condition.STATS_MISSING
+    else:
+        summary, found = "sends no stats, which keeps services from scaling down", advice.for_missing_stats(node)
+        yield _IssueDetails(Condition.STATS_MISSING, Severity.WARNING, summary, found, now - silent_s)
 
 
 def _check_serving_node(node: Node, problems: Sequence[str] | None) -> _Checks:

@@ -32,7 +32,7 @@ class AlertLoop:
     Args:
         disk_usage: returns the used fraction of each node's disk, by node id.
         read_barrier: returns once a quorum has confirmed the leader; raises SwarmError otherwise.
-        route_problems: see `find_issues`.
+        route_problems, silent_nodes: see `find_issues`.
     """
 
     def __init__(
@@ -44,10 +44,11 @@ class AlertLoop:
         disk_usage: Callable[[], Mapping[str, float]],
         read_barrier: Callable[[], Awaitable[None]],
         route_problems: Callable[[], Mapping[str, Sequence[str]]] = dict,
+        silent_nodes: Callable[[], Mapping[str, float]] = dict,
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
         self._sender, self._disk_usage, self._read_barrier = sender, disk_usage, read_barrier
-        self._route_problems = route_problems
+        self._route_problems, self._silent_nodes = route_problems, silent_nodes
         self._deliveries: dict[str, tuple[AlertSender, asyncio.Task[None]]] = {}
 
     def last_outcome(self, receiver_id: str) -> tuple[float, str]:
@@ -90,7 +91,7 @@ class AlertLoop:
         alerts = view.all(ALERTS)
         webhooks = {one.id for one in view.all(ALERT_RECEIVERS) if one.kind is not ReceiverKind.HEARTBEAT}
         firing = {alert.issue.key for alert in alerts if alert.is_firing}
-        findings = find_issues(view, self._disk_usage(), now, self._route_problems())
+        findings = find_issues(view, self._disk_usage(), now, self._route_problems(), self._silent_nodes())
         due, resolved = timers.observe(findings, firing, self._clock.monotonic())
         orphaned = [alert for alert in alerts if alert.receiver_id not in webhooks]
         ended = [alert for alert in alerts if alert.is_firing and alert.issue.key in resolved]

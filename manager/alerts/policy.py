@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
-from swarmpy.manager.alerts.issues import DetectedIssues
+from swarmpy.manager.alerts.issues import STATS_GRACE_S, DetectedIssues
 from swarmpy.model.alerts import MAX_QUEUED_MESSAGES, Alert
 from swarmpy.model.issues import ClusterIssue, Condition, issue_key
 
@@ -13,6 +13,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.NODE_DOWN: 0.0,
     Condition.MANAGER_UNREACHABLE: 30.0,
     Condition.DISK_USAGE: 0.0,
+    Condition.STATS_MISSING: 300.0 - STATS_GRACE_S,
     Condition.REPLICAS_MISSING: 120.0,
     Condition.UPDATE_FAILED: 0.0,
     Condition.UPDATE_WAITING: 0.0,

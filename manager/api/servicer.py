@@ -92,9 +92,10 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         query_dns: DnsQuery = _no_worker,
         disk_usage: Callable[[], Mapping[str, float]] = dict,
         route_problems: Callable[[], Mapping[str, Sequence[str]]] = dict,
+        silent_nodes: Callable[[], Mapping[str, float]] = dict,
     ) -> None:
-        """`query_dns` sends a DNS query to a task's name server. For the last two, see `find_issues`."""
-        self._disk_usage, self._route_problems = disk_usage, route_problems
+        """`query_dns` sends a DNS query to a task's name server. For the last three, see `find_issues`."""
+        self._disk_usage, self._route_problems, self._silent_nodes = disk_usage, route_problems, silent_nodes
         self._scheduler, self._query_dns = scheduler, query_dns
         self._store, self._clock = store, clock
         self._broker = broker
@@ -344,7 +345,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
 
     async def ListIssues(self, request: pb.ListIssuesRequest, context: Any) -> pb.ListIssuesResponse:
         view = self._store.view()
-        issues = find_issues(unfiltered(view), self._disk_usage(), self._clock.now(), self._route_problems()).issues
+        issues = find_issues(
+            unfiltered(view), self._disk_usage(), self._clock.now(), self._route_problems(), self._silent_nodes()
+        ).issues
         if not current_caller().may(Role.VIEWER, ""):  # a node's issue may name the ports and routes of any stack
             issues = [issue for issue in issues if view.get(SERVICES, issue.object_id)]
         del issues[MAX_ISSUES:]

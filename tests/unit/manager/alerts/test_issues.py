@@ -42,10 +42,10 @@ def failed(task_id="t0", **fields):
     return starting(task_id, **stopped | fields)
 
 
-async def find(*rows, disk=0.5):
+async def find(*rows, disk=0.5, silent=None):
     async with running_store() as store:
         await store.update(lambda tx: [tx.create(TABLES[type(row)], row) for row in rows] and None)
-        return find_issues(store.view(), {} if disk is None else {"n1": disk}, NOW)
+        return find_issues(store.view(), {} if disk is None else {"n1": disk}, NOW, silent_nodes=silent)
 
 
 async def only_issue(*rows, **options):
@@ -87,6 +87,14 @@ async def test_disk_usage(disk, severities, is_undecided):
     findings = await find(NODE, disk=disk)
     assert [issue.severity for issue in findings.issues] == severities
     assert ("disk_usage/n1" in findings.undecided) is is_undecided
+
+
+async def test_a_node_whose_stats_the_autoscaler_lacks_becomes_an_issue():
+    findings = await find(NODE, silent={"n1": 10})
+    assert (findings.issues, findings.undecided) == ([], {"stats_missing/n1"})
+    issue = await only_issue(NODE, silent={"n1": 100})
+    assert (issue.key, issue.since) == ("stats_missing/n1", NOW - 100)
+    assert (await only_issue(DOWN, silent={"n1": 100})).condition == "node_down"
 
 
 async def test_a_starting_task_becomes_an_issue_only_after_the_grace_period():
