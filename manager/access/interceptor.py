@@ -12,6 +12,7 @@ import grpc
 import grpc.aio
 
 from swarmpy.aio.race import race
+from swarmpy.api.v1.control_pb2 import CheckSpecResponse
 from swarmpy.clock import Clock, next_poll_time_s
 from swarmpy.errors import Code, SwarmError
 from swarmpy.gateway.methods import ANONYMOUS_CREDENTIAL, ANONYMOUS_METHODS
@@ -77,7 +78,10 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
                 check_rule(caller)
                 if self._audit is not None and method in SENSITIVE_READS:
                     await self._audit.record_access(caller)
-                return await handle(caller, request, context)
+                response = await handle(caller, request, context)
+                if self._audit is not None and isinstance(response, CheckSpecResponse):
+                    await self._audit.record_dry_run(caller, request, response)
+                return response
             except SwarmError as error:
                 if self._audit is not None and caller.user != ANONYMOUS_USER:  # or anyone could fill the log
                     await self._audit.record_failure(caller, error, request)

@@ -6,8 +6,12 @@ from contextlib import aclosing
 
 import pytest
 
+from scripts.cluster.credentials import connect_as
+from swarmpy.model.access import Grant, Role
 from swarmpy.model.states import NodeRole
+from swarmpy.security.user_tokens import TOKEN_SCHEME
 from tests.support.swarm import Swarm, process_spec
+from tests.support.users import in_stack
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("audit")]
 
@@ -59,3 +63,10 @@ async def test_calls_on_a_follower_are_audited_and_survive_the_leader():
         assert "task.container.env.PASSWORD" in records[3]["Objects"][0]["Keys"]
         assert "hunter2" not in output
         assert "update service web [task.container.env.PASSWORD]: ok" in (await follower.cli("audit")).out
+
+        ci = await follower.client.tokens.create("ci", grants=[Grant(Role.DEPLOYER, ("shop",))])
+        async with connect_as(follower.state_dir, TOKEN_SCHEME + ci.text) as deployer:
+            await deployer.services.check(in_stack("shop", process_spec("web", "true")))
+        refusal = (await follower.cli("audit", "--user", "token:ci")).out
+        assert "Control.CheckSpec shop_web: permission_denied" in refusal
+        assert "--allow process" in refusal

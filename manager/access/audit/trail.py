@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import structlog
 
+from swarmpy.api.v1.control_pb2 import CheckSpecRequest, CheckSpecResponse
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.audit import log as audit_log
@@ -85,17 +86,22 @@ class AuditTrail:
     async def record_failure(self, caller: Caller, error: SwarmError, request: object = None) -> None:
         """Record a refused call or a failed write. Only a refusal's message is kept, as others may quote values."""
         is_failed_write = hasattr(request, "request_id") and not error.retryable
-        if not (error.code is Code.PERMISSION_DENIED or is_failed_write) or not audit_log.is_enabled(
-            self._store.view()
-        ):
+        is_refusal = error.code is Code.PERMISSION_DENIED
+        if not (is_refusal or is_failed_write) or not audit_log.is_enabled(self._store.view()):
             return
-        detail = error.message if error.code is Code.PERMISSION_DENIED else ""
+        detail = error.message if is_refusal else ""
         targets = request_targets(self._store.view(), request)
         record = call_record(caller, self._clock.now(), targets, result=error.code.name.lower(), detail=detail)
         if self._failure_limit.allows(caller.user):
             await self._store_or_log(record)
         else:
             _log_unstored(record, "too many failed calls")
+
+    async def record_dry_run(self, caller: Caller, request: CheckSpecRequest, response: CheckSpecResponse) -> None:
+        """Record the refusals that a dry run found, since `stack deploy` then never attempts the write."""
+        if response.refusals and (kind := request.WhichOneof("spec")):
+            reasons = "; ".join(refusal.message for refusal in response.refusals)
+            await self.record_failure(caller, SwarmError(Code.PERMISSION_DENIED, reasons), getattr(request, kind))
 
     async def _store_or_log(self, record: AuditRecord) -> bool:
         try:
