@@ -63,7 +63,7 @@ class ProviderClient:
 
     def __init__(self, spec: IssuerSpec, http: IssuerHttp, clock: Clock) -> None:
         self._spec, self._http, self._clock = spec, http, clock
-        self._lock = asyncio.Lock()
+        self._refreshing: asyncio.Task[None] | None = None
         self._metadata: IssuerMetadata | None = None
         self._fetched_s = self._attempted_s = -math.inf
         self._failure = ""
@@ -76,9 +76,11 @@ class ProviderClient:
             SwarmError: UNAVAILABLE if they cannot be fetched, and no recent ones are cached.
         """
         if self._clock.monotonic() - self._fetched_s >= max_age_s:
-            async with self._lock:
-                if self._clock.monotonic() - self._attempted_s >= MIN_REFRESH_INTERVAL_S:
-                    await self._refresh()
+            if self._refreshing is None or self._clock.monotonic() - self._attempted_s >= MIN_REFRESH_INTERVAL_S:
+                self._attempted_s = self._clock.monotonic()
+                self._refreshing = asyncio.create_task(self._refresh())
+            # The fetch outlives its caller, until its own timeout. Otherwise anyone could waste each one by hanging up.
+            await asyncio.shield(self._refreshing)
         if self._metadata is None or self._clock.monotonic() - self._fetched_s > MAX_STALE_S:
             raise SwarmError(Code.UNAVAILABLE, self._failure, retryable=False)
         return self._metadata
@@ -126,9 +128,6 @@ class ProviderClient:
         return response.id_token
 
     async def _refresh(self) -> None:
-        # Set first, so that a caller who hangs up cannot cause one fetch after another.
-        self._attempted_s = self._clock.monotonic()
-        self._failure = issuer_error(self._spec.url, "the last request was interrupted; try again shortly").message
         try:
             self._metadata = await self._fetch()
         except SwarmError as error:

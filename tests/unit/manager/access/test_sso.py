@@ -25,6 +25,7 @@ from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
 from swarmpy.model.validate.sso import normalize_issuer
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.security.pkce import challenge_of
+from tests.support.clock import settle
 from tests.support.edge import self_signed
 from tests.support.oidc import AUDIENCE, URL, new_key
 from tests.support.users import access_api, grant
@@ -292,3 +293,20 @@ async def test_a_retried_login_returns_its_session_without_redeeming_the_code_ag
         log_in = sso_pb2_grpc.SsoStub(channel).Login
         assert await log_in(request) == await log_in(request)
     assert len(api.store.view().all(TOKENS)) == 1
+
+
+async def test_a_caller_who_hangs_up_does_not_abort_the_fetch_that_others_need(api):
+    responding = asyncio.Event()
+
+    async def slow_issuer(request):
+        await responding.wait()
+        return await api.issuer(request)
+
+    client = provider.ProviderClient(CI, slow_issuer, api.clock)
+    impatient = asyncio.create_task(client.metadata())
+    await settle()
+    impatient.cancel()
+    await settle()
+    responding.set()
+    assert (await client.metadata()).keys
+    assert len(api.issuer.requests) == 2
