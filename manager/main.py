@@ -23,8 +23,8 @@ def main() -> int:
         # Loaded here so that a failure of an import is reported as one of this process.
         from swarmpy.addresses import METRICS_PORT_MANAGER, Address, metrics_host, parse_address
         from swarmpy.manager.autolock import wait_until_unlocked
-        from swarmpy.manager.manager import ManagerSettings
         from swarmpy.manager.manager import serve as serve_manager
+        from swarmpy.manager.settings import ManagerSettings
 
         startup.enable_gc()
         identity = identities.load(state_dir)

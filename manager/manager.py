@@ -1,4 +1,4 @@
-"""Composition root of the manager: the Raft log, the store, the servers and, on the leader, the control loops."""
+"""Composition root of the manager: the Raft log, the store, the API's parts and the leader's control loops."""
 
 from __future__ import annotations
 
@@ -6,44 +6,25 @@ import asyncio
 import os
 import random
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from contextlib import AsyncExitStack
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import grpc.aio
 import structlog
 
-from swarmpy.addresses import Address, bootstrap_address
+from swarmpy.addresses import bootstrap_address
 from swarmpy.api.v1 import (
-    access_pb2_grpc,
-    alerts_pb2_grpc,
-    attachments_pb2_grpc,
-    audit_pb2_grpc,
-    control_pb2_grpc,
-    dispatcher_pb2_grpc,
-    edge_pb2_grpc,
-    events_pb2_grpc,
     membership_pb2_grpc,
     node_pb2,
-    node_pb2_grpc,
-    payloads_pb2_grpc,
-    service_images_pb2_grpc,
-    sso_pb2_grpc,
-    stats_pb2_grpc,
-    tunnels_pb2_grpc,
 )
 from swarmpy.clock import Clock
-from swarmpy.daemon import access
-from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import RandomBytes
 from swarmpy.manager import gc_tuning
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
-from swarmpy.manager.access.interceptor import CallerInterceptor
 from swarmpy.manager.access.port_monitor import UserPortMonitor
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.access.sso.http import send_request
@@ -53,42 +34,24 @@ from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.keys import NetworkKeyRotator
 from swarmpy.manager.analysis.loop import ReleaseAnalyzer
-from swarmpy.manager.api.alerts import AlertsServicer
-from swarmpy.manager.api.audit import AuditServicer, AuditWriter
-from swarmpy.manager.api.authorization import Authorizer, caller_node_id, peer_name
-from swarmpy.manager.api.cluster_reads import RedactionInterceptor
-from swarmpy.manager.api.containers import ContainerAttachments
-from swarmpy.manager.api.containers_servicer import AttachmentsServicer
+from swarmpy.manager.api.audit import AuditWriter
 from swarmpy.manager.api.event_history import EventHistory
-from swarmpy.manager.api.forwarding import FORWARDED_KEY, ForwardingInterceptor, LeaderForwarder
-from swarmpy.manager.api.forwarding_checks import check_storable
+from swarmpy.manager.api.forwarding import FORWARDED_KEY, LeaderForwarder
 from swarmpy.manager.api.logs import read_last_lines
-from swarmpy.manager.api.payloads import SecretAndConfigDataProvider
-from swarmpy.manager.api.payloads_servicer import PayloadsServicer
 from swarmpy.manager.api.raft_status import RaftStatusReporter
-from swarmpy.manager.api.routes_servicer import RoutesServicer
-from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
-from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
-from swarmpy.manager.api.tunnels.broker import TunnelBroker
-from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
-from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
-from swarmpy.manager.api.users import AccessServicer
+from swarmpy.manager.api.tunnels.registry import TunnelRegistry
 from swarmpy.manager.autolock import AutolockKeyEncryptor
 from swarmpy.manager.autoscaler.loop import Autoscaler
 from swarmpy.manager.ca.authority import CertificateAuthority
 from swarmpy.manager.ca.bootstrap import BootstrapServer, admit_node
 from swarmpy.manager.ca.rotations import KeyRotationReconciler
-from swarmpy.manager.ca.servicer import CAServicer
 from swarmpy.manager.certificates.loop import CertificateLoop
 from swarmpy.manager.certificates.orders import AcmeOrders
 from swarmpy.manager.channels import ChannelCache
 from swarmpy.manager.compaction import LogCompactor
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
-from swarmpy.manager.dispatcher.dns_relay import DnsQueryRelay
 from swarmpy.manager.dispatcher.logs import LogBroker
-from swarmpy.manager.dispatcher.service_images import ServiceImagesServicer
-from swarmpy.manager.dispatcher.servicer import DispatcherServicer
 from swarmpy.manager.hooks.loop import HookRunner
 from swarmpy.manager.leadership.consensus import LeaderTracker
 from swarmpy.manager.leadership.control_loops import ControlLoop, ControlLoopSupervisor
@@ -97,11 +60,9 @@ from swarmpy.manager.leadership.loop_failure import LoopFailureHandler
 from swarmpy.manager.leadership.stall_detector import RaftStallDetector
 from swarmpy.manager.membership.admission import RaftMembershipApi
 from swarmpy.manager.membership.directory import RaftPeerAddressSync
-from swarmpy.manager.membership.group import demoted_members, removal_blocker
 from swarmpy.manager.membership.level_guard import FeatureLevelGuard
 from swarmpy.manager.membership.loop import MembershipReconciler
 from swarmpy.manager.membership.member_record import LOG_DIRECTORY, RaftMemberRecord, load_or_join
-from swarmpy.manager.membership.servicer import MembershipServicer
 from swarmpy.manager.orchestrator.enforcer import ConstraintEnforcer
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
@@ -112,25 +73,18 @@ from swarmpy.manager.raft.driver import RaftThread, RaftThreadConfig
 from swarmpy.manager.raft.log.crypt import StorageCipher
 from swarmpy.manager.raft.log.key_file import key_file_path
 from swarmpy.manager.raft.transport.outbound import TransportConfig
-from swarmpy.manager.raft.transport.servicer import RaftServicer
 from swarmpy.manager.raft.types import Entry, EntryKind, LeadershipStatus, LogMetadata, SnapshotMark
 from swarmpy.manager.recovery.recover import recover
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.scheduler.rebalancer import Rebalancer
+from swarmpy.manager.servers import GrpcServers
+from swarmpy.manager.settings import ManagerSettings
 from swarmpy.manager.stats.cluster_stats import ClusterStats
-from swarmpy.manager.stats.servicer import StatsServicer
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import MANAGERS, NODES
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.user_port import GatewaySupervisor
 from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
-from swarmpy.model import features
-from swarmpy.model.node import Node
 from swarmpy.model.seed import SEED_FILE
-from swarmpy.rpc.dial import SERVER, server_options
-from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
-from swarmpy.rpc.tls import live_server_credentials
-from swarmpy.security.identity import Identity
 from swarmpy.security.live import ReloadingIdentity
 
 if TYPE_CHECKING:
@@ -138,34 +92,7 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
-STOP_GRACE_S: Final = 1.0
 ADMIT_TIMEOUT_S: Final = 12.0
-
-
-@dataclass(frozen=True)
-class ManagerSettings:
-    """A manager's configuration.
-
-    `listen` and `advertise` are addresses of the control port. `open_files` is the process's file descriptor limit.
-    `node_key` encrypts the keys on disk if the node is locked.
-    """
-
-    state_dir: Path
-    identity: Identity
-    listen: Address
-    advertise: Address
-    metrics: Address
-    open_files: int
-    feature_level: int = features.LEVEL
-    node_key: bytes = field(default=b"", repr=False)
-
-    @property
-    def directory(self) -> Path:
-        return self.state_dir / "manager"
-
-    @property
-    def control_socket(self) -> Path:
-        return self.state_dir / "run" / "control.sock"
 
 
 async def serve(settings: ManagerSettings, clock: Clock, random_bytes: RandomBytes = os.urandom) -> None:
@@ -243,6 +170,7 @@ class Manager:
         self._scheduler: Scheduler | None = None  # of the current term, or the last one that this manager led
         self._supervisor = self._create_supervisor()
         self._gateway = self._create_gateway_supervisor()
+        self._servers = self._create_servers()
 
     def _create_supervisor(self) -> ControlLoopSupervisor:
         failure_handler = LoopFailureHandler(self._raft, self._clock)
@@ -311,12 +239,12 @@ class Manager:
                 await stack.enter_async_context(bootstrap_server.serve(self._live_identity.current, join_address))
                 # After the bootstrap port: once reachable, this manager may become a voter, so startup must not fail
                 # later.
-                await stack.enter_async_context(self._serve_network())
+                await stack.enter_async_context(self._servers.serve_network())
                 group.create_task(self._lag.measure())
                 metrics = serve_metrics(self._metrics_registry, self._settings.metrics, extra=self._cluster_metrics)
                 await stack.enter_async_context(metrics)
                 # Last: health checks on this socket report the manager as serving, so all ports must be bound by now.
-                await stack.enter_async_context(self._serve_local())
+                await stack.enter_async_context(self._servers.serve_local())
                 group.create_task(self._gateway.run())
                 log.info("manager_serving", address=self._address, cluster=self._settings.identity.cluster_id)
                 await asyncio.get_running_loop().create_future()
@@ -403,118 +331,34 @@ class Manager:
             "members": MembershipReconciler(store, self._raft, clock, self._members_lock),
         }
 
-    @asynccontextmanager
-    async def _serve_local(self) -> AsyncIterator[None]:
-        """Serve the control API on a Unix socket protected by file permissions."""
-        path = self._settings.control_socket
-        path.unlink(missing_ok=True)
-        interceptors = (
-            AuthAndErrorInterceptor(),
-            self._create_caller_interceptor(self._audit),
-            self._create_forwarding_interceptor(),
-        )
-        server = grpc.aio.server(interceptors=interceptors, options=SERVER)
-        self._add_control(server)
-        events_pb2_grpc.add_EventHistoryServicer_to_server(self._events, server)
-        audit_pb2_grpc.add_AuditServicer_to_server(AuditServicer(self._store, self._clock), server)
-        # Managers with expired certificates cannot reach each other, so each renews its own from its local store.
-        renewals = CAServicer(self._authority, lambda _: self._settings.identity.name, _no_read_barrier)
-        node_pb2_grpc.add_CAServicer_to_server(renewals, server)
-        request_tunnel, read_barrier = self._create_tunnel_broker().request, self._leader_tracker.read_barrier
-        proxy = NodeCallProxy(
-            self._tunnels, request_tunnel, self._store, read_barrier, self._address, self._clock, self._audit
-        )
-        server.add_generic_rpc_handlers((proxy,))
-        server.add_insecure_port(f"unix:{path}")
-        async with serving(server, STOP_GRACE_S):
-            access.set_socket_group(str(path))
-            path.chmod(0o660)
-            yield
-        path.unlink(missing_ok=True)
-
-    @asynccontextmanager
-    async def _serve_network(self) -> AsyncIterator[None]:
-        """Serve the network port, where nodes authenticate with their certificates."""
-        identity = self._settings.identity
-        reads = read_node_file(self._settings.state_dir).cluster_reads
-        admission = Authorizer(
-            self._store, identity.cluster_id, lambda: self._leader_tracker.is_leader, workers_read=reads
-        )
-        options = server_options(self._settings.open_files)
-        interceptors = (
-            AuthAndErrorInterceptor(admission.authorize),
-            self._create_caller_interceptor(None),
-            RedactionInterceptor(),
-            self._create_forwarding_interceptor(),
-        )
-        server = grpc.aio.server(interceptors=interceptors, options=options)
-        self._add_control(server)
-        dispatcher = DispatcherServicer(
-            self._dispatcher,
-            self._broker,
-            self._store,
-            self._clock,
+    def _create_servers(self) -> GrpcServers:
+        return GrpcServers(
+            settings=self._settings,
+            clock=self._clock,
             random_bytes=self._random_bytes,
-            peer=peer_name,
+            live_identity=self._live_identity,
+            raft=self._raft,
+            store=self._store,
+            api_store=self._api_store,
+            leader_tracker=self._leader_tracker,
+            forwarder=self._forwarder,
+            member_admission=self._member_admission,
+            status_reporter=self._status_reporter,
+            authority=self._authority,
+            audit=self._audit,
+            audit_writer=self._audit_writer,
+            sso_logins=self._sso_logins,
+            dispatcher=self._dispatcher,
+            broker=self._broker,
+            tunnels=self._tunnels,
+            events=self._events,
             stats=self._stats,
-            wake=self._autoscaler.wake,
-            on_version_sample=self._analyzer.receive,
+            alerts=self._alerts,
+            autoscaler=self._autoscaler,
+            analyzer=self._analyzer,
+            require_scheduler=self._require_scheduler,
+            health=self._health,
         )
-        dispatcher_pb2_grpc.add_DispatcherServicer_to_server(dispatcher, server)
-        images = ServiceImagesServicer(self._store, self._dispatcher.connected_nodes, peer_name)
-        service_images_pb2_grpc.add_ServiceImagesServicer_to_server(images, server)
-        renewals = CAServicer(self._authority, peer_name, self._raft.read_barrier)
-        node_pb2_grpc.add_CAServicer_to_server(renewals, server)
-        membership = MembershipServicer(self._member_admission, self._caller, lambda r: admit_node(self._authority, r))
-        membership_pb2_grpc.add_MembershipServicer_to_server(membership, server)
-        attachments = AttachmentsServicer(ContainerAttachments(self._store, self._clock), self._caller)
-        attachments_pb2_grpc.add_AttachmentsServicer_to_server(attachments, server)
-        payloads = PayloadsServicer(SecretAndConfigDataProvider(self._store), self._caller)
-        payloads_pb2_grpc.add_PayloadsServicer_to_server(payloads, server)
-        audit_pb2_grpc.add_AuditWriterServicer_to_server(self._audit_writer, server)
-        tunnels_pb2_grpc.add_TunnelBrokerServicer_to_server(self._create_tunnel_broker(), server)
-        tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self._tunnels, peer_name), server)
-        level = self._settings.feature_level
-        RaftServicer(self._raft.inbound, peer_name, feature_level=level, addr=self._address).add_to(server)
-        listen = self._settings.listen
-        try:
-            server.add_secure_port(str(listen), live_server_credentials(self._live_identity.current))
-        except RuntimeError as error:
-            raise SwarmError(
-                Code.FAILED_PRECONDITION,
-                f"cannot listen on {listen} for nodes: is another program (or another manager) using the port?",
-            ) from error
-        async with serving(server, STOP_GRACE_S):
-            yield
-
-    def _add_control(self, server: grpc.aio.Server) -> None:
-        control = ControlServicer(
-            self._api_store,
-            self._clock,
-            self._random_bytes,
-            lambda: self._broker,
-            self._address,
-            self._status_reporter,
-            self._demotion_blocker,
-            self._require_scheduler,
-            DnsQueryRelay(self._dispatcher, self._store, self._random_bytes).query,
-            self._stats.disk_ratios,
-            self._dispatcher.route_problems,
-            self._autoscaler.silent_nodes,
-        )
-        control_pb2_grpc.add_ControlServicer_to_server(control, server)
-        stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self._stats, self._api_store), server)
-        sender, last_outcome = HttpWebhookSender(os.environ), self._alerts.last_outcome
-        alerts = AlertsServicer(self._api_store, self._clock, self._random_bytes, sender, last_outcome)
-        alerts_pb2_grpc.add_AlertsServicer_to_server(alerts, server)
-        users = AccessServicer(self._api_store, self._clock, self._random_bytes)
-        access_pb2_grpc.add_AccessServicer_to_server(users, server)
-        sso_pb2_grpc.add_SsoServicer_to_server(
-            SsoServicer(self._api_store, self._random_bytes, self._sso_logins), server
-        )
-        routes = RoutesServicer(self._api_store, self._clock, self._dispatcher)
-        edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
-        node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self._health), server)
 
     def _create_gateway_supervisor(self) -> GatewaySupervisor:
         return GatewaySupervisor(
@@ -526,27 +370,6 @@ class Manager:
             advertise_host=self._settings.advertise.host,
             has_quorum=lambda: self._health().serving,
         )
-
-    def _create_tunnel_broker(self) -> TunnelBroker:
-        return TunnelBroker(self._store, self._dispatcher.get_session, self._forwarder)
-
-    def _create_caller_interceptor(self, audit: AuditTrail | None) -> CallerInterceptor:
-        return CallerInterceptor(self._store, self._clock, self._leader_tracker.read_barrier, audit)
-
-    def _create_forwarding_interceptor(self) -> ForwardingInterceptor:
-        node_id = self._settings.identity.node_id
-        return ForwardingInterceptor(
-            self._forwarder, node_id, self._caller, lambda request: check_storable(self._store.view(), request)
-        )
-
-    def _caller(self, context: Any) -> str:
-        return caller_node_id(context, self._settings.identity.node_id)
-
-    def _demotion_blocker(self, node: Node, view: StoreView) -> SwarmError | None:
-        if node.manager is None:
-            return None
-        demoted = demoted_members(view.find(NODES, "group", MANAGERS))
-        return removal_blocker(self._raft.status(), node.manager.raft_id, node.name, demoted)
 
     def _health(self) -> node_pb2.HealthResponse:
         # A nonzero revision shows that the first leader has created the cluster. Becoming a voter is the last step of a
@@ -560,7 +383,3 @@ class Manager:
             leader_addr=addr,
             user_port_problem=self._gateway.problem,
         )
-
-
-async def _no_read_barrier() -> None:
-    """No-op read barrier: treats the local store as up to date."""

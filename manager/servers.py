@@ -1,0 +1,266 @@
+"""A manager's two gRPC servers, on its Unix socket and on its network port, with their services and interceptors."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any, Final
+
+import grpc.aio
+
+from swarmpy.api.v1 import (
+    access_pb2_grpc,
+    alerts_pb2_grpc,
+    attachments_pb2_grpc,
+    audit_pb2_grpc,
+    control_pb2_grpc,
+    dispatcher_pb2_grpc,
+    edge_pb2_grpc,
+    events_pb2_grpc,
+    membership_pb2_grpc,
+    node_pb2,
+    node_pb2_grpc,
+    payloads_pb2_grpc,
+    service_images_pb2_grpc,
+    sso_pb2_grpc,
+    stats_pb2_grpc,
+    tunnels_pb2_grpc,
+)
+from swarmpy.clock import Clock
+from swarmpy.daemon import access
+from swarmpy.daemon.node_file import read_node_file
+from swarmpy.errors import Code, SwarmError
+from swarmpy.ids import RandomBytes
+from swarmpy.manager.access.audit.trail import AuditTrail
+from swarmpy.manager.access.guarded_store import GuardedStore
+from swarmpy.manager.access.interceptor import CallerInterceptor
+from swarmpy.manager.alerts.loop import AlertLoop
+from swarmpy.manager.alerts.webhook import HttpWebhookSender
+from swarmpy.manager.analysis.loop import ReleaseAnalyzer
+from swarmpy.manager.api.alerts import AlertsServicer
+from swarmpy.manager.api.audit import AuditServicer, AuditWriter
+from swarmpy.manager.api.authorization import Authorizer, caller_node_id, peer_name
+from swarmpy.manager.api.cluster_reads import RedactionInterceptor
+from swarmpy.manager.api.containers import ContainerAttachments
+from swarmpy.manager.api.containers_servicer import AttachmentsServicer
+from swarmpy.manager.api.event_history import EventHistory
+from swarmpy.manager.api.forwarding import ForwardingInterceptor, LeaderForwarder
+from swarmpy.manager.api.forwarding_checks import check_storable
+from swarmpy.manager.api.payloads import SecretAndConfigDataProvider
+from swarmpy.manager.api.payloads_servicer import PayloadsServicer
+from swarmpy.manager.api.raft_status import RaftStatusReporter
+from swarmpy.manager.api.routes_servicer import RoutesServicer
+from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
+from swarmpy.manager.api.sso import SsoServicer
+from swarmpy.manager.api.sso_logins import SsoLogins
+from swarmpy.manager.api.tunnels.broker import TunnelBroker
+from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
+from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
+from swarmpy.manager.api.users import AccessServicer
+from swarmpy.manager.autoscaler.loop import Autoscaler
+from swarmpy.manager.ca.authority import CertificateAuthority
+from swarmpy.manager.ca.bootstrap import admit_node
+from swarmpy.manager.ca.servicer import CAServicer
+from swarmpy.manager.dispatcher.dispatcher import Dispatcher
+from swarmpy.manager.dispatcher.dns_relay import DnsQueryRelay
+from swarmpy.manager.dispatcher.logs import LogBroker
+from swarmpy.manager.dispatcher.service_images import ServiceImagesServicer
+from swarmpy.manager.dispatcher.servicer import DispatcherServicer
+from swarmpy.manager.leadership.consensus import LeaderTracker
+from swarmpy.manager.membership.admission import RaftMembershipApi
+from swarmpy.manager.membership.group import demoted_members, removal_blocker
+from swarmpy.manager.membership.servicer import MembershipServicer
+from swarmpy.manager.raft.driver import RaftThread
+from swarmpy.manager.raft.transport.servicer import RaftServicer
+from swarmpy.manager.scheduler.loop import Scheduler
+from swarmpy.manager.settings import ManagerSettings
+from swarmpy.manager.stats.cluster_stats import ClusterStats
+from swarmpy.manager.stats.servicer import StatsServicer
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import MANAGERS, NODES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.node import Node
+from swarmpy.rpc.dial import SERVER, server_options
+from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
+from swarmpy.rpc.tls import live_server_credentials
+from swarmpy.security.live import ReloadingIdentity
+
+STOP_GRACE_S: Final = 1.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class GrpcServers:
+    """Serves a manager's components, which `Manager` creates and runs.
+
+    Attributes:
+        api_store: the store as users' calls get it, with their permissions applied.
+        require_scheduler: returns the leader's scheduler, or raises UNAVAILABLE.
+    """
+
+    settings: ManagerSettings
+    clock: Clock
+    random_bytes: RandomBytes
+    live_identity: ReloadingIdentity
+    raft: RaftThread
+    store: Store
+    api_store: GuardedStore
+    leader_tracker: LeaderTracker
+    forwarder: LeaderForwarder
+    member_admission: RaftMembershipApi
+    status_reporter: RaftStatusReporter
+    authority: CertificateAuthority
+    audit: AuditTrail
+    audit_writer: AuditWriter
+    sso_logins: SsoLogins
+    dispatcher: Dispatcher
+    broker: LogBroker
+    tunnels: TunnelRegistry
+    events: EventHistory
+    stats: ClusterStats
+    alerts: AlertLoop
+    autoscaler: Autoscaler
+    analyzer: ReleaseAnalyzer
+    require_scheduler: Callable[[], Scheduler]
+    health: Callable[[], node_pb2.HealthResponse]
+
+    @asynccontextmanager
+    async def serve_local(self) -> AsyncIterator[None]:
+        """Serve the control API on a Unix socket protected by file permissions."""
+        path = self.settings.control_socket
+        path.unlink(missing_ok=True)
+        interceptors = (
+            AuthAndErrorInterceptor(),
+            self._create_caller_interceptor(self.audit),
+            self._create_forwarding_interceptor(),
+        )
+        server = grpc.aio.server(interceptors=interceptors, options=SERVER)
+        self._add_control(server)
+        events_pb2_grpc.add_EventHistoryServicer_to_server(self.events, server)
+        audit_pb2_grpc.add_AuditServicer_to_server(AuditServicer(self.store, self.clock), server)
+        # Managers with expired certificates cannot reach each other, so each renews its own from its local store.
+        renewals = CAServicer(self.authority, lambda _: self.settings.identity.name, _no_read_barrier)
+        node_pb2_grpc.add_CAServicer_to_server(renewals, server)
+        request_tunnel, read_barrier = self._create_tunnel_broker().request, self.leader_tracker.read_barrier
+        proxy = NodeCallProxy(
+            self.tunnels, request_tunnel, self.store, read_barrier, self._address, self.clock, self.audit
+        )
+        server.add_generic_rpc_handlers((proxy,))
+        server.add_insecure_port(f"unix:{path}")
+        async with serving(server, STOP_GRACE_S):
+            access.set_socket_group(str(path))
+            path.chmod(0o660)
+            yield
+        path.unlink(missing_ok=True)
+
+    @asynccontextmanager
+    async def serve_network(self) -> AsyncIterator[None]:
+        """Serve the network port, where nodes authenticate with their certificates."""
+        identity = self.settings.identity
+        reads = read_node_file(self.settings.state_dir).cluster_reads
+        admission = Authorizer(
+            self.store, identity.cluster_id, lambda: self.leader_tracker.is_leader, workers_read=reads
+        )
+        options = server_options(self.settings.open_files)
+        interceptors = (
+            AuthAndErrorInterceptor(admission.authorize),
+            self._create_caller_interceptor(None),
+            RedactionInterceptor(),
+            self._create_forwarding_interceptor(),
+        )
+        server = grpc.aio.server(interceptors=interceptors, options=options)
+        self._add_control(server)
+        dispatcher = DispatcherServicer(
+            self.dispatcher,
+            self.broker,
+            self.store,
+            self.clock,
+            random_bytes=self.random_bytes,
+            peer=peer_name,
+            stats=self.stats,
+            wake=self.autoscaler.wake,
+            on_version_sample=self.analyzer.receive,
+        )
+        dispatcher_pb2_grpc.add_DispatcherServicer_to_server(dispatcher, server)
+        images = ServiceImagesServicer(self.store, self.dispatcher.connected_nodes, peer_name)
+        service_images_pb2_grpc.add_ServiceImagesServicer_to_server(images, server)
+        renewals = CAServicer(self.authority, peer_name, self.raft.read_barrier)
+        node_pb2_grpc.add_CAServicer_to_server(renewals, server)
+        membership = MembershipServicer(self.member_admission, self._caller, lambda r: admit_node(self.authority, r))
+        membership_pb2_grpc.add_MembershipServicer_to_server(membership, server)
+        attachments = AttachmentsServicer(ContainerAttachments(self.store, self.clock), self._caller)
+        attachments_pb2_grpc.add_AttachmentsServicer_to_server(attachments, server)
+        payloads = PayloadsServicer(SecretAndConfigDataProvider(self.store), self._caller)
+        payloads_pb2_grpc.add_PayloadsServicer_to_server(payloads, server)
+        audit_pb2_grpc.add_AuditWriterServicer_to_server(self.audit_writer, server)
+        tunnels_pb2_grpc.add_TunnelBrokerServicer_to_server(self._create_tunnel_broker(), server)
+        tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self.tunnels, peer_name), server)
+        level = self.settings.feature_level
+        RaftServicer(self.raft.inbound, peer_name, feature_level=level, addr=self._address).add_to(server)
+        listen = self.settings.listen
+        try:
+            server.add_secure_port(str(listen), live_server_credentials(self.live_identity.current))
+        except RuntimeError as error:
+            raise SwarmError(
+                Code.FAILED_PRECONDITION,
+                f"cannot listen on {listen} for nodes: is another program (or another manager) using the port?",
+            ) from error
+        async with serving(server, STOP_GRACE_S):
+            yield
+
+    def _add_control(self, server: grpc.aio.Server) -> None:
+        control = ControlServicer(
+            self.api_store,
+            self.clock,
+            self.random_bytes,
+            lambda: self.broker,
+            self._address,
+            self.status_reporter,
+            self._demotion_blocker,
+            self.require_scheduler,
+            DnsQueryRelay(self.dispatcher, self.store, self.random_bytes).query,
+            self.stats.disk_ratios,
+            self.dispatcher.route_problems,
+            self.autoscaler.silent_nodes,
+        )
+        control_pb2_grpc.add_ControlServicer_to_server(control, server)
+        stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self.stats, self.api_store), server)
+        sender, last_outcome = HttpWebhookSender(os.environ), self.alerts.last_outcome
+        alerts = AlertsServicer(self.api_store, self.clock, self.random_bytes, sender, last_outcome)
+        alerts_pb2_grpc.add_AlertsServicer_to_server(alerts, server)
+        users = AccessServicer(self.api_store, self.clock, self.random_bytes)
+        access_pb2_grpc.add_AccessServicer_to_server(users, server)
+        sso_pb2_grpc.add_SsoServicer_to_server(SsoServicer(self.api_store, self.random_bytes, self.sso_logins), server)
+        routes = RoutesServicer(self.api_store, self.clock, self.dispatcher)
+        edge_pb2_grpc.add_RoutesServicer_to_server(routes, server)
+        node_pb2_grpc.add_HealthServicer_to_server(HealthServicer(self.health), server)
+
+    @property
+    def _address(self) -> str:
+        return str(self.settings.advertise)
+
+    def _create_tunnel_broker(self) -> TunnelBroker:
+        return TunnelBroker(self.store, self.dispatcher.get_session, self.forwarder)
+
+    def _create_caller_interceptor(self, audit: AuditTrail | None) -> CallerInterceptor:
+        return CallerInterceptor(self.store, self.clock, self.leader_tracker.read_barrier, audit)
+
+    def _create_forwarding_interceptor(self) -> ForwardingInterceptor:
+        node_id = self.settings.identity.node_id
+        return ForwardingInterceptor(
+            self.forwarder, node_id, self._caller, lambda request: check_storable(self.store.view(), request)
+        )
+
+    def _caller(self, context: Any) -> str:
+        return caller_node_id(context, self.settings.identity.node_id)
+
+    def _demotion_blocker(self, node: Node, view: StoreView) -> SwarmError | None:
+        if node.manager is None:
+            return None
+        demoted = demoted_members(view.find(NODES, "group", MANAGERS))
+        return removal_blocker(self.raft.status(), node.manager.raft_id, node.name, demoted)
+
+
+async def _no_read_barrier() -> None:
+    """No-op read barrier: treats the local store as up to date."""
