@@ -110,6 +110,21 @@ def check_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> No
         raise _denied(caller, action, needs)
 
 
+def check_creation(view: StoreView, table: Table[Any], spec: Spec) -> None:
+    """Raise PERMISSION_DENIED unless the current caller may create a network, secret or config.
+
+    This runs before conflicts are checked, whose errors would reveal other stacks' names and subnets.
+    """
+    caller = current_caller()
+    if caller.is_admin:
+        return
+    stack, action = spec.labels.get(STACK_LABEL, ""), f"create {table.noun} {spec.name}"
+    if not caller.may(Role.DEPLOYER, stack):
+        raise caller.denied(action, Role.DEPLOYER, stack)
+    if needs := review(view, caller, spec, None):
+        raise _denied(caller, action, needs)
+
+
 def confine_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> ServiceSpec:
     """Return the spec to store for the current caller; see `confine`.
 

@@ -12,11 +12,12 @@ from swarmpy.manager.access.rules import rule_for
 from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
+from swarmpy.manager.store.tables import Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.changes import is_scaling
 from swarmpy.model.allowlist.stack_access import keep_off_managers
-from swarmpy.model.service import Service
+from swarmpy.model.service import Service, ServiceVersion
 
 
 def check_roles(view: StoreView, caller: Caller, changes: Sequence[RowChange[Any]]) -> None:
@@ -31,7 +32,7 @@ def check_roles(view: StoreView, caller: Caller, changes: Sequence[RowChange[Any
         if get_service_id is not None and get_service_id(change.after or change.before) in removed_services:
             continue
         if change.table not in LABELED_TABLES:
-            _check_other(view, caller, change)
+            _check_other(view, caller, change, changes)
 
 
 def _check_labeled(caller: Caller, change: RowChange[Any]) -> None:
@@ -50,7 +51,7 @@ def _check_labeled(caller: Caller, change: RowChange[Any]) -> None:
             raise caller.denied(f"{verb} {change.table.noun} {row.name}", role, stack_of(row))
 
 
-def _check_other(view: StoreView, caller: Caller, change: RowChange[Any]) -> None:
+def _check_other(view: StoreView, caller: Caller, change: RowChange[Any], changes: Sequence[RowChange[Any]]) -> None:
     table, before, after = change.table, change.before, change.after
     if table is tables.CLUSTERS and before is not None and after is not None:
         if not before.data_key and replace(after, data_key=b"", version=before.version) == before:
@@ -60,12 +61,29 @@ def _check_other(view: StoreView, caller: Caller, change: RowChange[Any]) -> Non
     stack = owning_stack(view, table, after or before)
     if stack is None:
         raise caller.denied(f"change the cluster's {table.name.replace('_', ' ')}", Role.ADMIN)
-    follows_service = table in SERVICE_ID_OF or table is tables.DEPLOY_RECORDS
-    role, action = Role.OPERATOR if follows_service else Role.DEPLOYER, rule_for(caller.method).action
-    if table is tables.SERVICE_VERSIONS and before and after and before.pull_auth != after.pull_auth:
+    rule = rule_for(caller.method)
+    role, action = Role.OPERATOR if table in SERVICE_ID_OF else Role.DEPLOYER, rule.action
+    if table is tables.DEPLOY_RECORDS:  # a new deploy replaces what `stack rollback` would restore
+        role, action = (Role.OPERATOR, action) if rule.restores else (Role.DEPLOYER, f"deploy stack {stack}")
+    elif table is tables.SERVICE_VERSIONS and after and not _has_known_credentials(view, change, changes):
         role, action = Role.DEPLOYER, f"change the registry credentials of service {after.name}"
     if not caller.may(role, stack):
         raise caller.denied(action, role, stack)
+
+
+def _has_known_credentials(
+    view: StoreView, change: RowChange[ServiceVersion], changes: Sequence[RowChange[Any]]
+) -> bool:
+    """Return whether a version keeps its registry credentials or, if it is new, inherits them."""
+    version = change.after
+    if version is None or version.pull_auth is None:
+        return True
+    if change.before is not None:
+        return change.before.pull_auth == version.pull_auth
+    kept: tuple[Table[Any], ...] = (tables.SERVICE_VERSIONS, tables.SERVICE_HISTORY)
+    rows = [row for table in kept for row in view.find(table, "service_id", version.service_id) if row is not version]
+    rows += (one.before for one in changes if one.table in kept and one.before is not None)
+    return any(row.pull_auth == version.pull_auth for row in rows)
 
 
 def _is_operation(before: Service, after: Service) -> bool:

@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError, precondition
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.admission import check_creation
 from swarmpy.manager.api.cluster import get_cluster, require_spec_features
 from swarmpy.manager.api.dependents import dependent_services, format_names
 from swarmpy.manager.api.paging import NamesFilter, ResultPage, name_filter, read_page
@@ -62,6 +63,7 @@ class ConfigOrSecretApi(Generic[T]):
         row = self._kind.row(id=new_id(self._random_bytes), spec=spec, created_at=now_s, updated_at=now_s)
 
         def change(tx: Transaction) -> str:
+            check_creation(tx, self._table, spec)
             require_spec_features(get_cluster(tx), spec)
             if tx.find(self._table, "name", spec.name):
                 raise SwarmError(Code.ALREADY_EXISTS, f"{noun} {spec.name} already exists: choose another name")

@@ -11,6 +11,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.access.admission import check_creation
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import visible
 from swarmpy.manager.api.cluster import get_cluster, require_spec_features
@@ -51,6 +52,7 @@ class NetworksApi:
         network = Network(id=new_id(self._random_bytes), spec=spec, created_at=now_s, updated_at=now_s)
 
         def change(tx: Transaction) -> Network:
+            check_creation(tx, NETWORKS, spec)
             require_spec_features(get_cluster(tx), spec)
             if tx.find(NETWORKS, "name", spec.name):
                 raise SwarmError(

@@ -14,6 +14,7 @@ from swarmpy.manager.access.caller import Caller, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, read_page
+from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.tunnels.task_calls import authorize_task_call
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, TOKENS
 from swarmpy.model.config import ConfigSpec
@@ -137,6 +138,32 @@ async def test_an_operator_may_not_replace_registry_credentials(api):
     )
 
 
+async def test_an_operators_rollback_inherits_registry_credentials_but_cannot_bring_any(api):
+    auth = RegistryAuth(registry="docker.io", username="u", password="p")
+    first = (await api.admin.services.create(image_spec("shop"), auth=auth)).service
+    service = (await api.admin.services.update(first, with_container(first.spec, image="a.example/web:2"))).service
+    await api.store.update(lambda tx: tx.delete(SERVICE_VERSIONS, f"{service.id}.1"))  # its last task has ended
+    client = await api.user(grant("operator", "shop"))
+    error = await expect_error(client.services.update(service, first.spec, auth=replace(auth, username="other")))
+    assert "registry credentials" in error.message
+    await client.services.rollback(service)
+    assert api.store.view().get(SERVICE_VERSIONS, f"{service.id}.3").pull_auth == auth
+
+
+async def test_an_operator_may_undo_a_deploy_but_not_replace_its_record(api):
+    first = await deploy(api, image_spec("shop"))
+    service = (await api.admin.services.update(first, with_container(first.spec, image="web:2"), deploy_id="1")).service
+    client = await api.user(grant("operator", "shop"))
+    scaled = replace(service.spec, mode=ServiceMode(replicas=2))
+    assert (
+        "may not deploy stack shop"
+        in (await expect_error(client.services.update(service, scaled, deploy_id="2"))).message
+    )
+    with acting_as(Caller("otto", (grant("operator", "shop"),), method="/swarmpy.api.v1.Control/RollbackStack")):
+        await RollbacksApi(GuardedStore(api.store, (check_roles,)), api.clock).undo_deploy("shop", "r", force=False)
+    assert (await client.services.get("shop_web")).service.spec == first.spec
+
+
 async def test_an_object_cannot_be_moved_to_another_stack(api):
     client = await api.user(grant("deployer", "shop"))
     service = (await client.services.create(image_spec("shop"))).service
@@ -239,6 +266,23 @@ async def test_a_hidden_object_looks_like_a_missing_one(api):
         assert await kind.list() == []
     for wanted in (TaskFilter(service_ids=(service.id,)), TaskFilter(node_ids=("n1",))):
         assert await client.tasks.list(wanted) == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec"),
+    [
+        ("networks", NetworkSpec(name="data", subnet="10.9.0.0/24")),
+        ("secrets", SecretSpec(name="data", data=b"1")),
+        ("configs", ConfigSpec(name="data", data=b"1")),
+    ],
+)
+async def test_a_refused_creation_does_not_reveal_a_hidden_name_or_subnet(api, kind, spec):
+    create, hidden = getattr(await api.user(grant("deployer", "shop")), kind).create, in_stack("blog", spec)
+    attempts = [hidden, replace(hidden, labels={STACK_LABEL: "shop"})]
+    attempts += [in_stack("shop", spec)] if kind == "networks" else []
+    while_missing = [(await expect_error(create(attempt))).message for attempt in attempts]
+    await getattr(api.admin, kind).create(hidden)
+    assert [(await expect_error(create(attempt))).message for attempt in attempts] == while_missing
 
 
 async def test_an_id_prefix_is_not_ambiguous_with_hidden_objects(api):
