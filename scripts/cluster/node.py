@@ -268,6 +268,7 @@ class Node:
         if "swarmpyd" in self.pids():
             self.kill("swarmpyd")  # first, so that it does not restart the others
         processes.kill_all(self.processes)
+        processes.kill_all(self._cgroup_pids)  # containers, which have neither the node's mark nor its directories
         for top in self.cgroups():
             for directory in (*sorted(filter(Path.is_dir, top.rglob("*")), reverse=True), top):
                 processes.wait_for(partial(_try_remove_cgroup, directory), f"{directory} is empty")
@@ -303,6 +304,12 @@ class Node:
         key = hashlib.sha256(str(self.state_dir.resolve()).encode()).hexdigest()[:12]
         top = Path("/sys/fs/cgroup")
         return [*top.glob(f"swarmpy/{key}"), *top.glob(f"*/swarmpy/{key}")]
+
+    def _cgroup_pids(self) -> list[int]:
+        pids: set[int] = set()
+        for path in (path for top in self.cgroups() for path in top.rglob("cgroup.procs")):
+            pids.update(map(int, path.read_text().split()))
+        return [pid for pid in pids if processes.is_running(pid)]
 
     def listening_ports(self) -> list[int]:
         """Return the listening TCP ports on this node's address."""
