@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import os
 import random
 from collections import Counter
@@ -30,7 +31,7 @@ from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import AppProtocol
 from swarmpy.model.release import ReleasePolicy, UpdateHook
-from swarmpy.model.release_progress import canary_count, is_withheld, release_stage
+from swarmpy.model.release_progress import is_withheld, release_stage
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
@@ -105,8 +106,8 @@ async def no_lines(task_id: str) -> tuple[str, ...]:
 class Auditor:
     """Replays every commit on its own copy of the service and its tasks, and checks the invariants."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, clock: FakeClock) -> None:
+        self._store, self._clock = store, clock
         self.service: Service | None = None
         self.tasks: dict[str, Task] = {}
         self.images: dict[tuple[str, int], str] = {}
@@ -135,10 +136,11 @@ class Auditor:
         return self.images[task.service_id, task.spec_version]
 
     def _service_changed(self, service: Service) -> None:
+        is_due = self.service is not None and self.service.spec_version == service.spec_version and self._is_due()
         self.service = service
         image, policy = service.spec.task.container.image, service.spec.release
-        self.max_canaries[image] = max(self.max_canaries[image], canary_count(policy, service.desired_replicas))
-        is_due = policy.promote_after_s and release_stage(service) is ReleaseStage.AWAITING_PROMOTION
+        canaries = policy.canary_tasks or math.ceil(policy.canary_ratio * service.desired_replicas)
+        self.max_canaries[image] = max(self.max_canaries[image], canaries)
         is_promoted = service.release_request == replace(
             service.release_request, spec_version=service.spec_version, action=ReleaseAction.PROMOTE
         )
@@ -146,6 +148,15 @@ class Auditor:
             self.approved.add(image)
         if policy.before_update is None:
             self.migrated.add(image)
+
+    def _is_due(self) -> bool:
+        """Return whether the canaries have waited long enough, and have passed any limits."""
+        service, policy = self.service, self.service.spec.release
+        if not policy.promote_after_s or release_stage(service) is not ReleaseStage.AWAITING_PROMOTION:
+            return False
+        is_judged = policy.has_limits and service.desired_replicas
+        has_passed = not is_judged or service.analysis_verdict is AnalysisVerdict.PASSED
+        return has_passed and self._clock.now() >= service.release.since + policy.promote_after_s
 
     def _task_changed(self, before: Task | None, task: Task | None) -> None:
         if task is None:
@@ -181,13 +192,13 @@ class Simulation:
         self.store, self.clock = store, FakeClock()
         self.cluster = FakeCluster(store, self.clock, self.script, with_scheduler=False)
         self.leadership = Leadership(store, self.clock, leader_changes)
-        self.auditor = Auditor(store)
+        self.auditor = Auditor(store, self.clock)
         self.api = ServicesApi(store, self.clock, random_source(10_000))
 
     def script(self, task: Task) -> TaskBehavior:
         version = self.store.view().get(SERVICE_VERSIONS, task.service_version_id)
         container = ContainerSpec() if version is None else version.task.container
-        if container.args == MIGRATE.command:
+        if container.args == MIGRATE.command and "endless-hook" not in container.image:
             return TaskBehavior.FAIL if "bad-hook" in container.image else TaskBehavior.COMPLETE
         return TaskBehavior.FAIL if "crash" in container.image else TaskBehavior.SERVE
 
@@ -271,6 +282,22 @@ async def fail_the_hook(simulation: Simulation) -> None:
     await simulation.wait(0.5)
 
 
+async def lose_the_hooks_node(simulation: Simulation) -> None:
+    await simulation.update(web("app:endless-hook", ReleasePolicy(before_update=MIGRATE)))
+    await simulation.wait(0.5, 0.5)
+    (task,) = simulation.cluster.tasks(simulation.service.hook_run.job_id)
+    simulation.auditor.checks_capacity = False
+    await simulation.cluster.change_node(task.node_id, state=NodeState.DOWN)
+    await simulation.wait(0.5)
+    await simulation.cluster.change_node(task.node_id, state=NodeState.READY)
+
+
+async def judge_after_the_timer(simulation: Simulation) -> None:
+    await simulation.update(web("app:2", ReleasePolicy(canary_tasks=1, promote_after_s=5.0, max_error_ratio=0.02)))
+    await simulation.wait(10, 10)
+    await simulation.judge(AnalysisVerdict.FAILED)
+
+
 async def crash_the_canary(simulation: Simulation) -> None:
     config = UpdateConfig(failure_action=FailureAction.ROLLBACK)
     await simulation.update(web("app:crash", ReleasePolicy(canary_tasks=2), update=config))
@@ -284,6 +311,8 @@ async def crash_the_canary(simulation: Simulation) -> None:
         (abort_after_the_switch, UpdateState.ROLLBACK_COMPLETED, "app:1"),
         (fail_the_analysis, UpdateState.ROLLBACK_COMPLETED, "app:1"),
         (fail_the_hook, UpdateState.ROLLBACK_COMPLETED, "app:1"),
+        (lose_the_hooks_node, UpdateState.ROLLBACK_COMPLETED, "app:1"),
+        (judge_after_the_timer, UpdateState.ROLLBACK_COMPLETED, "app:1"),
         (crash_the_canary, UpdateState.ROLLBACK_COMPLETED, "app:1"),
     ],
 )
