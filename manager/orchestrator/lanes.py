@@ -7,7 +7,8 @@ planned on its own, so that the rules for restarts, drains and handovers never m
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from typing import NamedTuple
 
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
 from swarmpy.manager.orchestrator.restart import exited_on_its_own
@@ -20,8 +21,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.task import Task
 
 
-@dataclass(frozen=True, slots=True)
-class SlotLanes:
+class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than a frozen dataclass
     """A slot's tasks: `all` of them, oldest first, and the same tasks by kind.
 
     `main` has the slot's own tasks, in the order in which they succeed each other. Without releases, that is all.

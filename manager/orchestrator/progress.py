@@ -86,9 +86,7 @@ class UpdateProgressTracker:
             self._canaries.put(context, place, plan.preview(lanes.canaries))
             return
         status = slot_update_status(context, plan.preview(lanes.main))
-        is_empty = not any(task.is_wanted for task in lanes.main)  # so its next task has yet to prove itself
-        unproven = (SlotUpdatePhase.IDLE, SlotUpdatePhase.OUTDATED, *([SlotUpdatePhase.DONE] if is_empty else []))
-        if plan.starts_task and (context.monitors_new_slots if status is None else status.phase in unproven):
+        if plan.starts_task and (context.monitors_new_slots if status is None else _is_unproven(status, lanes.main)):
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
         self.rollout.put(place, status, context.now)
 
@@ -123,6 +121,13 @@ class UpdateProgressTracker:
             lanes = split_slot(context.service, get_tasks(slot))
             stops = (StopTask(task.id, "fewer canaries are needed") for task in lanes.canaries if task.is_wanted)
             yield lanes.to_actions(slot, SlotPlan(list(stops)))
+
+
+def _is_unproven(status: SlotUpdateStatus, tasks: Sequence[Task]) -> bool:
+    """Return whether a task that starts in this slot has yet to prove the update."""
+    if status.phase is SlotUpdatePhase.DONE:
+        return not any(task.is_wanted for task in tasks)
+    return status.phase in (SlotUpdatePhase.IDLE, SlotUpdatePhase.OUTDATED)
 
 
 class JobProgressTracker:
