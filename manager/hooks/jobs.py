@@ -13,8 +13,8 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.hook import HookRun, HookState, hook_job_name
 from swarmpy.model.job import Run
 from swarmpy.model.release import UpdateHook
-from swarmpy.model.release_progress import release_stage
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.release_progress import release_stage, requested_action
+from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import EndpointSpec, Healthcheck, Mount, RestartPolicy, ServiceMode, ServiceSpec, UpdateConfig
 from swarmpy.model.states import (
@@ -46,6 +46,8 @@ def is_due(service: Service) -> bool:
 def can_start(view: StoreView, service: Service) -> bool:
     """Return whether to start the hook now. It waits for the previous one, so that two migrations never overlap."""
     if not is_due(service) or is_running(service) or service.update_status.state in PAUSED:
+        return False
+    if requested_action(service) in (ReleaseAction.PAUSE, ReleaseAction.ABORT):  # the orchestrator has yet to act
         return False
     earlier = view.find(TASKS, "service_id", service.hook_run.job_id) if service.hook_run is not None else ()
     nodes = (view.get(NODES, task.node_id) for task in earlier if task.occupies_node)

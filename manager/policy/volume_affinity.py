@@ -14,7 +14,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
-from swarmpy.model.hook import hook_job_name, owner_name
+from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
 from swarmpy.model.mounts import is_per_slot, local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.placeholders import expand, placeholder_values
@@ -143,8 +143,9 @@ def _relevant_claims(view: StoreView, task: Task, version: ServiceVersion, as_of
     single replica also inherits those of its service's other slots, as it may have had another number.
     """
     service = owner_name(version.name).casefold()
-    own = {claim.id: claim for claim in view.find(VOLUME_CLAIMS, "slot", slot_key(service, task.slot))}
-    for earlier in _slot_tasks(view, task, service):
+    slot = _first_slot(view, service) if is_hook_job(version.name) else task.slot
+    own = {claim.id: claim for claim in view.find(VOLUME_CLAIMS, "slot", slot_key(service, slot))}
+    for earlier in _slot_tasks(view, task.service_id, service, slot):
         for claim in implied_claims(view, earlier) if earlier.created_at < as_of else ():
             if claim.id not in own or own[claim.id].used_at < claim.used_at:
                 own[claim.id] = claim
@@ -165,11 +166,17 @@ def _relevant_claims(view: StoreView, task: Task, version: ServiceVersion, as_of
     return found
 
 
-def _slot_tasks(view: StoreView, task: Task, service: str) -> Iterator[Task]:
-    """Yield the tasks that share a task's slot. A service's hook counts as a task of its first slot."""
+def _first_slot(view: StoreView, service: str) -> int:
+    """Return the lowest slot that a service uses. Scaling down may have removed slot 1, whose data is then stale."""
+    tasks = (task for one in view.find(SERVICES, "name", service) for task in view.find(TASKS, "service_id", one.id))
+    return min((task.slot for task in tasks if task.slot and task.desired_state is not TaskState.REMOVE), default=1)
+
+
+def _slot_tasks(view: StoreView, own_id: str, service: str, slot: int) -> Iterator[Task]:
+    """Yield the tasks of a slot, given the service's id and name. Its hook counts as a task of slot 1."""
     related = (*view.find(SERVICES, "name", service), *view.find(SERVICES, "name", hook_job_name(service)))
-    for service_id in dict.fromkeys((task.service_id, *(one.id for one in related))):
-        yield from view.find(TASKS, "place", f"{service_id}/{task.slot}")
+    for service_id in dict.fromkeys((own_id, *(one.id for one in related))):
+        yield from view.find(TASKS, "place", f"{service_id}/{slot}")
 
 
 def _mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:
