@@ -148,6 +148,7 @@ PURE: Final = (
     "manager/policy/history.py",
     "manager/policy/rebalance.py",
     "manager/policy/release_traffic.py",
+    "manager/policy/restored_policy.py",
     "manager/policy/update_policy.py",
     "manager/scheduler/balance.py",
     "manager/scheduler/moves.py",

@@ -20,6 +20,7 @@ from swarmpy.manager.access.visibility import may_see, unfiltered
 from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.configs_secrets import ConfigOrSecretKind, without_data
 from swarmpy.manager.api.payloads import encrypt_if_secret, read_plaintext, uses_object
+from swarmpy.manager.api.release_checks import promotion_warnings
 from swarmpy.manager.api.resolve import find_named
 from swarmpy.manager.api.routes import check_new_secret_data
 from swarmpy.manager.api.services import ServicesApi
@@ -142,6 +143,7 @@ class ConfigOrSecretUpdater(Generic[T]):
             try:
                 if await self._services.update_to_latest_payload(service.id, row.id, f"{request_id}/{service.id}"):
                     updated_ids.append(service.id)
+                    warnings += promotion_warnings(service)
             except SwarmError as error:
                 if error.retryable:
                     raise

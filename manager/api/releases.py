@@ -14,17 +14,16 @@ from swarmpy.errors import invalid, precondition
 from swarmpy.manager.access.admission import check_abort
 from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.resolve import find_service
+from swarmpy.manager.api.restorable import check_restorable
 from swarmpy.manager.api.retries import resume_update
-from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, is_update_open, rollback_target
+from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, is_update_open
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
 from swarmpy.model.release_progress import release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseRequest, ReleaseStage
 from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import enum_name
-from swarmpy.model.template import target_ports
 
 _MIN_TIMESTAMP_STEP_S: Final = 1e-6
 
@@ -45,28 +44,14 @@ def control_update(ref: str, action_number: int, now_s: float, tx: Transaction) 
         raise precondition(f"cannot {enum_name(action)} service {service.name}: {obstacle}")
     if action is ReleaseAction.ABORT:
         check_abort(tx, service)
+    if action is ReleaseAction.ABORT and service.previous_spec is not None:
+        check_restorable(tx, service.previous_spec, f"the stable version of service {service.name}")
     changed = replace(service, release_request=ReleaseRequest(spec_version=service.spec_version, action=action))
     if action in (ReleaseAction.RESUME, ReleaseAction.PROMOTE) and _is_paused(service):
         # A new `updated_at` starts a new rollout, in which earlier failures no longer count.
         changed = replace(changed, updated_at=max(now_s, service.updated_at + _MIN_TIMESTAMP_STEP_S))
         changed = replace(resume_update(tx, changed, service.spec), retry_revision=tx.revision)
     return tx.update(SERVICES, changed)
-
-
-def check_canary_ports(service: Service, spec: ServiceSpec) -> None:
-    """Raise FAILED_PRECONDITION if an update with a canary replaces a target port with another.
-
-    Ports and routes change at once, so the stable tasks would lose their traffic before the promotion.
-    """
-    if not spec.release.has_canary or target_ports(spec) == target_ports(service.spec):
-        return
-    old, new = ({port.target for port in target_ports(one)} for one in (rollback_target(service, spec), spec))
-    if old - new and new - old:
-        raise precondition(
-            f"service {service.name}: a canary cannot move from port {min(old - new)} to port {min(new - old)}, "
-            "because the old tasks would lose their traffic before the promotion: keep the old port in this update, "
-            "or update without a canary"
-        )
 
 
 def _is_paused(service: Service) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import count
 from typing import Any, Final
@@ -16,20 +16,24 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy, spec_digest
+from swarmpy.manager.api.release_checks import rollback_warnings
 from swarmpy.manager.api.resolve import find_service
+from swarmpy.manager.api.restorable import check_restorable, outdated_data_warnings
 from swarmpy.manager.api.services import restore_spec
 from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.api.warnings import service_warnings
 from swarmpy.manager.policy.history import current_entry, earlier_versions
+from swarmpy.manager.policy.restored_policy import keep_safeguards
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import CONFIGS, DEPLOY_RECORDS, NETWORKS, SECRETS, SERVICES
+from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
 from swarmpy.model.access import Role
 from swarmpy.model.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome
 from swarmpy.model.service import Service
-from swarmpy.model.spec import FileReference, ServiceSpec, cluster_network_ids
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.validate import validate_service
 
 MAX_SERVICES_PER_TRANSACTION: Final = 12
 """Restoring a service writes up to 14 rows, counting the versions that leave its history."""
@@ -71,10 +75,15 @@ class RollbacksApi:
             spec = _with_current_scale(entry.spec, service)
             if spec == service.spec:
                 raise precondition(f"service {service.name} already has the spec of version {number}")
-            _check_restorable(tx, spec, f"version {number} of service {service.name}")
+            description = f"version {number} of service {service.name}"
+            check_restorable(tx, spec, description)
+            if spec.autoscaling != entry.spec.autoscaling and (problems := validate_service(spec)):
+                raise precondition(
+                    f"{description} cannot be restored with the present autoscaling: {problems[0].message}"
+                )
             if entry.outcome is not VersionOutcome.COMPLETED:
                 warnings.append(f"version {number} never completed its rollout: {entry.message or 'it was superseded'}")
-            warnings.extend(_outdated_data(tx, spec))
+            warnings.extend((*outdated_data_warnings(tx, spec), *rollback_warnings(service, spec)))
             return restore_spec(tx, service, spec, now_s, restored_from=number)
 
         service = await self._store.update(change, request_id=request_id)
@@ -126,37 +135,6 @@ def _with_current_scale(spec: ServiceSpec, service: Service) -> ServiceSpec:
     return replace(spec, mode=current.mode, autoscaling=current.autoscaling)
 
 
-def _files(spec: ServiceSpec) -> list[tuple[str, FileReference]]:
-    container = spec.task.container
-    return [*(("secret", one) for one in container.secrets), *(("config", one) for one in container.configs)]
-
-
-def _newest_payload(view: StoreView, reference: FileReference) -> str:
-    """Return the latest data version of a referenced secret or config; empty if it was removed."""
-    object_id = reference.payload.rpartition(".")[0]
-    row = view.get(SECRETS, object_id) or view.get(CONFIGS, object_id)
-    return "" if row is None else row.payload
-
-
-def _check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> None:
-    """Reject a spec that refers to a removed object. History does not prevent the removal, as Docker would not."""
-    missing = [f"{noun} {reference.source}" for noun, reference in _files(spec) if not _newest_payload(view, reference)]
-    missing += [f"network {one}" for one in cluster_network_ids(spec.task.networks) if view.get(NETWORKS, one) is None]
-    if missing:
-        raise precondition(
-            f"{description} cannot be restored because {missing[0]} was removed: deploy the earlier Compose file, or "
-            "use `swarmpy service update`"
-        )
-
-
-def _outdated_data(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Yield a warning for each secret or config whose earlier data a restored spec uses, such as a revoked password."""
-    for noun, reference in _files(spec):
-        if reference.payload != _newest_payload(view, reference):
-            number = reference.payload.rpartition(".")[2]
-            yield f"the tasks get version {number} of {noun} {reference.source}, which is not its latest"
-
-
 def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s: float) -> tuple[int, Any]:
     """Undo a part of a deploy. Return its revision if more remains, or else 0, and the steps as plain data.
 
@@ -200,7 +178,7 @@ def _check_all(view: StoreView, records: Sequence[DeployRecord], *, force: bool)
         service = view.get(SERVICES, record.id)
         if service is None or record.before is None or _reason_to_skip(record, service):
             continue
-        _check_restorable(view, record.before, f"service {record.name}")
+        check_restorable(view, record.before, f"service {record.name}")
         if spec_digest(service.spec) != record.digest:
             changed.append(record.name)
     if changed and not force:
@@ -232,7 +210,7 @@ def _undo(tx: Transaction, record: DeployRecord, now_s: float) -> StackRollbackS
     assert service is not None and record.before is not None
     spec = _spec_to_restore(record, record.before, service)
     restore_spec(tx, service, spec, now_s)
-    return StackRollbackStep(service_id=record.id, name=record.name, warnings=tuple(_outdated_data(tx, spec)))
+    return StackRollbackStep(service_id=record.id, name=record.name, warnings=tuple(outdated_data_warnings(tx, spec)))
 
 
 def _spec_to_restore(record: DeployRecord, before: ServiceSpec, service: Service) -> ServiceSpec:
@@ -251,6 +229,9 @@ def _reason_to_skip(record: DeployRecord, service: Service | None) -> str:
         return "its earlier spec was too large to keep; use `swarmpy service rollback`"
     if service.spec.mode.kind.is_job and record.before.mode.schedule is None:
         return "it is a job, which would run again; use `swarmpy service rollback` for that"
-    if _spec_to_restore(record, record.before, service) == service.spec:
+    spec = _spec_to_restore(record, record.before, service)
+    if service.previous_spec is None:  # the managers have rolled it back
+        spec, _ = keep_safeguards(spec, service.spec.release)
+    if spec == service.spec:
         return "it already has its earlier spec"
     return ""

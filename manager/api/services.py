@@ -22,7 +22,13 @@ from swarmpy.manager.api.jobs import update_job_runs
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
 from swarmpy.manager.api.ports import check_ports
-from swarmpy.manager.api.releases import check_canary_ports, control_update
+from swarmpy.manager.api.release_checks import (
+    check_canary_endpoints,
+    promotion_warnings,
+    rollback_warnings,
+    update_warnings,
+)
+from swarmpy.manager.api.releases import control_update
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.retries import resume_update
 from swarmpy.manager.api.routes import check_routes
@@ -90,7 +96,7 @@ class ServicesApi:
             return tx.create(SERVICES, update_job_runs(tx, service))
 
         service = await self._store.update(change, request_id=request_id)
-        return service, service_warnings(self._store.view(), spec)
+        return service, [*update_warnings(None, spec), *service_warnings(self._store.view(), spec)]
 
     async def update(
         self,
@@ -115,20 +121,23 @@ class ServicesApi:
             _refuse_hook_job(spec.name)
             _validate(spec)
         now_s = self._clock.now()
+        warnings: list[str] = []
 
         def change(tx: Transaction) -> Service:
             service = find_service(tx, service_id)
             check_version(f"service {service.name}", version, service.spec_revision)
             if spec is None:
+                warnings[:] = rollback_warnings(service, _previous_spec(service))
                 return restore_spec(tx, service, _previous_spec(service), now_s, auth=auth)
             # A job may have been left out of a rotation.
             wanted = unpin_payloads(spec) if spec.mode.kind.is_job else spec
             check_spec(tx, wanted, service)
-            check_canary_ports(service, wanted)
             check_credentials(tx, wanted, auth)
             require_spec_features(get_cluster(tx), wanted)
             resolved = pin_payloads(tx, resolve_networks(tx, wanted))
             resolved = confine_spec(tx, resolved, service)
+            check_canary_endpoints(service, resolved)
+            warnings[:] = update_warnings(service, resolved)
             replaced = _replace_spec(tx, service, resolved, auth, now_s)
             record_deploy(tx, deploy_id, service, replaced, now_s)
             if wanted.mode.kind.is_job:
@@ -136,7 +145,7 @@ class ServicesApi:
             return tx.update(SERVICES, resume_update(tx, replaced, service.spec))
 
         service = await self._store.update(change, request_id=request_id)
-        return service, service_warnings(self._store.view(), service.spec)
+        return service, [*warnings, *service_warnings(self._store.view(), service.spec)]
 
     async def restart(self, ref: str, request_id: str) -> tuple[Service, list[str]]:
         """Replace all tasks of a service, or run a job again, as a forced update does."""
@@ -149,7 +158,7 @@ class ServicesApi:
             return _replace_spec(tx, service, msgspec.structs.replace(spec, task=task), None, now_s)
 
         service = await self._store.update(change, request_id=request_id)
-        return service, service_warnings(self._store.view(), service.spec)
+        return service, [*promotion_warnings(service), *service_warnings(self._store.view(), service.spec)]
 
     async def control_update(self, ref: str, action: int, request_id: str) -> Service:
         """Request a `ReleaseAction` for the service's update; see `releases.control_update`."""

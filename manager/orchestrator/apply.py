@@ -13,6 +13,7 @@ from swarmpy.manager.orchestrator.slot_tasks import tasks_in_slot
 from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.history import archive_version, version_origin
 from swarmpy.manager.policy.network_requirements import awaits_allocation
+from swarmpy.manager.policy.restored_policy import keep_safeguards
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.manager.store.limits import MAX_CHANGES
@@ -127,7 +128,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
 
     `previous_spec` is cleared, so that a manual rollback on top does not restore the failed spec. If a later change has
     overwritten the previous spec, the update is paused instead. A route that another service has claimed in the
-    meantime is not restored, and the status says so.
+    meantime is not restored, and the status says so. For the release policy, see `keep_safeguards`.
     """
     before = service.previous_spec
     versions = tx.find(SERVICE_VERSIONS, "service_id", service.id)
@@ -140,15 +141,18 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
     copy = msgspec.structs.replace(
         previous, id=version_id(service.id, number), number=number, labels=before.labels, created_at=now
     )
-    archive_version(tx, service, rollback_reason=service.release.rollback_reason or service.update_status.message)
+    reason = service.release.rollback_reason if service.release.spec_version == service.spec_version else ""
+    archive_version(tx, service, rollback_reason=reason or service.update_status.message)
     tx.create(SERVICE_VERSIONS, copy)
     at = max(now, service.updated_at + _CREATION_STEP_S)
     status = msgspec.structs.replace(service.update_status, started_at=at)
+    before, note = keep_safeguards(before, service.spec.release)
+    notes = [note] if note else []
     if routes := before.routes:
         before = without_conflicting_routes(before, claims_of_others(tx.all(SERVICES), service.id))
         if omitted := sorted(route.address for route in set(routes) - set(before.routes)):
             more = f" and {len(omitted) - 1} more" if len(omitted) > 1 else ""
-            status = with_note(status, f"route {omitted[0]}{more} not restored: another service now uses the host")
+            notes.append(f"route {omitted[0]}{more} not restored: another service now uses the host")
     return msgspec.structs.replace(
         service,
         spec=before,
@@ -157,7 +161,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         origin=version_origin(tx, restored_from=previous.number),
         spec_revision=tx.revision,
         updated_at=at,
-        update_status=status,
+        update_status=with_note(status, "; ".join(notes)),
     )
 
 

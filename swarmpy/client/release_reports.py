@@ -37,4 +37,5 @@ def rollback_message(service: Service, spec_version: int) -> str:
     if release.spec_version < spec_version or not release.rollback_reason:
         return ""
     cause = f"{release.rollback_reason}{hook_output(service)}"
-    return f"service {service.name}: {cause}\nrolled back to version {release.stable_version}"
+    note = service.update_status.note
+    return f"service {service.name}: {cause}\nrolled back to version {release.stable_version}{note and '; '}{note}"

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import re
+import shlex
 
 import pytest
 import pytest_asyncio
 
-from scripts.cluster import Cluster
+from scripts.cluster import ROOT, Cluster
 from scripts.cluster.polling import until
 from swarmpy.model.history import VersionOutcome
+from tests.support.golden import CommandResult, run_golden
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 
 pytestmark = [
@@ -35,6 +39,17 @@ async def history(node, service):
 
 async def running_tasks(node, service):
     return (await node.cli("service", "ps", "-q", "--filter", "desired-state=running", service)).out.split()
+
+
+async def test_release_commands_match_their_golden_file(cluster):
+    loop = asyncio.get_running_loop()
+
+    def run(line):
+        call = cluster.manager.cli(*shlex.split(line)[1:], check=False)
+        output = asyncio.run_coroutine_threadsafe(call, loop).result()
+        return CommandResult(re.sub(r"\b[a-z0-9]{25}\b", "ID", output.out), output.err, output.status)
+
+    await asyncio.to_thread(run_golden, ROOT / "tests" / "testdata" / "cli_releases.txt", run, pytest.fail)
 
 
 async def test_roll_back_a_stack_and_then_a_service(cluster, tmp_path):

@@ -56,6 +56,8 @@ def promote(session: Session, ref: str, detach: bool, quiet: bool) -> None:
 def abort(session: Session, ref: str, detach: bool, quiet: bool) -> None:
     """Cancel an update and return to the stable version. Before promotion, only the canaries are stopped."""
     _submit(session, ref, lambda client: client.services.abort(ref), detach=detach, quiet=quiet, rollback=True)
+    if not detach and (note := session.run(lambda client: client.services.get(ref)).service.update_status.note):
+        session.warn(f"Warning: {note}")
 
 
 def _submit(

@@ -7,7 +7,7 @@ from typing import Final
 
 from swarmpy.errors import Problem
 from swarmpy.model.endpoints import AppProtocol, PublishMode
-from swarmpy.model.mounts import local_mounts
+from swarmpy.model.mounts import is_per_slot, local_mounts, writable_mounts
 from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy, UpdateHook
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import EndpointMode, MountType
@@ -82,6 +82,12 @@ def _check_canary(spec: ServiceSpec) -> Iterator[Problem]:
             path,
             f"a canary runs beside the old task, so both versions would write to the local {kind} {mount.source}: "
             "mount it read-only, use a volume on shared storage such as NFS, or remove the canary",
+        )
+    elif mount := next(filter(is_per_slot, writable_mounts(spec.task)), None):
+        yield Problem(
+            path,
+            f"a canary runs in the slot of an old task, so both would write to that slot's volume {mount.source}: "
+            "mount it read-only, or remove the canary",
         )
     if spec.release.canary_weight and spec.endpoint.mode is EndpointMode.DNSRR and not spec.routes:
         yield Problem(

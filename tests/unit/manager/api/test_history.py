@@ -13,7 +13,10 @@ from swarmpy.manager.dispatcher.service_images import service_images
 from swarmpy.manager.orchestrator.payloads import unused_payloads
 from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
 from swarmpy.model import features
+from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.history import HistoryEntry, VersionOutcome
+from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import RegistryAuth, UpdateStatus
 from swarmpy.model.spec import (
     STACK_LABEL,
@@ -273,3 +276,39 @@ async def test_a_large_stack_is_rolled_back_in_several_transactions():
         assert len(response.steps) == 60
         assert await c.api.servicer.RollbackStack(request, None) == response
         assert {c.get(name).spec.task.container.image for name in names} == {"app:1"}
+
+
+async def test_stack_rollback_skips_a_service_that_rolled_back_and_kept_its_canary():
+    canary = ReleasePolicy(canary_tasks=1)
+    async with cluster() as c:
+        await c.apply(spec("app:1"), spec("db:1", "db"), deploy_id="a")
+        await c.apply(replace(spec("app:2"), release=canary), spec("db:2", "db"), deploy_id="b")
+        restored = replace(c.get(), spec=replace(spec("app:1"), release=canary), previous_spec=None)
+        await put(c.api.store, SERVICES, restored)
+        assert await c.undo() == {"db": "", "web": "it already has its earlier spec"}
+
+
+async def test_a_rollback_is_refused_if_the_version_cannot_have_the_present_autoscaling():
+    async with cluster() as c:
+        await c.apply(spec("app:1"))
+        await c.apply(replace(spec("app:2", port=8080), autoscaling=AutoscalingPolicy(idle_after_s=60.0)))
+        assert "cannot be restored with the present autoscaling" in (await expect_error(c.roll_back(1))).message
+
+
+async def test_an_abort_is_refused_if_the_stable_version_has_lost_its_secret():
+    async with cluster() as c:
+        await c.call("CreateSecret", spec=types.SecretSpec(name="key", data=b"one"))
+        await c.apply(spec("app:1", secrets=(FileReference(source="key"),)))
+        await c.apply(spec("app:2"), status=UpdateStatus(state=UpdateState.PAUSED))
+        await c.call("RemoveSecret", ref="key")
+        error = await expect_error(c.call("ControlUpdate", ref="web", action=ReleaseAction.ABORT))
+        assert "because secret key was removed" in error.message
+
+
+async def test_a_rotation_warns_that_it_waits_for_a_promotion():
+    async with cluster() as c:
+        await c.call("CreateSecret", spec=types.SecretSpec(name="key", data=b"one"))
+        web = spec("app:1", secrets=(FileReference(source="key"),))
+        await c.apply(replace(web, release=ReleasePolicy(canary_tasks=1)))
+        response = await c.call("UpdateSecret", ref="key", spec=types.SecretSpec(name="key", data=b"two"))
+        assert "until `swarmpy service promote web`" in response.warnings[0]

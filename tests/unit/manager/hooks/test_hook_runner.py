@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.dependents import dependent_services
 from swarmpy.manager.api.services import ServicesApi
-from swarmpy.manager.hooks.jobs import job_spec
+from swarmpy.manager.hooks.jobs import can_start, job_spec
 from swarmpy.manager.hooks.loop import TAKEOVER_GRACE_S, HookRunner
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.policy.history import earlier_versions
@@ -21,8 +21,18 @@ from swarmpy.model.cluster import Cluster
 from swarmpy.model.history import VersionOutcome
 from swarmpy.model.hook import HookState
 from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, EndpointSpec, Mount, NetworkAttachment, PortSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec import (
+    ContainerSpec,
+    EndpointSpec,
+    Mount,
+    NetworkAttachment,
+    PortSpec,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarmpy.model.states import MountType, NodeState, Runtime, TaskState
 from tests.support.clock import FakeClock
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops
@@ -213,3 +223,55 @@ async def test_a_hook_and_the_first_slot_share_their_volume():
         assert [claim.node_id for claim in affinity_of(s.store.view(), hook, as_of=hook.created_at).binding] == [
             task.node_id
         ]
+
+
+async def test_a_hook_finds_the_data_of_a_replica_that_outlived_the_first_slot():
+    mounts = (Mount(type=MountType.VOLUME, source="data", target="/data"),)
+    async with swarm(spec(1, mounts=mounts)) as s, s.leader():
+        (first,) = s.tasks(s.web.id)
+        await put(s.store, TASKS, replace(first, id="second", slot=2, node_id="n3", version=0))
+        await put(s.store, TASKS, replace(first, desired_state=TaskState.REMOVE))
+        await s.update(spec(2, mounts=mounts))
+        (hook,) = s.hook_tasks()
+        binding = affinity_of(s.store.view(), hook).binding
+        assert (first.node_id != "n3", [claim.node_id for claim in binding if claim.slot == 2]) == (True, ["n3"])
+
+
+@pytest.mark.parametrize("action", [ReleaseAction.PAUSE, ReleaseAction.ABORT])
+async def test_no_hook_starts_once_a_pause_or_an_abort_was_accepted(action):
+    async with swarm() as s:
+        async with run_control_loops(Orchestrator(s.store, clock=s.clock, random_bytes=s.random)):
+            await s.update(spec(2))
+        assert can_start(s.store.view(), s.web)
+        await s.api.control_update("web", action, "")
+        assert not can_start(s.store.view(), s.web)
+
+
+async def test_a_rollback_keeps_the_canary_of_the_failed_update_and_reports_its_lost_hook():
+    async with swarm() as s, s.leader():
+        policy = ReleasePolicy(canary_tasks=1, before_update=UpdateHook(command=("other",)))
+        await s.update(replace(spec(2), release=policy))
+        await s.end_hook(TaskState.FAILED)
+        assert s.web.spec == replace(spec(1), release=replace(policy, before_update=HOOK))
+        assert "before-update command" in s.web.update_status.note
+
+
+async def test_the_stable_version_keeps_what_it_needs_even_without_tasks():
+    def stopped(tag):
+        return replace(spec(tag), mode=ServiceMode(replicas=0))
+
+    async with swarm() as s, s.leader():
+        await s.update(stopped(1))
+        await s.update(stopped(2))
+        users = dependent_services(s.store.view(), lambda task: task.container.image == "app:1")
+        assert users == ["web (until its update finishes)"]
+
+
+async def test_history_does_not_blame_an_earlier_hook_for_a_later_rollback():
+    async with swarm() as s, s.leader():
+        await s.update(spec(2))
+        await s.end_hook(TaskState.FAILED)
+        await s.update(replace(spec(4), release=ReleasePolicy()))
+        await s.api.control_update("web", ReleaseAction.ABORT, "")
+        await s.wait()
+        assert earlier_versions(s.store.view(), s.web.id)[0].message == "update rolled back: aborted by request"

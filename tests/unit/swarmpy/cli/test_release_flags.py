@@ -64,6 +64,10 @@ def test_invalid_values_are_usage_errors(line, words):
         ("--update-canary 1 --publish-add 80:80,mode=host", "--update-canary: port 80 is published in host mode"),
         ("--update-canary all --mount-add source=data,target=/d", "--update-canary: a canary runs beside the old"),
         ("--update-canary 1 --mount-add type=bind,source=/d,target=/d", "--update-canary: a canary runs beside"),
+        (
+            "--update-canary 1 --mount-add source=d{{.Task.Slot}},target=/d,volume-driver=ebs",
+            "--update-canary: a canary runs in the slot of an old task",
+        ),
         ("--update-max-errors 2% --publish-add 80:80", "--update-max-errors: requests are counted only"),
         ("--update-max-latency 1s", "--update-max-latency: requests are counted only"),
         ("--update-promote 5m", "--update-promote: applies only to a canary"),

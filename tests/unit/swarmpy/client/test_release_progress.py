@@ -100,3 +100,9 @@ def test_the_replicas_column_explains_the_extra_task_except_to_scripts():
     assert format_replicas(WAITING, status) == "3/2 (canary)"
     assert format_replicas(paused_by_hand(WAITING), status) == "3/2 (update paused)"
     assert format_replicas(WAITING, status, ready=False) == "3/2"
+
+
+def test_a_rollback_reports_what_it_did_not_keep():
+    service = rolled_back(WAITING, "it failed")
+    service = replace(service, update_status=replace(service.update_status, note="the hook is gone"))
+    assert progress_of(service).failure == "service web: it failed\nrolled back to version 1; the hook is gone"

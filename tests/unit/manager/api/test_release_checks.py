@@ -1,0 +1,66 @@
+"""Refusals and warnings for changes that a canary or a hook cannot hold back, or that put volumes at risk."""
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.errors import SwarmError
+from swarmpy.manager.api.release_checks import check_canary_endpoints, update_warnings
+from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.route import RouteSpec
+from swarmpy.model.service import Service
+from swarmpy.model.spec import (
+    ContainerSpec,
+    EndpointSpec,
+    Mount,
+    NetworkAttachment,
+    PortSpec,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+)
+from swarmpy.model.states import MountType
+
+CANARY = ReleasePolicy(canary_tasks=1)
+HOOK = ReleasePolicy(before_update=UpdateHook(command=("migrate",)))
+
+
+def web(policy, *, published=80, routed=80, networks=("front",)):
+    ports = (PortSpec(target=published, published=8080), PortSpec(target=80, publish=False))
+    return ServiceSpec(
+        name="web",
+        task=TaskSpec(networks=tuple(NetworkAttachment(target=name) for name in networks)),
+        endpoint=EndpointSpec(ports=ports),
+        routes=(RouteSpec(host="a.test", port=routed),),
+        release=policy,
+    )
+
+
+STABLE = Service(id="id", spec=web(ReleasePolicy()))
+
+
+@pytest.mark.parametrize("move", [{"published": 81}, {"routed": 81}, {"networks": ("back",)}])
+def test_moving_the_traffic_is_refused_with_a_canary_and_reported_with_a_hook(move):
+    with pytest.raises(SwarmError, match="a canary cannot move from"):
+        check_canary_endpoints(STABLE, web(CANARY, **move))
+    (warning,) = update_warnings(STABLE, web(HOOK, **move))
+    assert "requests will fail" in warning
+
+
+@pytest.mark.parametrize("networks", [("front", "back"), ()])
+def test_a_network_may_be_added_or_removed(networks):
+    check_canary_endpoints(STABLE, web(CANARY, networks=networks))
+    assert update_warnings(STABLE, web(HOOK, networks=networks)) == []
+
+
+@pytest.mark.parametrize(
+    ("policy", "driver", "replicas", "words"),
+    [(HOOK, "", 2, "only that node's copy of volume data"), (CANARY, "nfs", 1, "write to volume data at the same")],
+)
+def test_a_risk_to_a_volume_is_reported_when_it_arises(policy, driver, replicas, words):
+    mount = Mount(type=MountType.VOLUME, source="data", target="/data", driver=driver)
+    task = TaskSpec(container=ContainerSpec(mounts=(mount,)))
+    spec = ServiceSpec(name="db", task=task, mode=ServiceMode(replicas=replicas), release=policy)
+    (warning,) = update_warnings(None, spec)
+    assert words in warning
+    assert update_warnings(Service(id="id", spec=spec), spec) == []
+    assert update_warnings(None, replace(spec, mode=ServiceMode(replicas=3 - replicas))) == []
