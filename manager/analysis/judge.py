@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from swarmpy.manager.analysis.comparison import Comparison, Proportion, Window
+from swarmpy.manager.policy.release_traffic import HANGING_AFTER_S
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.version_counts import VersionCounts
@@ -73,7 +74,7 @@ class ReleaseJudge:
             self._ready_s = now_s
         if self._first_request_s is None and (new.requests or new.timed):
             self._first_request_s = now_s
-        warm_up_s = min(WARM_UP_S, _shortened(PASS_AFTER_S, policy) / 3)
+        warm_up_s = min(WARM_UP_S, _shortened(PASS_AFTER_S, policy) / 3) if policy.max_latency_s else 0.0
         is_warm = self._first_request_s is not None and now_s - self._first_request_s >= warm_up_s
         is_alone = contenders.is_alone
         self._errors.add(now_s, _errors(new), _errors(old), is_alone=is_alone)
@@ -86,13 +87,20 @@ class ReleaseJudge:
         if policy.max_latency_s:
             yield _Metric(self._latency, MAX_SLOW_RATIO, f"slower than {format_duration(policy.max_latency_s)}")
 
+    def _hanging_metric(self, policy: ReleasePolicy, contenders: Contenders) -> Iterator[_Metric]:
+        """Apply the error limit to requests that hang. Only a serving old version can rule out long polling."""
+        if not policy.max_latency_s and not contenders.is_alone:
+            noun = f"unanswered after {format_duration(HANGING_AFTER_S)}"
+            yield _Metric(self._latency, policy.max_error_ratio, noun)
+
     def _judge(self, policy: ReleasePolicy, contenders: Contenders, now_s: float) -> Judgement:
-        metrics = list(self._metrics(policy))
+        metrics, hanging = list(self._metrics(policy)), list(self._hanging_metric(policy, contenders))
         waited_s = 0.0 if self._ready_s is None else now_s - self._ready_s
         min_requests = MIN_REQUESTS_TO_FAIL if waited_s < MAX_WAIT_S else 1
-        for metric in metrics:
+        for metric in metrics + hanging:
             if (window := metric.comparison.find_regression(metric.limit, now_s, min_requests)) is not None:
                 return Judgement(AnalysisVerdict.FAILED, f"{contenders.new_name}: {_quote(metric, window, contenders)}")
+        metrics += (metric for metric in hanging if metric.comparison.is_doubtful(metric.limit))
         is_doubtful = any(metric.comparison.is_doubtful(metric.limit) for metric in metrics)
         requests = min(metric.comparison.total.new.total for metric in metrics)
         is_enough = requests >= MIN_REQUESTS_TO_PASS and not is_doubtful

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from swarmpy.model.endpoints import Backend
@@ -9,6 +11,9 @@ from swarmpy.model.release_progress import is_canary, is_retired, is_withheld, r
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
+
+HANGING_AFTER_S: Final = 20.0
+"""Without a latency limit, a request hangs if it is unanswered for this long. Shorter than the wait for a verdict."""
 
 
 def is_under_analysis(service: Service) -> bool:
@@ -38,6 +43,6 @@ def release_backend(service: Service, task: Task, backend: Backend) -> Backend |
         )
     if is_under_analysis(service):
         backend = msgspec.structs.replace(
-            backend, analyzed_version=task.spec_version, max_latency_s=policy.max_latency_s
+            backend, analyzed_version=task.spec_version, max_latency_s=policy.max_latency_s or HANGING_AFTER_S
         )
     return backend

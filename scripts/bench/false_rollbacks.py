@@ -3,11 +3,13 @@
     python -m scripts.bench false_rollbacks [--releases 100]
 
 Each release lasts five minutes, at 100 requests a second. Each request picks a version and fails at random.
+Outages and glitches make errors come in bursts, which hit the versions at different times.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import random
 from dataclasses import dataclass
 from typing import Final
@@ -20,13 +22,16 @@ from swarmpy.model.version_counts import VersionCounts
 
 POLICY: Final = ReleasePolicy(max_error_ratio=0.02)
 REQUESTS_PER_S: Final = 100
+OUTAGE_S: Final = 30
+MAX_OUTAGE_LAG_S: Final = 2
 
 
 @dataclass(frozen=True)
 class SimulatedRelease:
     """The error ratios of both versions, and the new one's share of the traffic, which grows to `final_share`.
 
-    With `has_outage`, all requests fail for 30 s from a random time.
+    With `has_outage`, all requests fail for 30 s from a random time, which is up to 2 s off for the new version.
+    `glitches` is the share of the seconds in which a task fails all its requests. The new version has one task.
     """
 
     new_errors: float
@@ -35,12 +40,14 @@ class SimulatedRelease:
     final_share: float = 0.0
     has_outage: bool = False
     duration_s: int = 300
+    glitches: float = 0.0
 
 
 HEALTHY: Final = {
     "background_1": ("1 % errors in both versions", SimulatedRelease(0.01, 0.01)),
     "background_5": ("5 % errors in both, half the traffic", SimulatedRelease(0.05, 0.05, share=0.5)),
     "outage": ("an outage during a rolling update", SimulatedRelease(0.01, 0.01, final_share=0.9, has_outage=True)),
+    "glitches": ("1 % errors, in one-second bursts per task", SimulatedRelease(0, 0, share=0.2, glitches=0.01)),
 }
 BAD: Final = {
     f"errors_{percent}": (f"{percent} % errors against 1 %", SimulatedRelease(percent / 100, 0.01))
@@ -48,18 +55,27 @@ BAD: Final = {
 }
 
 
+def random_counts(requests: int, ratio: float, rng: random.Random) -> VersionCounts:
+    return VersionCounts("web", 0, requests, sum(rng.random() < ratio for _ in range(requests)))
+
+
 def seconds_until_failed(release: SimulatedRelease, rng: random.Random) -> int | None:
     """Return when the analysis fails the release, or None if it never does."""
     judge, contenders = ReleaseJudge(), Contenders("version 2", 1)
-    outage_s = rng.randrange(release.duration_s)
+    outage_s = rng.randrange(release.duration_s) if release.has_outage else math.inf
+    lag_s = rng.randint(-MAX_OUTAGE_LAG_S, MAX_OUTAGE_LAG_S)
+    old_tasks = round(1 / release.share) - 1
+
+    def error_ratio(background: float, tasks: int, since_outage_s: float) -> float:
+        if 0 <= since_outage_s < OUTAGE_S:
+            return 1.0
+        return background + sum(rng.random() < release.glitches for _ in range(tasks)) / tasks
+
     for now_s in range(1, release.duration_s + 1):
         share = release.share + max(0.0, release.final_share - release.share) * now_s / release.duration_s
-        is_down = release.has_outage and outage_s <= now_s < outage_s + 30
         to_new = sum(rng.random() < share for _ in range(REQUESTS_PER_S))
-        new, old = (
-            VersionCounts("web", 0, requests, sum(is_down or rng.random() < ratio for _ in range(requests)))
-            for requests, ratio in ((to_new, release.new_errors), (REQUESTS_PER_S - to_new, release.old_errors))
-        )
+        new = random_counts(to_new, error_ratio(release.new_errors, 1, now_s - outage_s - lag_s), rng)
+        old = random_counts(REQUESTS_PER_S - to_new, error_ratio(release.old_errors, old_tasks, now_s - outage_s), rng)
         if judge.step(POLICY, contenders, new, old, now_s).verdict is AnalysisVerdict.FAILED:
             return now_s
     return None

@@ -59,15 +59,15 @@ async def leader(store, history=()):
 
 async def test_a_failed_verdict_is_written_once_and_only_holds_for_its_version():
     async with store_with(SHOP) as store, leader(store) as report:
-        assert (await report(3, (8, 5, 5), (7, 95, 0))).analysis is None
+        assert (await report(4, (8, 5, 5), (7, 95, 0))).analysis is None
         failed = await report(1, (8, 5, 5), (7, 95, 0))
-        assert failed.analysis.message == "canary shop.1: 100% errors in 20 requests; version 7 has 0%"
+        assert failed.analysis.message == "canary shop.1: 100% errors in 25 requests; version 7 has 0%"
         assert await report(40, (8, 500, 0), (7, 95, 0)) == failed
 
         newer = replace(WAITING, spec_version=9, unpromoted_versions=(8, 9))
         await put(store, SERVICES, replace(failed, spec_version=9, release=newer))
         await settle()
-        assert (await report(3, (9, 5, 5), (8, 500, 500), (7, 95, 0))).analysis_verdict is AnalysisVerdict.PENDING
+        assert (await report(4, (9, 5, 5), (8, 500, 500), (7, 95, 0))).analysis_verdict is AnalysisVerdict.PENDING
         assert (await report(1, (9, 5, 5), (7, 95, 0))).analysis_verdict is AnalysisVerdict.FAILED
 
 
@@ -78,7 +78,7 @@ async def test_a_new_leader_keeps_a_passed_verdict_until_the_version_fails():
             assert passed.analysis_verdict is AnalysisVerdict.PASSED
         async with leader(store) as report:
             assert await report(70) == passed
-            assert (await report(4, (8, 5, 5), (7, 95, 0))).analysis_verdict is AnalysisVerdict.FAILED
+            assert (await report(6, (8, 5, 5), (7, 95, 0))).analysis_verdict is AnalysisVerdict.FAILED
 
 
 @pytest.mark.parametrize(("errors_per_s", "verdict"), [(0, AnalysisVerdict.FAILED), (50, AnalysisVerdict.PENDING)])
@@ -106,7 +106,7 @@ async def test_blue_green_hides_its_tasks_from_earlier_releases_and_switches_in_
     async with store_with(blue_green) as store:
         endpoints = EndpointSet(store.view())
         first = decoder().decode(endpoints.updates_since(0)[0].data)
-        assert [(row.task_id, row.analyzed_version) for row in first.backends] == [("v7", 7)]
+        assert [(row.task_id, row.analyzed_version, row.max_latency_s) for row in first.backends] == [("v7", 7, 20)]
         assert [(row.task_id, row.standby) for row in first.canary_backends] == [("v8", True)]
         assert endpoints.has_analysis
 
