@@ -18,10 +18,14 @@ nav:
           - recovery.md
           - moving.md
           - alerts.md
-          - sso.md
-          - audit.md
           - dashboard.md
           - troubleshooting.md
+      - Team:
+          - users.md
+          - user-port.md
+          - deployers.md
+          - sso.md
+          - audit.md
       - Services:
           - stack-files.md
           - tasks.md
@@ -44,9 +48,6 @@ nav:
       - Tools:
           - cli.md
           - remote-access.md
-          - users.md
-          - deployers.md
-          - user-port.md
           - cluster-access.md
           - containers.md
           - docker-api.md
@@ -64,8 +65,12 @@ nav:
       - project/CONTRIBUTING.md
       - Manager design: project/manager/DESIGN.md
       - Raft design: project/manager/raft/DESIGN.md
+      - Access control design: project/manager/access/DESIGN.md
+      - Audit log design: project/manager/access/audit/DESIGN.md
+      - Gateway design: project/swarmpy/gateway/DESIGN.md
       - Worker design: project/worker/DESIGN.md
       - Load balancer design: project/worker/dataplane/proxy/DESIGN.md
+      - Routes design: project/worker/edge/DESIGN.md
       - Dashboard design: project/swarmpy/dashboard/DESIGN.md
 
 theme:
