@@ -14,7 +14,6 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_spec, confine_rollback, confine_rollback_target, confine_spec
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.attachments import check_feature_level, resolve_networks
-from swarmpy.manager.api.autoscaling import carry_over_replicas
 from swarmpy.manager.api.cluster import get_cluster, require_spec_features
 from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
 from swarmpy.manager.api.deploy_records import forget_service, record_deploy
@@ -35,6 +34,7 @@ from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.status import service_status
 from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.api.warnings import service_warnings
+from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import archive_version, earlier_versions, version_origin
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
 from swarmpy.manager.policy.task_template import find_matching_version

@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPreparedTask, StartTask, StopTask
 from swarmpy.manager.orchestrator.slot_tasks import tasks_in_slot
 from swarmpy.manager.orchestrator.updater import with_note
+from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import archive_version, version_origin
 from swarmpy.manager.policy.network_requirements import awaits_allocation
 from swarmpy.manager.policy.restored_policy import keep_safeguards
@@ -153,7 +154,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         if omitted := sorted(route.address for route in set(routes) - set(before.routes)):
             more = f" and {len(omitted) - 1} more" if len(omitted) > 1 else ""
             notes.append(f"route {omitted[0]}{more} not restored: another service now uses the host")
-    return msgspec.structs.replace(
+    restored = msgspec.structs.replace(
         service,
         spec=before,
         previous_spec=None,
@@ -163,6 +164,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         updated_at=at,
         update_status=with_note(status, "; ".join(notes)),
     )
+    return carry_over_replicas(service, restored)
 
 
 def _spec_identity(service: Service) -> tuple[object, ...]:

@@ -22,8 +22,8 @@ from swarmpy.cli.service.autoscaling_flags import settle_replicas
 from swarmpy.cli.service.flags import UPDATE_FLAGS
 from swarmpy.cli.service.spec_builder import update_spec
 from swarmpy.cli.service.update import update
-from swarmpy.manager.api.autoscaling import carry_over_replicas
 from swarmpy.manager.autoscaler.loop import Autoscaler
+from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.stats.samples import NodeStatsSample
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS

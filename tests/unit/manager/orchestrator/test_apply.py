@@ -14,6 +14,7 @@ from swarmpy.manager.orchestrator.history import unused_versions
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.model.place import SlotId
 from swarmpy.model.route import RouteSpec
@@ -117,6 +118,17 @@ async def test_rollback_skips_intermediate_versions() -> None:
         version = store.view().get(SERVICE_VERSIONS, "web.4")
         assert version is not None
         assert (cluster.service("web").spec, version.task) == (service_spec(), service_spec().task)
+
+
+async def test_rollback_to_an_autoscaled_spec_keeps_the_replica_count() -> None:
+    async with running_store() as store:
+        cluster = FakeCluster(store, FakeClock())
+        policy = AutoscalingPolicy(max_replicas=20, requests_per_s=50)
+        await cluster.create_service(msgspec.structs.replace(service_spec(), autoscaling=policy))
+        await cluster.update_service("web", service_spec(image="bad", replicas=9))
+        back = ServiceChangePlan(cluster.service("web"), (), UpdateStatus(state=UpdateState.ROLLBACK_STARTED))
+        await store.update(partial(apply, decision=back, now=1.0, new_id=str))
+        assert (cluster.service("web").spec.autoscaling, cluster.service("web").desired_replicas) == (policy, 9)
 
 
 async def test_rollback_leaves_out_a_route_that_has_a_new_owner() -> None:
