@@ -29,20 +29,24 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
+from scripts.bench.placing import InMemoryLog
 from scripts.bench.report import Row, median, print_table, report
 from scripts.cluster import Cluster, Node
 from scripts.cluster.credentials import connect_as
 from swarmpy.addresses import USER_PORT
-from swarmpy.api.v1 import access_pb2, access_pb2_grpc
 from swarmpy.client import Client
-from swarmpy.client.paths import sockets
 from swarmpy.digest import hex_digest
-from swarmpy.model.access import Grant, Role
+from swarmpy.manager.api.snapshots import save_snapshot
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import TOKENS, USERS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.access import Grant, Role, Token, User
 from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
-from swarmpy.rpc.dial import unix_channel
+from swarmpy.model.states import NodeRole
 from swarmpy.security.user_tokens import TOKEN_SCHEME
+from swarmpy.snapshot.reader import SnapshotFile
 
 Timer: TypeAlias = Callable[[], Awaitable[float]]
 """Runs an operation once, and returns its time in milliseconds."""
@@ -95,27 +99,47 @@ async def repeat(count: int, call: Callable[[int], Awaitable[object]]) -> None:
             group.create_task(work())
 
 
-async def create_unused_tokens(leader: Node, count: int, users: int) -> None:
-    """Create tokens without the client, which would also fetch the root certificate's digest for each."""
-    async with unix_channel(sockets(leader.state_dir).control) as channel:
-        stub = access_pb2_grpc.AccessStub(channel)
+async def add_idle_users(cluster: Cluster, users: int, tokens: int) -> None:
+    """Add users and tokens to a snapshot and restore it, since creating each by a call would take most of a minute."""
+    manager, path, log = cluster.manager, cluster.root / "users.snap", InMemoryLog()
+    await manager.cli("swarm", "snapshot", "save", str(path))
+    store = Store(log)
+    log.apply = lambda _, data: store.apply(store.index + 1, data)
+    with SnapshotFile(path) as file:
+        await store.restore(file.chunks())
+        term = file.header.term
 
-        def create(number: int) -> Awaitable[object]:
-            name, user = f"token{number}", f"user{number % users}"
-            request = access_pb2.CreateTokenRequest(request_id=name, name=name, user=user, digest=hex_digest(name))
-            return stub.CreateToken(request)
+    def add_user(tx: Transaction, number: int) -> None:
+        tx.create(USERS, User(id=f"u{number}", name=f"user{number}", grants=(GRANTS["viewer"],)))
 
-        await repeat(count, create)
+    def add_token(tx: Transaction, number: int) -> None:
+        name = f"token{number}"
+        tx.create(TOKENS, Token(id=name, name=name, user_id=f"u{number % users}", digest=hex_digest(name)))
+
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(store.run())
+        await store.update_each(range(users), add_user)
+        await store.update_each(range(tokens), add_token)
+        running.cancel()
+    path.write_bytes(b"".join([chunk async for chunk in save_snapshot(store, term, time.time())]))
+    await manager.cli("swarm", "leave", "--force")
+    await manager.cli("swarm", "snapshot", "restore", str(path))
+    await manager.close()
 
 
-async def create_users(leader: Node, users: int, tokens: int) -> dict[str, str]:
-    """Create the users and tokens, and return a token for each of `GRANTS`."""
-    admin = leader.client
-    await repeat(users - len(GRANTS), lambda n: admin.users.create(f"user{n}", [GRANTS["viewer"]]))
-    await create_unused_tokens(leader, tokens - len(GRANTS), users - len(GRANTS))
-    for name, grant in GRANTS.items():
-        await admin.users.create(name, [grant])
-    return {name: (await admin.tokens.create(name, user=name)).text for name in GRANTS}
+async def start_cluster(stack: AsyncExitStack, args: argparse.Namespace, *, has_users: bool) -> Node:
+    """Start and fill a cluster, and return its leader."""
+    spec = ClusterSpec(access=AccessSpec(port=USER_PORT if has_users else 0))
+    cluster = await stack.enter_async_context(Cluster(spec=spec))
+    if has_users:
+        await add_idle_users(cluster, args.users - len(GRANTS), args.tokens - len(GRANTS))
+    followers = [cluster.new_node() for _ in range(args.managers - 1)]
+    for node in followers:
+        node.start()
+    await cluster.join(followers, NodeRole.MANAGER)
+    leader = await cluster.leader()
+    await repeat(args.services, lambda n: leader.client.services.create(service_spec(n)))
+    return leader
 
 
 async def time_write_ms(client: Client, number: int) -> float:
@@ -150,15 +174,12 @@ def check_count(found: int, services: int) -> None:
 
 
 async def prepare(stack: AsyncExitStack, args: argparse.Namespace) -> list[Operation]:
-    """Start and fill both clusters."""
-
-    async def start(spec: ClusterSpec) -> Node:
-        leader = await (await stack.enter_async_context(Cluster(managers=args.managers, spec=spec))).leader()
-        await repeat(args.services, lambda n: leader.client.services.create(service_spec(n)))
-        return leader
-
-    plain, leader = await asyncio.gather(start(ClusterSpec()), start(ClusterSpec(access=AccessSpec(port=USER_PORT))))
-    tokens = await create_users(leader, args.users, args.tokens)
+    """Start both clusters, and return the operations to time on them."""
+    plain, leader = await asyncio.gather(*(start_cluster(stack, args, has_users=flag) for flag in (False, True)))
+    tokens = {}
+    for name, grant in GRANTS.items():
+        await leader.client.users.create(name, [grant])
+        tokens[name] = (await leader.client.tokens.create(name, user=name)).text
     clients = {
         BASELINE: plain.connect(),
         "deployer": connect_as(leader.state_dir, TOKEN_SCHEME + tokens["deployer"]),
@@ -176,9 +197,9 @@ async def prepare(stack: AsyncExitStack, args: argparse.Namespace) -> list[Opera
     deployer, viewer, hop = ("deployer", BASELINE), ("viewer", BASELINE), ("port", "deployer")
     command_costs = {"deployer": ("deployer", "admin"), "viewer": ("viewer", "admin"), "gateway": ("admin", BASELINE)}
     return [
-        Operation("write", 0.2, writes, {"deployer": deployer, "gateway": hop}),
-        Operation("list call", 0.15, lists, {"deployer": deployer, "viewer": viewer, "gateway": hop}),
-        Operation("service ls", 0.65, commands, command_costs),
+        Operation("write", 0.3, writes, {"deployer": deployer, "gateway": hop}),
+        Operation("list call", 0.1, lists, {"deployer": deployer, "viewer": viewer, "gateway": hop}),
+        Operation("service ls", 0.6, commands, command_costs),
     ]
 
 
@@ -216,7 +237,7 @@ async def measure(args: argparse.Namespace) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--users", type=int, default=1000, help="at least 4, and one for each 100 tokens")
+    parser.add_argument("--users", type=int, default=1000, help="at least 4")
     parser.add_argument("--tokens", type=int, default=10_000)
     parser.add_argument("--services", type=int, default=1000, help="at least 3")
     parser.add_argument("--managers", type=int, default=1, help="1 has the fastest writes, so it is the hardest case")
