@@ -151,7 +151,7 @@ def confine_rollback_target(view: StoreView, target: ServiceSpec, service: Servi
     could get it back with an update that is meant to fail, so the current spec becomes the target.
     """
     caller = current_caller()
-    if caller.is_admin or is_scaling(service.spec, spec):
+    if caller.is_admin or target is service.spec or is_scaling(service.spec, spec):
         return target
     return service.spec if _added(_access(view, caller, service.stack), target, service.spec) else target
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
@@ -15,7 +16,7 @@ from swarmpy.model.spec import STACK_LABEL
 _ON_NO_STACK: Final = f" on *, because no {STACK_LABEL} label puts the object in a stack"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Caller:
     """An authenticated caller and the call that it makes.
 
@@ -31,7 +32,7 @@ class Caller:
     method: str = ""
     _roles: dict[str, Role | None] = field(default_factory=dict, init=False, repr=False, compare=False)
 
-    @property
+    @cached_property  # a list asks once for each row
     def is_admin(self) -> bool:
         return any(grant.role is Role.ADMIN for grant in self.grants)
 

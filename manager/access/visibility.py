@@ -58,7 +58,7 @@ class FilteredView:
 
     def find(self, table: Table[T], index: str, key: str) -> Collection[T]:
         rows = self.base.find(table, index, key)
-        if table is tables.TASKS and index == "service_id":  # `service ls` does this for every service
+        if table is tables.TASKS and index == "service_id":
             return rows if self._role_on_service(key) else ()
         return self._show_all(table, rows)
 
