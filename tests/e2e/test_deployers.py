@@ -44,6 +44,7 @@ secrets:
   key: {environment: KEY}
 """
 DEPLOY = "stack deploy --resolve-image never -c"
+VOLUME = f"type=volume,source=shop_db_data,target=/data,volume-label={STACK_LABEL}=shop"
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -97,6 +98,11 @@ async def test_a_typical_stack_runs_on_workers_and_a_forbidden_key_changes_nothi
     assert {task.node_id for task in await swarm.client.tasks.list()} == {worker.id}
     assert (await ci("service exec shop_web sh -c 'cat /run/secrets/key; wget -qO- db'")).out == "firstdb-1\n"
     assert (await ci(f"{DEPLOY} {file} shop")).out.count("is up to date") == 2
+
+    # An admin's update drops the label that protects the volume, which must not restart the database.
+    before = await swarm.live("shop_db")
+    await swarm.manager.cli("service", "update", "--mount-add", VOLUME, "shop_db")
+    assert [task.id for task in await swarm.live("shop_db")] == [task.id for task in before]
 
     # With a mount from an admin, the deployer can no longer enter the service or change its code.
     await swarm.manager.cli("service", "update", "--mount-add", f"type=bind,source={tmp_path},target=/host", "shop_db")
