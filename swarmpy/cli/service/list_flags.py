@@ -176,6 +176,8 @@ def _merge_capabilities(container: ContainerSpec, flags: FlagValues) -> dict[str
 
     So `--cap-drop ALL` after `--cap-add ALL` leaves the default set, as in Docker. RESET clears the list.
     """
+    if not flags.any("cap-add", "cap-drop"):
+        return {}  # a stack file's spelling must stay, or any update would replace the tasks
     added, dropped = (list(map(_normalize_capability, flags.items(flag))) for flag in ("cap-add", "cap-drop"))
     now_added = [] if _RESET in added else list(map(_normalize_capability, container.cap_add))
     now_dropped = [] if _RESET in dropped else list(map(_normalize_capability, container.cap_drop))
