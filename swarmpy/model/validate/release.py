@@ -8,6 +8,7 @@ from typing import Final
 from swarmpy.errors import Problem
 from swarmpy.model.endpoints import AppProtocol, PublishMode
 from swarmpy.model.mounts import is_per_slot, local_mounts, writable_mounts
+from swarmpy.model.network import PREDEFINED
 from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy, UpdateHook
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import EndpointMode, MountType
@@ -38,12 +39,8 @@ def check_release(spec: ServiceSpec) -> Iterator[Problem]:
         for field in ("canary_weight", "promote_after_s"):
             if getattr(policy, field):
                 yield Problem(f"release.{field}", "applies only to a canary: add one, or remove this setting")
-    if policy.has_limits and not _counts_requests(spec):
-        yield Problem(
-            "release.max_error_ratio" if policy.max_error_ratio else "release.max_latency_s",
-            "requests are counted only on routes and on load-balanced HTTP ports, and the service has neither: "
-            "add a route, or publish a port with protocol http, such as 8080:80/http",
-        )
+    if policy.has_limits and not spec.routes:
+        yield from _check_requests_are_counted(spec)
 
 
 def _check_values(policy: ReleasePolicy) -> Iterator[Problem]:
@@ -96,7 +93,16 @@ def _check_canary(spec: ServiceSpec) -> Iterator[Problem]:
         )
 
 
-def _counts_requests(spec: ServiceSpec) -> bool:
-    return bool(spec.routes) or any(
-        port.app_protocol is AppProtocol.HTTP and port.mode is PublishMode.INGRESS for port in spec.endpoint.ports
-    )
+def _check_requests_are_counted(spec: ServiceSpec) -> Iterator[Problem]:
+    """Reject limits for a service without routes, unless its HTTP requests pass through the load balancer."""
+    path = "release.max_error_ratio" if spec.release.max_error_ratio else "release.max_latency_s"
+    remedy = "add a route, or publish a port with protocol http, such as 8080:80/http"
+    ports = [p for p in spec.endpoint.ports if p.app_protocol is AppProtocol.HTTP and p.mode is PublishMode.INGRESS]
+    has_network = any(attachment.target not in PREDEFINED for attachment in spec.task.networks)
+    if not ports:
+        problem = "requests are counted only on routes and on load-balanced HTTP ports, and the service has neither"
+        yield Problem(path, f"{problem}: {remedy}")
+    elif (has_network or spec.endpoint.mode is EndpointMode.DNSRR) and not any(port.publish for port in ports):
+        clients = "on a network" if has_network else "with endpoint mode dnsrr"
+        problem = f"port {ports[0].target} is only exposed, and requests between services {clients} are not counted"
+        yield Problem(path, f"{problem}: {remedy}")

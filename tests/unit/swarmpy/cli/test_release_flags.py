@@ -70,6 +70,8 @@ def test_invalid_values_are_usage_errors(line, words):
         ),
         ("--update-max-errors 2% --publish-add 80:80", "--update-max-errors: requests are counted only"),
         ("--update-max-latency 1s", "--update-max-latency: requests are counted only"),
+        ("--update-max-errors 2% --expose-add 80/http --network-add back", "--update-max-errors: port 80 is only"),
+        ("--update-max-errors 2% --expose-add 80/http --endpoint-mode dnsrr", "--update-max-errors: port 80 is only"),
         ("--update-promote 5m", "--update-promote: applies only to a canary"),
         ("--update-canary-weight 5%", "--update-canary-weight: applies only to a canary"),
         ("--update-canary 1 --update-canary-weight 5% --endpoint-mode dnsrr", "--update-canary-weight: with endpoint"),
