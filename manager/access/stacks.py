@@ -11,7 +11,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.config import Config
 from swarmpy.model.history import DeployRecord
 from swarmpy.model.network import Network
-from swarmpy.model.payloads import Payload
+from swarmpy.model.payloads import Payload, split_payload_id
 from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
@@ -55,7 +55,7 @@ def owning_stack(view: StoreView, table: Table[Any], row: Any) -> str | None:
         return row.stack
     owner: Service | Config | Secret | None = None
     if isinstance(row, Payload):
-        object_id = row.id.rpartition(".")[0]
+        object_id = split_payload_id(row.id)[0]
         owner = view.get(tables.SECRETS, object_id) or view.get(tables.CONFIGS, object_id)
     elif isinstance(row, VolumeClaim):
         owner = next(iter(view.find(tables.SERVICES, "name", row.service)), None)

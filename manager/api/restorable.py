@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from swarmpy.errors import precondition
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.payloads import split_payload_id
 from swarmpy.model.spec import FileReference, ServiceSpec, cluster_network_ids
 
 
@@ -25,7 +26,7 @@ def outdated_data_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning for each secret or config whose earlier data a restored spec uses, such as a revoked password."""
     for noun, reference in _files(spec):
         if reference.payload != _newest_payload(view, reference):
-            number = reference.payload.rpartition(".")[2]
+            number = split_payload_id(reference.payload)[1]
             yield f"the tasks get version {number} of {noun} {reference.source}, which is not its latest"
 
 
@@ -36,6 +37,6 @@ def _files(spec: ServiceSpec) -> list[tuple[str, FileReference]]:
 
 def _newest_payload(view: StoreView, reference: FileReference) -> str:
     """Return the latest data version of a referenced secret or config; empty if it was removed."""
-    object_id = reference.payload.rpartition(".")[0]
+    object_id = split_payload_id(reference.payload)[0]
     row = view.get(SECRETS, object_id) or view.get(CONFIGS, object_id)
     return "" if row is None else row.payload

@@ -14,7 +14,7 @@ from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VER
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import CompactedError
-from swarmpy.model.payloads import mounted_files
+from swarmpy.model.payloads import mounted_files, split_payload_id
 from swarmpy.model.spec import TaskSpec
 
 SCAN_DELAY_S: Final = 1.0
@@ -65,7 +65,9 @@ def unused_payloads(view: StoreView) -> list[str]:
     for version in view.all(SERVICE_VERSIONS):
         needed |= _referenced_payloads(version.task)
     return sorted(
-        payload_id for payload_id in stored if payload_id not in needed or payload_id.rpartition(".")[0] not in current
+        payload_id
+        for payload_id in stored
+        if payload_id not in needed or split_payload_id(payload_id)[0] not in current
     )
 
 

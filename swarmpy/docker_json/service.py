@@ -24,6 +24,7 @@ from swarmpy.docker_json.release_status import autoscaling_status_document, rele
 from swarmpy.docker_json.routes import route_document
 from swarmpy.docker_json.timestamps import format_timestamp, format_timestamp_or_zero
 from swarmpy.model.job import Run
+from swarmpy.model.payloads import split_payload_id
 from swarmpy.model.release_progress import awaits_promotion, describe_release
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
@@ -237,7 +238,7 @@ def _host_line(entry: str) -> str:
 def _file_reference_document(reference: FileReference, kind: str) -> Document:
     """Return a secret or config reference; `kind` is "Secret" or "Config"."""
     file = {"Name": reference.target or reference.source, "UID": reference.uid, "GID": reference.gid}
-    object_id, _, number = reference.payload.rpartition(".")
+    object_id, number = split_payload_id(reference.payload)
     return {
         "File": {**file, "Mode": reference.mode},
         f"{kind}ID": object_id,

@@ -29,6 +29,12 @@ def payload_id(object_id: str, number: int) -> str:
     return f"{object_id}.{number}"
 
 
+def split_payload_id(text: str) -> tuple[str, str]:
+    """Return the object's id and the version number in a `payload_id`. Both are empty for an empty id."""
+    object_id, _, number = text.rpartition(".")
+    return object_id, number
+
+
 def target_path(reference: FileReference, directory: str) -> str:
     """Return the absolute path of a secret or config in a task. `directory` is `SECRETS_DIR` or `CONFIGS_DIR`."""
     # normpath preserves two leading slashes.

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy import units
 from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.payloads import split_payload_id
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.spec import STACK_LABEL, FileReference, Mount, NetworkAttachment, PortSpec, ServiceSpec
@@ -131,7 +132,7 @@ def _format_item(value: object, networks: Mapping[str, str]) -> str:
             name = networks.get(value.target, value.target)
             return f"{name} as {' and '.join(value.aliases)}" if value.aliases else name
         case FileReference():
-            number = value.payload.rpartition(".")[2] or "the first"
+            number = split_payload_id(value.payload)[1] or "the first"
             return f"{value.source} at {value.target} (version {number}, {value.uid}:{value.gid}, 0{value.mode:o})"
         case Mount():
             location = ":".join(filter(None, (value.source, value.target, "ro" if value.read_only else "")))
