@@ -16,7 +16,7 @@ from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable
 from swarmpy.manager.api.retries import resume_update
-from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, is_update_open
+from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, is_update_open, next_updated_at
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
@@ -24,8 +24,6 @@ from swarmpy.model.release_progress import release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseRequest, ReleaseStage
 from swarmpy.model.service import Service
 from swarmpy.model.states import enum_name
-
-_MIN_TIMESTAMP_STEP_S: Final = 1e-6
 
 
 def control_update(ref: str, action_number: int, now_s: float, tx: Transaction) -> Service:
@@ -49,7 +47,7 @@ def control_update(ref: str, action_number: int, now_s: float, tx: Transaction) 
     changed = replace(service, release_request=ReleaseRequest(spec_version=service.spec_version, action=action))
     if action in (ReleaseAction.RESUME, ReleaseAction.PROMOTE) and _is_paused(service):
         # A new `updated_at` starts a new rollout, in which earlier failures no longer count.
-        changed = replace(changed, updated_at=max(now_s, service.updated_at + _MIN_TIMESTAMP_STEP_S))
+        changed = replace(changed, updated_at=next_updated_at(service, now_s))
         changed = replace(resume_update(tx, changed, service.spec), retry_revision=tx.revision)
     return tx.update(SERVICES, changed)
 

@@ -16,7 +16,7 @@ from swarmpy.manager.policy.history import archive_version, version_origin
 from swarmpy.manager.policy.network_requirements import awaits_allocation
 from swarmpy.manager.policy.restored_policy import keep_safeguards
 from swarmpy.manager.policy.task_template import find_matching_version
-from swarmpy.manager.policy.update_policy import is_rollback
+from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -145,7 +145,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
     reason = service.release.rollback_reason if service.release.spec_version == service.spec_version else ""
     archive_version(tx, service, rollback_reason=reason or service.update_status.message)
     tx.create(SERVICE_VERSIONS, copy)
-    at = max(now, service.updated_at + _CREATION_STEP_S)
+    at = next_updated_at(service, now)
     status = msgspec.structs.replace(service.update_status, started_at=at)
     before, note = keep_safeguards(before, service.spec.release)
     notes = [note] if note else []

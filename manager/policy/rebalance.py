@@ -8,14 +8,13 @@ from typing import Final
 
 import msgspec
 
+from swarmpy.manager.policy.update_policy import next_updated_at
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.service import Move, Service, UpdateStatus
 from swarmpy.model.states import UpdateState
 
-_PAUSED: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 _IN_PROGRESS: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
-_MIN_TIMESTAMP_STEP_S: Final = 1e-6
 
 
 @dataclass(frozen=True)
@@ -34,12 +33,12 @@ def rebalance_blocker(service: Service) -> str:
     state = service.update_status.state
     if state in _IN_PROGRESS or (state is UpdateState.NONE and (service.moves or service.spec_version > 1)):
         return "tasks are being moved" if service.moves else "an update is in progress"
-    return "its update is paused" if state in _PAUSED and not service.moves else ""
+    return "its update is paused" if state.is_paused and not service.moves else ""
 
 
 def is_rebalancing(service: Service) -> bool:
     """Return whether a rebalance of the service is in progress and not paused."""
-    return bool(service.moves) and service.update_status.state not in _PAUSED
+    return bool(service.moves) and not service.update_status.state.is_paused
 
 
 def start_rebalance(tx: Transaction, service: Service, moves: Sequence[Move], now_s: float) -> Service:
@@ -50,7 +49,7 @@ def start_rebalance(tx: Transaction, service: Service, moves: Sequence[Move], no
     changed = msgspec.structs.replace(
         service,
         moves=tuple(moves),
-        updated_at=max(now_s, service.updated_at + _MIN_TIMESTAMP_STEP_S),
+        updated_at=next_updated_at(service, now_s),
         update_status=UpdateStatus(),
     )
     return tx.update(SERVICES, changed)

@@ -13,11 +13,17 @@ from swarmpy.model.states import UpdateState
 from swarmpy.model.template import target_ports
 from swarmpy.units import format_duration
 
-PAUSED: Final = frozenset({UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED})
+PAUSED: Final = frozenset(state for state in UpdateState if state.is_paused)
 IN_PROGRESS: Final = PAUSED | {UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED}
 _ROLLBACK: Final = frozenset(
     {UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED}
 )
+_MIN_TIMESTAMP_STEP_S: Final = 1e-6
+
+
+def next_updated_at(service: Service, now_s: float) -> float:
+    """Return an `updated_at` that starts a new rollout. It is later than the stored one, even if the clock is not."""
+    return max(now_s, service.updated_at + _MIN_TIMESTAMP_STEP_S)
 
 
 def is_rollback(service: Service) -> bool:

@@ -214,7 +214,7 @@ class Convergence:
         status = self._status
         if self._removed:
             return f"service {self._service.name} was removed"
-        if status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
+        if status.state.is_paused:
             if self._was_paused_by_hand and awaited_action(self._service) is ReleaseAction.RESUME:
                 return ""
             output = hook_output(self._service)

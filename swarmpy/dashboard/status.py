@@ -85,7 +85,7 @@ def update_controls(service: Service) -> list[str]:
     state = service.update_status.state
     if state not in _UPDATE_BADGES or service.moves:
         return []
-    is_paused = state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+    is_paused = state.is_paused
     applies = {
         "promote": awaits_promotion(service),
         "pause": not is_paused,

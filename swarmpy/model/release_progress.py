@@ -16,8 +16,6 @@ from swarmpy.units import format_duration
 STANDBY_S: Final = 30.0
 """How long the old tasks keep running after a blue-green switch."""
 
-_PAUSED: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
-
 
 def release_stage(service: Service) -> ReleaseStage:
     """Return the stage of the current version's release; NONE until the orchestrator has seen that version."""
@@ -41,7 +39,7 @@ def awaited_action(service: Service) -> ReleaseAction:
     """Return the instruction without which a healthy update stands still: RESUME, PROMOTE, or else NONE."""
     requested = requested_action(service)
     if requested is ReleaseAction.PAUSE:
-        return ReleaseAction.RESUME if service.update_status.state in _PAUSED else ReleaseAction.NONE
+        return ReleaseAction.RESUME if service.update_status.state.is_paused else ReleaseAction.NONE
     is_manual = awaits_promotion(service) and not service.spec.release.promote_after_s
     return ReleaseAction.PROMOTE if is_manual else ReleaseAction.NONE
 

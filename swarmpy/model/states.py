@@ -139,6 +139,10 @@ class UpdateState(enum.IntEnum):
     ROLLBACK_PAUSED = 5
     ROLLBACK_COMPLETED = 6
 
+    @property
+    def is_paused(self) -> bool:
+        return self in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+
 
 class EndpointMode(enum.IntEnum):
     VIP = 0

@@ -17,7 +17,6 @@ from swarmpy.model.retries import has_given_up
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.service import Service
 from swarmpy.model.spec import PortSpec, ServiceSpec
-from swarmpy.model.states import UpdateState
 from swarmpy.model.task import Task
 from swarmpy.parsing.pairs import merge_env
 from swarmpy.parsing.ports import deduplicate_ports
@@ -110,7 +109,7 @@ def _retry_reason(service: Service, tasks: Sequence[Task]) -> str:
     if service.spec.mode.kind.is_job:
         failed = has_failed(service.runs) and service.spec.mode.schedule is None
         return f"run {service.iteration} failed" if failed else ""
-    if service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
+    if service.update_status.state.is_paused:
         return "" if awaited_action(service) is ReleaseAction.RESUME else "its update is paused"
     latest = {task.place: task for task in sorted(tasks, key=lambda task: task.created_at)}
     occupied = {task.place for task in tasks if task.is_wanted}
