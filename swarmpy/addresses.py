@@ -26,6 +26,14 @@ class Address:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
+def is_ip_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
 def is_data_path_port(port: int) -> bool:
     """Return whether `port` is valid for overlay network tunnels; 0 selects the default.
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Any, Final, cast
 
@@ -11,6 +10,7 @@ import msgspec
 from swarmpy.api.v1 import access_pb2 as pb
 from swarmpy.api.v1 import access_pb2_grpc, control_pb2
 from swarmpy.clock import Clock
+from swarmpy.digest import is_hex_digest
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.authentication import grants_of
@@ -39,8 +39,6 @@ MAX_TOKENS: Final = 50_000
 MAX_TOKENS_PER_USER: Final = 100
 """One transaction must be able to remove a user with all its tokens."""
 MAX_TTL_S: Final = 3650 * 86400.0
-
-_DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
 
 class AccessServicer(access_pb2_grpc.AccessServicer):
@@ -153,7 +151,7 @@ def find_user(view: StoreView, ref: str) -> User:
 
 
 def check_digest(digest: str) -> None:
-    if not _DIGEST.fullmatch(digest):
+    if not is_hex_digest(digest):
         raise invalid("the token's digest must be a SHA-256 in 64 hexadecimal digits")
 
 

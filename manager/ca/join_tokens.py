@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from typing import Final
 
 import msgspec
 
-from swarmpy.digest import hex_digest
+from swarmpy.digest import hex_digest, is_hex_digest
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.manager.store.tables import JOIN_TOKENS
 from swarmpy.manager.store.transaction import Transaction
@@ -22,7 +21,6 @@ RETRY_WINDOW_S: Final = 600.0
 """How long a used-up token is still recognized, so that its last node can retry a join whose response was lost."""
 
 _MAX_DELETIONS: Final = 50
-_SHA256: Final = re.compile(r"[0-9a-f]{64}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +70,7 @@ def add_join_token(
     Raises:
         SwarmError: INVALID_ARGUMENT for bad limits, FAILED_PRECONDITION if there are too many tokens.
     """
-    if not _SHA256.fullmatch(sha256):
+    if not is_hex_digest(sha256):
         raise invalid("the join token's hash must be a SHA-256 in lower-case hexadecimal")
     if not 0 <= ttl_s <= MAX_TTL_S or not 0 <= uses <= MAX_USES or not (ttl_s or uses):
         raise invalid(f"a limited join token needs a lifetime of at most 365 days, or 1 to {MAX_USES} uses")

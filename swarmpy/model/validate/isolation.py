@@ -5,10 +5,10 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Iterable, Iterator
-from ipaddress import ip_address
 from typing import Final
 
 from swarmpy import units
+from swarmpy.addresses import is_ip_address
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.kernel import capability_name, is_namespaced
 from swarmpy.model.network import HOST_GATEWAY
@@ -68,7 +68,7 @@ def _check_name_resolution(path: str, container: ContainerSpec) -> Iterator[Prob
         if not _is_hosts_entry(entry):
             yield Problem(f"{path}.hosts[{number}]", f"{entry!r} is not NAME:ADDRESS: write one such as db:10.0.0.5")
     for number, server in enumerate(container.dns):
-        if not _is_address(server):
+        if not is_ip_address(server):
             yield Problem(f"{path}.dns[{number}]", f"{server!r} is not an IP address")
     if len(container.dns) > MAX_DNS_SERVERS:
         yield Problem(
@@ -90,17 +90,9 @@ def _is_hosts_entry(entry: str) -> bool:
     """Return whether a hosts entry has the form `name:address` or, as in Docker's API, `address name...`."""
     address, *names = entry.split() or [""]
     if names:
-        return _is_address(address) and all(_WORD.fullmatch(name) for name in names)
+        return is_ip_address(address) and all(_WORD.fullmatch(name) for name in names)
     name, colon, address = entry.partition(":")
-    return bool(colon) and _HOSTNAME.fullmatch(name) is not None and (address == HOST_GATEWAY or _is_address(address))
-
-
-def _is_address(value: str) -> bool:
-    try:
-        ip_address(value)
-    except ValueError:
-        return False
-    return True
+    return bool(colon) and _HOSTNAME.fullmatch(name) is not None and (address == HOST_GATEWAY or is_ip_address(address))
 
 
 def _check_mounts(path: str, mounts: tuple[Mount, ...]) -> Iterator[Problem]:

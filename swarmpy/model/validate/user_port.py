@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from collections.abc import Iterator
 from typing import Final
 
-from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, USER_PORT
+from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, USER_PORT, is_ip_address
 from swarmpy.errors import Problem
 from swarmpy.model.cluster import ClusterSpec
 
@@ -30,13 +29,5 @@ def check_user_port(spec: ClusterSpec) -> Iterator[Problem]:
     for name in names:
         if name.rpartition(".")[2] == "swarmpy":  # the gateway's certificate would pass for a node's
             yield Problem("access.names", f"{name[:80]!r} is in the domain of node certificates: use another name")
-        elif not _is_address(name) and not (len(name) <= 253 and _DNS_NAME.fullmatch(name)):
+        elif not is_ip_address(name) and not (len(name) <= 253 and _DNS_NAME.fullmatch(name)):
             yield Problem("access.names", f"{name[:80]!r} is invalid: use a lowercase DNS name or an IP address")
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True

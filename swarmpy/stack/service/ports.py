@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from ipaddress import ip_address
 
 import msgspec
 
+from swarmpy.addresses import is_ip_address
 from swarmpy.errors import invalid
 from swarmpy.model.endpoints import published_ports_conflict
 from swarmpy.model.spec import PortSpec, ServiceSpec
@@ -74,8 +74,8 @@ def _to_ipv4(port: PortSpec, node: YamlNode, path: str, diagnostics: StackDiagno
     Also warn about a specific IPv4 address, which Docker would ignore.
     """
     address = port.address.strip("[]")
-    if ":" not in address or not _is_address(address):
-        if port.published and address not in ("", _ANY_ADDRESS) and _is_address(address):
+    if ":" not in address or not is_ip_address(address):
+        if port.published and address not in ("", _ANY_ADDRESS) and is_ip_address(address):
             diagnostics.warn(
                 node, path, f"is published only on {address}; Docker publishes stack ports on all addresses"
             )
@@ -85,14 +85,6 @@ def _to_ipv4(port: PortSpec, node: YamlNode, path: str, diagnostics: StackDiagno
         node, path, f"is published on {taken or 'all addresses'}: swarmpy does not publish on IPv6 addresses"
     )
     return msgspec.structs.replace(port, address=taken)
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 def _sctp_port(node: YamlNode) -> YamlNode | None:
