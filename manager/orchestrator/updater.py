@@ -11,7 +11,6 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from heapq import nsmallest
-from typing import Final
 
 import msgspec
 
@@ -28,16 +27,10 @@ from swarmpy.manager.policy.update_policy import (
     progress_deadline_s,
 )
 from swarmpy.model.place import SlotId
-from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.states import FailureAction, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
-
-PROGRESS_DEADLINE_S: Final = DEFAULT_DEADLINE_S
-"""Default progress deadline: a new task counts as failed if it is not ready this long after its creation, or after this
-leader began tracking the update. This keeps updates from hanging forever.
-"""
 
 
 @dataclass(frozen=True, slots=True)

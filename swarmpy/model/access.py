@@ -6,8 +6,6 @@ from typing import Final
 
 from swarmpy.model.base import Model
 
-ALL_STACKS: Final = "*"
-"""The pattern that matches every stack, and also the objects that belong to none."""
 LOCAL_USER: Final = "local"
 """The name of whoever uses a manager's socket without a credential. No user may have it."""
 

@@ -8,7 +8,7 @@ import pytest
 from swarmpy.clock import WALL_POLL_INTERVAL_S
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.slot import HANDOVER_TIMEOUT_S
-from swarmpy.manager.orchestrator.updater import PROGRESS_DEADLINE_S
+from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.spec import RestartPolicy, UpdateConfig
 from swarmpy.model.states import Availability, UpdateState
 from tests.support.clock import FakeClock, settle
@@ -74,7 +74,7 @@ async def test_outage_during_an_update_does_not_fail_its_tasks() -> None:
             await cluster.update_service("web", service_spec(image="app:2"))
             await settle()
             await cluster.step()
-        await cluster.clock.advance(6 * PROGRESS_DEADLINE_S)
+        await cluster.clock.advance(6 * DEFAULT_DEADLINE_S)
         async with run_control_loops(orchestrator(cluster, seed=1)):
             for _ in range(3):
                 await cluster.settle()
@@ -118,7 +118,7 @@ async def test_update_is_not_stuck_on_tasks_created_in_the_future() -> None:
         async with run_control_loops(orchestrator(cluster, seed=1)):
             await cluster.update_service("web", service_spec(image="app:2"))
             await cluster.settle()
-            await cluster.clock.advance(PROGRESS_DEADLINE_S - WALL_POLL_INTERVAL_S)
+            await cluster.clock.advance(DEFAULT_DEADLINE_S - WALL_POLL_INTERVAL_S)
             assert cluster.service("web").update_status.state is UpdateState.UPDATING
             await cluster.clock.advance(6 * WALL_POLL_INTERVAL_S)
             assert cluster.service("web").update_status.state is UpdateState.PAUSED
