@@ -12,7 +12,7 @@ PACKAGE: Final = "/swarmpy.api.v1."
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class MethodRule:
     """The permission for one method.
 
     Attributes:
@@ -27,11 +27,13 @@ class Rule:
     restores: bool = False
 
 
-def _each(role: Role | None, action: str, service: str, methods: str, *, restores: bool = False) -> dict[str, Rule]:
-    return {f"{PACKAGE}{service}/{name}": Rule(role, action, restores) for name in methods.split()}
+def _each(
+    role: Role | None, action: str, service: str, methods: str, *, restores: bool = False
+) -> dict[str, MethodRule]:
+    return {f"{PACKAGE}{service}/{name}": MethodRule(role, action, restores) for name in methods.split()}
 
 
-RULES: Final[Mapping[str, Rule]] = {
+RULES: Final[Mapping[str, MethodRule]] = {
     **_each(None, "identify itself", "Access", "WhoAmI"),
     **_each(None, "manage its own tokens", "Access", "ListTokens RevokeToken"),
     **_each(None, "log in", "Sso", "GetLoginSettings Login"),
@@ -70,7 +72,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **_each(Role.ADMIN, "save a snapshot", "Control", "SaveSnapshot"),
 }
 
-NODE_API_RULE: Final = Rule(Role.ADMIN, "use a node's containers, images, volumes or local networks")
+NODE_API_RULE: Final = MethodRule(Role.ADMIN, "use a node's containers, images, volumes or local networks")
 NODE_API_SERVICES: Final = frozenset({"Containers", "Images", "LocalNetworks", "LocalNode", "Volumes"})
 """Services of a single node, which managers relay through tunnels. Their methods default to `NODE_API_RULE`."""
 
@@ -90,7 +92,7 @@ INTERNAL_SERVICES: Final = frozenset(
 )
 """Services that nodes call on managers. No user may call them, not even an admin."""
 
-_UNLISTED_RULE: Final = Rule(Role.ADMIN, "make this call")
+_UNLISTED_RULE: Final = MethodRule(Role.ADMIN, "make this call")
 
 
 def service_of(method: str) -> str:
@@ -98,5 +100,5 @@ def service_of(method: str) -> str:
     return method.removeprefix(PACKAGE).partition("/")[0]
 
 
-def rule_for(method: str) -> Rule:
+def rule_for(method: str) -> MethodRule:
     return RULES.get(method) or (NODE_API_RULE if service_of(method) in NODE_API_SERVICES else _UNLISTED_RULE)

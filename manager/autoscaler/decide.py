@@ -24,7 +24,7 @@ SATURATION: Final = 0.9
 _ROUNDING_ERROR: Final = 1e-9
 
 
-class Change(NamedTuple):
+class ReplicaChange(NamedTuple):
     """A new replica count, 0 for idle, and the arithmetic behind it."""
 
     replicas: int
@@ -54,7 +54,7 @@ class ServiceScaler:
         self._spec_revision = 0
         self._peaks: deque[tuple[float, _Need]] = deque()  # the needs that no later one has reached, oldest first
 
-    def decide(self, service: Service, load: ServiceLoad, now_s: float) -> Change | None:
+    def decide(self, service: Service, load: ServiceLoad, now_s: float) -> ReplicaChange | None:
         """Record the current load, and return the change that it calls for, if any."""
         policy = service.spec.autoscaling
         assert policy is not None, "only services with a policy have a scaler"
@@ -67,7 +67,7 @@ class ServiceScaler:
             self._active_s, self._spec_revision = now_s, service.spec_revision
         idle_after_s = max(policy.idle_after_s, 2 * load.period_s)
         if service.scales_to_zero and now_s - self._active_s >= idle_after_s:
-            return Change(0, f"no traffic for {format_duration(idle_after_s)}")
+            return ReplicaChange(0, f"no traffic for {format_duration(idle_after_s)}")
         current, need = service.desired_replicas, max(_needs(service, policy, load.traffic, load.cpu), default=None)
         if need is None or _has_gap(policy, load):
             self._measured_since_s = math.inf
@@ -84,14 +84,16 @@ class ServiceScaler:
             return _bounded(policy, peak, f"peak of the last {format_duration(window_s)}: {peak.arithmetic}")
         return None
 
-    def wake(self, service: Service, now_s: float) -> Change | None:
+    def wake(self, service: Service, now_s: float) -> ReplicaChange | None:
         """Record that a client is waiting, and return the change that starts the service if it is idle."""
         self._active_s = now_s
         policy = service.spec.autoscaling
         if policy is None or not service.is_idle:
             return None
         self._peaks.clear()
-        return Change(policy.clamp(1) if policy.has_targets else service.spec.mode.replicas, "a client is waiting")
+        return ReplicaChange(
+            policy.clamp(1) if policy.has_targets else service.spec.mode.replicas, "a client is waiting"
+        )
 
     def _record(self, need: _Need, now_s: float, window_s: float) -> _Need:
         """Add a need to the window, and return the window's largest."""
@@ -127,8 +129,8 @@ def _divide(total: float, target: float, description: str) -> _Need:
     return _Need(total / target, f"{description} / {target:g} per task = {total / target:.1f}")
 
 
-def _bounded(policy: AutoscalingPolicy, need: _Need, reason: str) -> Change:
+def _bounded(policy: AutoscalingPolicy, need: _Need, reason: str) -> ReplicaChange:
     replicas = policy.clamp(need.replicas)
     if replicas != need.replicas:
         reason += f"; the {'maximum' if replicas < need.replicas else 'minimum'} is {replicas}"
-    return Change(replicas, reason)
+    return ReplicaChange(replicas, reason)

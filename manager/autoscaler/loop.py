@@ -11,7 +11,7 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock, wait_with_timeout
-from swarmpy.manager.autoscaler.decide import Change, ServiceScaler
+from swarmpy.manager.autoscaler.decide import ReplicaChange, ServiceScaler
 from swarmpy.manager.autoscaler.load import CpuLoad, CpuMeter, ServiceLoad, sum_traffic
 from swarmpy.manager.stats.samples import NodeStatsSample
 from swarmpy.manager.store.store import Store
@@ -138,7 +138,7 @@ class Autoscaler:
                     changes.append((service, change))
             await self._store.update_each(changes, self._write)
 
-    def _write(self, tx: Transaction, item: tuple[Service, Change]) -> None:
+    def _write(self, tx: Transaction, item: tuple[Service, ReplicaChange]) -> None:
         decided_for, change = item
         service = tx.get(SERVICES, decided_for.id)
         if service is None or service.spec_revision != decided_for.spec_revision:

@@ -47,7 +47,7 @@ def tls_context(settings: GatewaySettings) -> ssl.SSLContext:
     return context
 
 
-class Listener:
+class UserPortListener:
     """Accepts the connections of users.
 
     Args:
@@ -85,13 +85,13 @@ class Listener:
     async def _serve(self, sock: socket.socket, source: str) -> None:
         with sock, self._connections.open(source) as connection:
             try:
-                await race(self._converse(sock, connection), _wait_for_end(connection))
+                await race(self._handshake_and_relay(sock, connection), _wait_for_end(connection))
             except OSError as error:  # any client can cause these, so they are logged only at debug level
                 log.debug("connection_failed", source=source, reason=str(error))
             except Exception:  # boundary: no input from one client may stop the gateway
                 log.exception("connection_failed", source=source)
 
-    async def _converse(self, sock: socket.socket, connection: Connection) -> None:
+    async def _handshake_and_relay(self, sock: socket.socket, connection: Connection) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)

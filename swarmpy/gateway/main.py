@@ -25,7 +25,7 @@ from swarmpy.engine_api.server import make_runner
 from swarmpy.gateway.connections import ConnectionTable
 from swarmpy.gateway.docker_api import DockerApi
 from swarmpy.gateway.handshakes import HandshakeQueue
-from swarmpy.gateway.listener import GRPC, HTTP, Listener, tls_context
+from swarmpy.gateway.listener import GRPC, HTTP, UserPortListener, tls_context
 from swarmpy.gateway.logins import LoginLimiter
 from swarmpy.gateway.manager_link import ManagerLink
 from swarmpy.gateway.protocol import UPDATE_INTERVAL_S, GatewaySettings, GatewayUpdate
@@ -93,8 +93,8 @@ class Gateway:
             stack.push_async_callback(runner.cleanup)
             await web.UnixSite(runner, backends[HTTP], backlog=socket.SOMAXCONN).start()
             handshakes = stack.enter_context(closing(HandshakeQueue(self._clock)))
-            accepting = Listener(self._connections, handshakes, backends, lambda: self._context, self._hello)
-            await race(self._follow(updates), accepting.run(listener))
+            user_port = UserPortListener(self._connections, handshakes, backends, lambda: self._context, self._hello)
+            await race(self._follow(updates), user_port.run(listener))
 
     async def _follow(self, updates: asyncio.StreamReader) -> None:
         while (update := await _read_update(updates)) is not None:

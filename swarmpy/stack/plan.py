@@ -31,7 +31,7 @@ class DeployAction(enum.Enum):
     REMOVE = "remove"
     RETRY = "retry"
     """Send an unchanged spec again, which resumes what the last deploy left unfinished."""
-    RELEASE = "release"
+    FREE_PORTS = "free-ports"
     """Give up ports or routes that move to another service, which is deployed earlier."""
 
 
@@ -73,7 +73,7 @@ def plan_deploy(
         _plan_service(_with_deployed_values(service, by_name), by_name, by_service)
         for service in sort_by_dependencies(desired)
     ]
-    return [*removals, *_with_releases(steps)]
+    return [*removals, *_with_freed_ports(steps)]
 
 
 def _with_deployed_values(desired: StackService, existing: Mapping[str, Service]) -> ServiceSpec:
@@ -117,7 +117,7 @@ def _retry_reason(service: Service, tasks: Sequence[Task]) -> str:
     return f"task {min(lost)} is no longer restarted" if lost else ""
 
 
-def _with_releases(steps: Sequence[DeployStep]) -> Iterator[DeployStep]:
+def _with_freed_ports(steps: Sequence[DeployStep]) -> Iterator[DeployStep]:
     """Yield the deploy steps.
 
     Before one that takes a port or route from a service updated later, insert a step that frees it.
@@ -137,7 +137,7 @@ def _with_releases(steps: Sequence[DeployStep]) -> Iterator[DeployStep]:
                 service = msgspec.structs.replace(holder.service, spec=spec)
                 pending[holder.name] = replace(holder, service=service)
                 reason = f"its port moves to {step.name}" if unpublished else f"a route conflicts with {step.name}"
-                yield DeployStep(DeployAction.RELEASE, holder.name, holder.service, spec, reason)
+                yield DeployStep(DeployAction.FREE_PORTS, holder.name, holder.service, spec, reason)
         yield step
 
 

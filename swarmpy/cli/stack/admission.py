@@ -86,7 +86,7 @@ async def _check_services(
             continue
         result = await client.services.check(step.spec)
         assert result.service is not None, "the result of a service's check has its spec"
-        if step.action is not DeployAction.RELEASE:
+        if step.action is not DeployAction.FREE_PORTS:
             admitted[step.name] = replace(services[step.name], spec=result.service)
         if step.service is None or not are_equivalent(result.service, step.service.spec):
             checks.append((replace(services[step.name], spec=step.spec), result))

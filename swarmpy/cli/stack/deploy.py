@@ -89,7 +89,7 @@ def deploy_stack(
             for step in plan_deploy(services, existing, prune=prune, tasks=tasks):
                 if step.action in _CHANGING_ACTIONS:
                     await waiter.wait_for_dependencies(step.name)
-                # a RELEASE step may have updated it
+                # a FREE_PORTS step may have updated it
                 current = replace(step, service=waiter.submitted.get(step.name, step.service))
                 waiter.submitted[step.name] = await _execute_step(
                     session, client, current, resolver, warnings, deploy_id
@@ -184,7 +184,7 @@ async def _execute_step(
             with _errors_with_compose_keys(name, spec):
                 written = await client.services.create(spec, auth=await resolver.credentials(spec), deploy_id=deploy_id)
         case DeployStep(
-            DeployAction.UPDATE | DeployAction.RETRY | DeployAction.RELEASE, name, service, spec, reason
+            DeployAction.UPDATE | DeployAction.RETRY | DeployAction.FREE_PORTS, name, service, spec, reason
         ) if service and spec:
             session.echo(f"Updating service {name} (id: {service.id}){reason and ': '}{reason}")
             with _errors_with_compose_keys(name, spec):

@@ -60,7 +60,7 @@ def test_a_route_that_moves_to_an_earlier_service_is_released_first():
     deployed = [Service(one.short, one.spec) for one in stack(a=[], b=["x:80"]).services]
     release, *rest = plan_deploy(stack(a=["x:80"], b=[]).services, deployed, prune=False)
     assert [(step.action.value, step.name) for step in (release, *rest)] == [
-        ("release", "s_b"),
+        ("free-ports", "s_b"),
         ("update", "s_a"),
         ("update", "s_b"),
     ]
