@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarmpy.cli.access.grants import NEVER, parse_ttl_s
-from swarmpy.cli.access.rotation import warn_if_rotating
+from swarmpy.cli.access.cluster_warnings import warn_if_rotating
+from swarmpy.cli.access.grants import parse_ttl_s, ttl_option
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid, precondition
 from swarmpy.files import write_atomic
@@ -23,9 +23,7 @@ if TYPE_CHECKING:
 @click.command()
 @click.option("-o", "--output", default="", metavar="DIRECTORY", help="The directory to create (default: the name).")
 @click.option("--name", default="", metavar="NAME", help="The name in `token ls` (default: USER-docker).")
-@click.option(
-    "--ttl", default="90d", metavar="DURATION", help=f"The lifetime, such as 12h or 30d, or `{NEVER}` (default: 90d)."
-)
+@ttl_option
 @click.argument("user")
 @click.pass_obj
 def bundle(session: Session, user: str, output: str, name: str, ttl: str) -> None:

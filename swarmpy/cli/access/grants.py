@@ -34,6 +34,12 @@ def grant_options(command: Command) -> Command:
     return click.option("--role", type=ROLES, help="The role to grant.")(command)
 
 
+def ttl_option(command: Command) -> Command:
+    """Add `--ttl` to a command that creates a credential."""
+    text = f"The lifetime, such as 12h or 30d, or `{NEVER}` (default: 90d)."
+    return click.option("--ttl", default="90d", metavar="DURATION", help=text)(command)
+
+
 def split_patterns(values: Iterable[str]) -> tuple[str, ...]:
     return tuple(pattern.strip() for value in values for pattern in value.split(","))
 
@@ -62,14 +68,18 @@ def allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
     return replace(grant, allow=(*grant.allow, Kind.MANAGERS.value))
 
 
+def parse_lifetime_flag_s(flag: str, text: str) -> float:
+    try:
+        return parse_lifetime_s(text)
+    except SwarmError as error:
+        raise usage_error(f"{flag}: {error.message}") from error
+
+
 def parse_ttl_s(text: str) -> float:
     """Parse `--ttl`; `never` is 0."""
     if text == NEVER:
         return 0.0
-    try:
-        ttl_s = parse_lifetime_s(text)
-    except SwarmError as error:
-        raise usage_error(f"--ttl: {error.message}") from error
+    ttl_s = parse_lifetime_flag_s("--ttl", text)
     if not ttl_s:
         raise usage_error(f"--ttl must be longer than 0; for no expiry, use --ttl {NEVER}")
     return ttl_s

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from msgspec.structs import replace
 
+from swarmpy.cli.access.cluster_warnings import warn_if_port_is_off
 from swarmpy.cli.access.grants import (
     ROLES,
     Command,
@@ -17,6 +18,7 @@ from swarmpy.cli.access.grants import (
     format_grant,
     grant_options,
     parse_grants,
+    parse_lifetime_flag_s,
 )
 from swarmpy.cli.batch import apply_to_each
 from swarmpy.cli.flags.values import usage_error
@@ -25,7 +27,6 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid, not_found, precondition
 from swarmpy.model.sso import Issuer, IssuerKind, IssuerSpec, SsoRule
-from swarmpy.units import parse_lifetime_s
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -89,8 +90,7 @@ def add(
         cluster = (await client.cluster.get()).cluster
         command = "token exchange" if kind is IssuerKind.CI else "user login"
         session.warn(f"To log in, run: swarmpy {command} --root-digest {cluster.root_ca.digest}")
-        if not cluster.spec.access.port:
-            session.warn("Warning: the user port is off; open it with `swarmpy swarm update --user-port PORT`")
+        warn_if_port_is_off(session, cluster)
 
     session.run(work)
 
@@ -214,7 +214,7 @@ def _with_settings(session: Session, spec: IssuerSpec, *, ca_file: str | None, *
     if changes and spec.kind is IssuerKind.CI:
         raise usage_error("of these settings, an issuer for CI jobs takes only --ca-file")
     if "session_ttl" in changes:
-        changes["session_ttl_s"] = parse_lifetime_s(changes.pop("session_ttl"))
+        changes["session_ttl_s"] = parse_lifetime_flag_s("--session-ttl", changes.pop("session_ttl"))
     if "scopes" in changes:
         changes["scopes"] = tuple(filter(None, changes["scopes"]))
     if ca_file is not None:

@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from swarmpy.cli.access.cluster_warnings import warn_if_port_is_off, warn_if_rotating
 from swarmpy.cli.access.grants import (
-    NEVER,
     allow_managers_if_needed,
     format_expiry,
     format_grants,
     grant_options,
     parse_grants,
     parse_ttl_s,
+    ttl_option,
 )
 from swarmpy.cli.access.login import exchange
-from swarmpy.cli.access.rotation import warn_if_rotating
 from swarmpy.cli.batch import apply_to_each
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.lazy import CommandGroup
@@ -44,9 +44,7 @@ token.add_command(exchange)
 @token.command()
 @click.option("--user", default="", metavar="NAME", help="Act as this user, with whatever roles it has at the time.")
 @grant_options
-@click.option(
-    "--ttl", default="90d", metavar="DURATION", help=f"The lifetime, such as 12h or 30d, or `{NEVER}` (default: 90d)."
-)
+@ttl_option
 @click.argument("name")
 @click.pass_obj
 def create(
@@ -65,8 +63,7 @@ def create(
         cluster = (await client.cluster.get()).cluster
         session.echo((await client.tokens.create(name, user=user, grants=grants, ttl_s=ttl_s)).text)
         warn_if_rotating(session, cluster)
-        if not cluster.spec.access.port:
-            session.warn("Warning: the user port is off; open it with `swarmpy swarm update --user-port PORT`")
+        warn_if_port_is_off(session, cluster)
 
     session.run(work)
 
