@@ -3,30 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from swarmpy.cli.batch import apply_to_each
-from swarmpy.cli.service.wait import submit_change
+from swarmpy.cli.service.wait import submit_change, wait_options
 from swarmpy.cli.session import Session
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
     from swarmpy.model.service import Service
-
-
-def _waiting_parameters(command: Callable[..., Any]) -> Callable[..., Any]:
-    for decorate in (
-        click.pass_obj,
-        click.argument("ref", metavar="SERVICE"),
-        click.option("-q", "--quiet", is_flag=True, help="Suppress progress output."),
-        click.option(
-            "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge."
-        ),
-    ):
-        command = decorate(command)
-    return command
 
 
 @click.command()
@@ -38,21 +25,27 @@ def pause(session: Session, refs: Sequence[str]) -> int:
 
 
 @click.command()
-@_waiting_parameters
+@wait_options
+@click.argument("ref", metavar="SERVICE")
+@click.pass_obj
 def resume(session: Session, ref: str, detach: bool, quiet: bool) -> None:
     """Continue a paused update."""
     _submit(session, ref, lambda client: client.services.resume(ref), detach=detach, quiet=quiet)
 
 
 @click.command()
-@_waiting_parameters
+@wait_options
+@click.argument("ref", metavar="SERVICE")
+@click.pass_obj
 def promote(session: Session, ref: str, detach: bool, quiet: bool) -> None:
     """Approve a service's canaries, and update its remaining tasks."""
     _submit(session, ref, lambda client: client.services.promote(ref), detach=detach, quiet=quiet)
 
 
 @click.command()
-@_waiting_parameters
+@wait_options
+@click.argument("ref", metavar="SERVICE")
+@click.pass_obj
 def abort(session: Session, ref: str, detach: bool, quiet: bool) -> None:
     """Cancel an update and return to the stable version. Before promotion, only the canaries are stopped."""
     _submit(session, ref, lambda client: client.services.abort(ref), detach=detach, quiet=quiet, rollback=True)

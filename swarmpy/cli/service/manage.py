@@ -9,7 +9,7 @@ import click
 
 from swarmpy.cli.batch import apply_to_each, collect_each_async
 from swarmpy.cli.flags.values import usage_error
-from swarmpy.cli.service.wait import submit_change, wait_for_convergence
+from swarmpy.cli.service.wait import submit_change, wait_for_convergence, wait_options
 from swarmpy.cli.session import Session
 from swarmpy.units import is_whole_number
 
@@ -27,8 +27,7 @@ def rm(session: Session, refs: Sequence[str]) -> int:
 
 
 @click.command()
-@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge.")
-@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
+@wait_options
 @click.option(
     "--to",
     type=click.IntRange(min=1),
@@ -50,8 +49,7 @@ def rollback(session: Session, ref: str, detach: bool, quiet: bool, to: int | No
 
 
 @click.command()
-@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge.")
-@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
+@wait_options
 @click.argument("ref", metavar="SERVICE")
 @click.pass_obj
 def restart(session: Session, ref: str, detach: bool, quiet: bool) -> None:

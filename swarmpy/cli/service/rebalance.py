@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarmpy.cli.service.wait import wait_for_convergence
+from swarmpy.cli.service.wait import wait_for_convergence, wait_options
 from swarmpy.cli.session import Session
 from swarmpy.errors import SwarmError
 
@@ -17,8 +17,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge.")
-@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
+@wait_options
 @click.argument("refs", metavar="SERVICE...", nargs=-1, required=True)
 @click.pass_obj
 def rebalance(session: Session, refs: Sequence[str], detach: bool, quiet: bool) -> int:

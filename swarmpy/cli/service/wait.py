@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -17,6 +17,15 @@ if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
     from swarmpy.client.progress import Progress
     from swarmpy.model.service import Service
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+
+def wait_options(command: Command) -> Command:
+    """Add `--detach` and `--quiet` to a command that waits for a service."""
+    detach_help = "Exit immediately instead of waiting for the service to converge."
+    command = click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")(command)
+    return click.option("-d", "--detach", is_flag=True, help=detach_help)(command)
 
 
 def submit_change(
