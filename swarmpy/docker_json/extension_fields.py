@@ -15,6 +15,7 @@ from swarmpy.model.endpoints import AppProtocol, Transport
 from swarmpy.model.spec import EndpointSpec, FileReference, PortSpec, ServiceSpec, UpdateConfig
 from swarmpy.model.states import enum_name
 from swarmpy.parsing.ports import deduplicate_ports
+from swarmpy.registry.reference import is_same_reference
 
 _CONTAINER_FIELDS: Final[Mapping[str, str]] = {
     "DrainTimeout": "drain_timeout_s",
@@ -107,6 +108,8 @@ def preserve_extension_fields(requested: ServiceSpec, before: ServiceSpec, body:
     container = replace(
         container,
         **kept,
+        # Docker's clients respell the image in every update, even to scale, which would otherwise replace all tasks.
+        image=previous.image if is_same_reference(container.image, previous.image) else container.image,
         secrets=_with_versions(container.secrets, previous.secrets),
         configs=_with_versions(container.configs, previous.configs),
     )

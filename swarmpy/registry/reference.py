@@ -104,6 +104,14 @@ def parse_reference(text: str) -> Reference:
     return Reference(domain, path, tag or ("" if digest else DEFAULT_TAG), digest)
 
 
+def is_same_reference(one: str, other: str) -> bool:
+    """Return whether two texts are spellings of one valid reference, such as `nginx` and `nginx:latest`."""
+    try:
+        return parse_reference(one) == parse_reference(other)
+    except SwarmError:
+        return False
+
+
 def tags_in(repository: str, names: Iterable[str]) -> list[str]:
     """Return those of the short `names` that belong to `repository`, sorted.
 

@@ -181,3 +181,17 @@ def test_policies_survive_an_update_by_docker_and_are_removed_by_empty_objects()
     assert policies_after({"Name": "web", "Release": {}, "Autoscaling": {}}) == (DEFAULT_RELEASE, None)
     assert restricted_update(JsonObject({"Name": "web"}), before) == before
     assert restricted_update(JsonObject({"Release": {"BeforeUpdate": {"Command": ["other"]}}}), before) is None
+
+
+@pytest.mark.parametrize(
+    ("stored", "sent", "expected"),
+    [
+        ("docker.io/library/shop:1", "shop:1", "docker.io/library/shop:1"),
+        ("nginx", "nginx:latest", "nginx"),
+        ("nginx", "nginx:1.27", "nginx:1.27"),
+        ("nginx", "Not A Name", "Not A Name"),
+    ],
+)
+def test_another_spelling_of_the_same_image_is_no_change(stored: str, sent: str, expected: str) -> None:
+    before, requested = (ServiceSpec(task=TaskSpec(container=ContainerSpec(image=one))) for one in (stored, sent))
+    assert preserve_extension_fields(requested, before, JsonObject({})).task.container.image == expected
