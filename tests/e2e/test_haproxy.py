@@ -18,6 +18,7 @@ from scripts.cluster.polling import until
 from swarmpy.api.v1.edge_pb2 import EdgeCertificate
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.version_counts import VersionCounts
+from swarmpy.worker.edge.config import ADMIN_SOCKET
 from swarmpy.worker.edge.controller import DELETE_AFTER_S
 from tests.support.edge import LOCALHOST, TARGET, App, EdgeRig, backend, self_signed, trusting
 
@@ -355,3 +356,14 @@ async def test_routes_return_from_disk_without_a_manager_and_go_with_the_last_ro
     await rig.set_tasks(one=app.port)
     await rig.set_routes()
     assert rig.haproxy is None
+
+
+async def test_unreadable_counters_are_unknown_rather_than_zero(rig):
+    await rig.set_routes(plain())
+    assert await rig.controller.take_traffic() is not None
+    (socket,) = rig.directory.rglob(ADMIN_SOCKET)
+    moved = socket.rename(socket.with_name("moved"))
+    try:
+        assert await rig.controller.take_traffic() is None
+    finally:
+        moved.rename(socket)

@@ -126,15 +126,15 @@ class EdgeRig:
         self.clock = SkippingClock()
         self.woken: list[str] = []
         self.service = ServiceEndpoint("web", "web")
-        self._directory = directory
+        self.directory = directory
         self._argv: list[str] = []
         self._revision = 0
         self.controller = self._new_controller()
         self._running = asyncio.create_task(self.controller.run())
 
     def _new_controller(self) -> EdgeController:
-        process = HaproxyProcess(self._directory, [LOCALHOST], LOCALHOST, self.sync)
-        api, state_path = RuntimeApi(process.admin_socket), self._directory / "routes"
+        process = HaproxyProcess(self.directory, [LOCALHOST], LOCALHOST, self.sync)
+        api, state_path = RuntimeApi(process.admin_socket), self.directory / "routes"
         controller = EdgeController(
             process, api, state_path, lambda: self.saved_endpoints, lambda: None, self.clock, self.woken.append
         )
@@ -142,7 +142,7 @@ class EdgeRig:
         return controller
 
     async def sync(self) -> None:
-        argv = haproxy.command_line(str(self._directory / "run" / haproxy.CONFIG), os.environ)
+        argv = haproxy.command_line(str(self.directory / "run" / haproxy.CONFIG), os.environ)
         if argv != self._argv:
             await self.kill_haproxy()
             self._argv = argv

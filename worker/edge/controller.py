@@ -122,10 +122,10 @@ class EdgeController:
             log.warning("haproxy_stats_unavailable", error=error.message)
             return None
 
-    async def take_traffic(self) -> tuple[Traffic, ...]:
-        """Return the traffic since the previous call."""
+    async def take_traffic(self) -> tuple[Traffic, ...] | None:
+        """Return the traffic since the previous call, or None if HAProxy runs but its counters cannot be read."""
         if (stats := await self._read_stats()) is None:
-            return ()
+            return () if self._contents is None else None
         before, self._reported_stats = self._reported_stats, stats
         return traffic_between(stats if before is None else before, stats)
 

@@ -73,10 +73,11 @@ class RouteUpdateForwarder:
 
     async def take_traffic(self) -> tuple[Traffic, ...] | None:
         """Return the counts of the load balancer and of HAProxy since the previous call, or None if unknown."""
-        traffic = await self._endpoints.take_traffic()
-        if traffic is None or self.controller is None:
-            return traffic
-        return traffic + await self.controller.take_traffic()
+        routed = () if self.controller is None else await self.controller.take_traffic()
+        if routed is None:
+            return None  # not zero, which would let the autoscaler stop a service that is in use
+        balanced = await self._endpoints.take_traffic()
+        return None if balanced is None else balanced + routed
 
     async def take_version_counts(self) -> tuple[VersionCounts, ...]:
         """Return the requests by version through the load balancer and HAProxy since the previous call."""
