@@ -36,5 +36,5 @@ async def test_a_canary_is_paused_aborted_and_promoted():
         await service("update --env-add V=3 web")
         assert "converged" in await service("promote web")
         failure = await service("update -q --env-add V=4 web --before-update", "/bin/sh -c 'echo no; exit 3'", status=1)
-        assert failure.endswith("  | no\nrolled back to version 4\n")
+        assert "  | no\nrolled back to version 4; the update's before-update command was not kept" in failure
         assert await environment() == ["V=3"]
