@@ -17,6 +17,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.changes import is_scaling
 from swarmpy.model.allowlist.stack_access import keep_off_managers
+from swarmpy.model.dashboard import is_dashboard
 from swarmpy.model.service import Service, ServiceVersion
 
 
@@ -38,6 +39,8 @@ def check_roles(view: StoreView, caller: Caller, changes: Sequence[RowChange[Any
 def _check_labeled(caller: Caller, change: RowChange[Any]) -> None:
     before, after = change.before, change.after
     verb = "create" if before is None else "remove" if after is None else "update"
+    if any(isinstance(row, Service) and is_dashboard(row.spec) for row in (before, after)):
+        raise caller.denied(f"{verb} the dashboard's service", Role.ADMIN)
     role = Role.DEPLOYER
     if isinstance(before, Service) and isinstance(after, Service):
         if caller.may(role, before.stack) and before.stack == after.stack:

@@ -14,6 +14,7 @@ from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.certificates.keys import read_secret
 from swarmpy.manager.store.tables import SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.dashboard import is_dashboard
 from swarmpy.model.endpoints import PublishMode, Transport
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.route_claims import claims_of_others
@@ -46,7 +47,7 @@ def check_routes(view: StoreView, spec: ServiceSpec, service_id: str, now_s: flo
     claims = claims_of_others(filter(may_see, routed), service_id)
     hidden_claims = claims_of_others(filterfalse(may_see, routed), service_id)
     for route in changed:
-        if conflict := claims.conflict(route):
+        if conflict := claims.conflict(route, is_exclusive=is_dashboard(spec)):
             raise SwarmError(Code.ALREADY_EXISTS, conflict)
         if hidden_claims.conflict(route):
             message = f"route {route.address} conflicts with a route of another stack: use another host"

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from swarmpy.model.dashboard import is_dashboard
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
@@ -14,21 +15,25 @@ from swarmpy.model.spec import ServiceSpec
 class RouteClaims:
     """The host names and paths that routes have claimed.
 
-    A host and path has one owner, a host has one TLS setting, and a redirected host has no other use.
+    A host and path has one owner, a host has one TLS setting, and a redirected host has no other use. The hosts of
+    an exclusive owner have no other service's routes.
     """
 
     def __init__(self) -> None:
         self._addresses: dict[str, str] = {}
         self._hosts: dict[str, tuple[str, RouteSpec]] = {}
+        self._exclusive_owners: set[str] = set()
 
-    def add(self, owner: str, routes: Iterable[RouteSpec]) -> None:
+    def add(self, owner: str, routes: Iterable[RouteSpec], *, is_exclusive: bool = False) -> None:
         """Record routes. `owner` names their service in messages, such as `service web`."""
+        if is_exclusive:
+            self._exclusive_owners.add(owner)
         for route in routes:
             self._addresses[route.address] = owner
             for host in route.hosts:
                 self._hosts[host] = owner, route
 
-    def conflict(self, route: RouteSpec) -> str:
+    def conflict(self, route: RouteSpec, *, is_exclusive: bool = False) -> str:
         """Return why a route cannot be added, with the fix, or "" if it can."""
         if owner := self._addresses.get(route.address):
             return f"{route.address} is already routed to {owner}: use another host or path, or remove that route"
@@ -36,6 +41,10 @@ class RouteClaims:
             if host not in self._hosts:
                 continue
             owner, other = self._hosts[host]
+            if owner in self._exclusive_owners:
+                return f"{host} is reserved for {owner}, whose cookies are sent to all its paths: use another host"
+            if is_exclusive:
+                return f"{host} cannot be shared with {owner}, which would get the cookies: use another host"
             if host != other.host:
                 return f"{host} is already redirected to {other.host} by {owner}: remove that redirect first"
             if host != route.host:
@@ -53,11 +62,11 @@ def claims_of_others(services: Iterable[Service], service_id: str) -> RouteClaim
     claims = RouteClaims()
     for service in services:
         if service.spec.routes and service.id != service_id:
-            claims.add(f"service {service.name}", service.spec.routes)
+            claims.add(f"service {service.name}", service.spec.routes, is_exclusive=is_dashboard(service.spec))
     return claims
 
 
 def without_conflicting_routes(spec: ServiceSpec, claims: RouteClaims) -> ServiceSpec:
     """Return a spec without the routes that conflict with `claims`. Their ports stay, so no task is replaced."""
-    routes = tuple(route for route in spec.routes if not claims.conflict(route))
+    routes = tuple(route for route in spec.routes if not claims.conflict(route, is_exclusive=is_dashboard(spec)))
     return spec if routes == spec.routes else replace(spec, routes=routes, endpoint=spec.effective_endpoint)
