@@ -22,9 +22,10 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Token, TokenKind
 from swarmpy.model.sso import CI_SESSION_TTL_S, Issuer, IssuerKind, IssuerSpec
+from swarmpy.model.validate.sso import is_secure_url
 from swarmpy.rate_limit import RateLimiter
 from swarmpy.security import sealing
-from swarmpy.security.pkce import nonce_of
+from swarmpy.security.pkce import is_verifier, nonce_of
 
 BASE_SCOPES: Final = ("openid", "profile", "email")
 MAX_SESSIONS_PER_IDENTITY: Final = {IssuerKind.BROWSER: 20, IssuerKind.CI: 100}
@@ -91,6 +92,8 @@ class SsoLogins:
         )
 
     async def _verify_browser(self, request: pb.SsoLoginRequest) -> tuple[Issuer, dict[str, Any]]:
+        if not is_verifier(request.verifier) or not is_secure_url(request.redirect_uri):
+            raise invalid("a login with a code needs its PKCE verifier, and a redirect URI with HTTPS or on loopback")
         issuer, secret = self._browser_issuer(), b""
         if issuer.sealed_secret:
             key = get_cluster(self._store.view()).data_key

@@ -7,12 +7,18 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import re
 
 from swarmpy.ids import RandomBytes
 
 
 def new_verifier(random_bytes: RandomBytes) -> str:
     return _encode(random_bytes(32))
+
+
+def is_verifier(text: str) -> bool:
+    """Return whether a text has the syntax of a verifier. A provider may take an empty one to mean no PKCE."""
+    return re.fullmatch(r"[A-Za-z0-9._~-]{43,128}", text) is not None
 
 
 def challenge_of(verifier: str) -> str:

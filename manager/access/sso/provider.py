@@ -151,7 +151,7 @@ class ProviderClient:
             raise issuer_error(url, "its configuration lacks an endpoint, or has one without HTTPS")
         keys = import_keys((await self._get(discovery.jwks_uri, _KeySet)).keys)
         if not keys:
-            raise issuer_error(url, "it publishes no RSA or EC signing key; make it sign with RS256 or ES256")
+            raise issuer_error(url, "it publishes no EC or 2048-bit RSA key; make it sign with RS256 or ES256")
         return IssuerMetadata(discovery, keys)
 
     async def _get(self, url: str, kind: type[T]) -> T:

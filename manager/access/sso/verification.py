@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
@@ -16,6 +17,7 @@ ALGORITHMS: Final = tuple(f"{family}{bits}" for family in ("RS", "PS", "ES") for
 LEEWAY_S: Final = 60
 MAX_JWT_BYTES: Final = 48 * 1024
 MAX_KEYS: Final = 100
+MIN_RSA_BITS: Final = 2048  # RFC 7518, section 3.3
 
 _BAD_INPUT: Final = (errors.JoseError, ValueError, TypeError, KeyError, RecursionError)
 
@@ -56,9 +58,15 @@ def import_keys(entries: Iterable[dict[str, Any]]) -> list[jwk.Key]:
 
 def _import_key(entry: dict[str, Any]) -> jwk.Key | None:
     try:
+        if entry["kty"] == "RSA" and _to_integer(entry["n"]).bit_length() < MIN_RSA_BITS:
+            return None
         return jwk.import_key(entry)
     except _BAD_INPUT:
         return None
+
+
+def _to_integer(text: str) -> int:
+    return int.from_bytes(base64.urlsafe_b64decode(text + "=="))
 
 
 def verified_claims(text: str, keys: Iterable[jwk.Key]) -> dict[str, Any] | None:

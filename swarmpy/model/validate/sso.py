@@ -23,8 +23,13 @@ _SCOPE: Final = re.compile(r"[!#-\[\]-~]{1,200}")
 _SHARED_CLAIMS: Final = re.compile(
     r"iss|aud|azp|(base_|head_)?ref(_\w+)?|(build_)?(branch|tag)|environment(_\w+)?|deployment_tier|event_name"
     r"|pipeline_(source|slug)|workflow|runner_environment|(repository|project)_visibility"
+    r"|job_workflow_(ref|sha)|ci_config_(ref_uri|sha)|(workflow_)?sha|build_(commit|number|source)|step_key"
+    r"|actor(_id)?|user_(id|login|email|access_level)|run_(number|attempt)|runner_id"
 )
-"""Claims whose value any customer of a CI service can get in a repository of their own."""
+"""Claims whose value any customer of a CI service can get in a repository of their own.
+
+Anyone can call a public workflow or push a public commit, and a person becomes the actor just by leaving a comment.
+"""
 
 
 def is_secure_url(url: str) -> bool:

@@ -9,6 +9,7 @@ from contextlib import aclosing
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
+from cryptography.hazmat.primitives.asymmetric import rsa
 from joserfc import jwk, jwt
 from msgspec.structs import replace
 
@@ -19,6 +20,7 @@ from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.access.sso import provider
 from swarmpy.manager.access.sso.http import MAX_RESPONSE_BYTES, IssuerRequest, send_request
 from swarmpy.manager.access.sso.identity import identify
+from swarmpy.manager.access.sso.verification import import_keys
 from swarmpy.manager.api.sso_logins import MAX_SESSIONS_PER_IDENTITY
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS
 from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
@@ -116,7 +118,10 @@ async def test_a_job_must_meet_every_condition_and_logins_are_audited(api):
 
 @pytest.mark.parametrize(
     "claims",
-    [(), ("ref=refs/heads/main",), ("aud=swarm", "environment=prod"), ("sub=repo:*",), ("repository=acme*",), ("a=*",)],
+    [
+        *((), ("ref=refs/heads/main",), ("aud=swarm", "environment=prod"), ("sub=repo:*",), ("repository=acme*",)),
+        *(("a=*",), ("job_workflow_ref=acme/ci/*",), ("actor=anna",), ("sha=1f",), ("user_login=anna",)),
+    ],
 )
 def test_a_ci_rule_must_name_its_owner(claims):
     with pytest.raises(SwarmError, match="condition"):
@@ -310,3 +315,18 @@ async def test_a_caller_who_hangs_up_does_not_abort_the_fetch_that_others_need(a
     responding.set()
     assert (await client.metadata()).keys
     assert len(api.issuer.requests) == 2
+
+
+@pytest.mark.parametrize(("bits", "count"), [(1024, 0), (2048, 1)])
+def test_short_rsa_keys_are_not_trusted(bits, count):
+    modulus = rsa.generate_private_key(65537, bits).public_key().public_numbers().n.to_bytes(bits // 8)
+    entry = {"kty": "RSA", "e": "AQAB", "n": base64.urlsafe_b64encode(modulus).rstrip(b"=").decode()}
+    assert len(import_keys([entry, {"kty": "RSA", "n": 7}])) == count
+
+
+@pytest.mark.parametrize(("verifier", "uri"), [("", REDIRECT), ("v" * 129, REDIRECT), ("v" * 43, "http://a.test/")])
+async def test_a_login_without_pkce_or_a_safe_redirect_does_not_reach_the_provider(api, verifier, uri):
+    await api.admin.sso.add(PEOPLE)
+    api.issuer.requests.clear()
+    await refused(Code.INVALID_ARGUMENT, "PKCE", api.anonymous.sso.finish_login(uri, verifier, "code"))
+    assert api.issuer.requests == []
