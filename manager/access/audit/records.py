@@ -32,7 +32,9 @@ _DERIVED_TABLES: Final = (
 )
 """Rows that change only as a consequence of another row's change."""
 _NAME_FIELDS: Final = ("name", "ref", "service_id", "node_id", "stack")
-_BOOKKEEPING_FIELDS: Final = frozenset({"version", "updated_at", "spec_revision", "spec_version", "previous_spec"})
+_BOOKKEEPING_FIELDS: Final = frozenset(
+    {"version", "updated_at", "spec_revision", "retry_revision", "spec_version", "previous_spec"}
+)
 
 
 def call_record(
