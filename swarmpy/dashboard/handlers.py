@@ -43,6 +43,15 @@ def html_response(text: str, status: int = HTTPStatus.OK) -> web.Response:
     return web.Response(body=text.encode(errors="replace"), status=status, content_type="text/html", charset="utf-8")
 
 
+async def read_form(request: web.Request) -> dict[str, str]:
+    """Return the text fields of a request's form."""
+    try:
+        fields = await request.post()
+    except (ValueError, LookupError) as error:  # the latter for an unknown charset
+        raise web.HTTPBadRequest(text="the form is malformed") from error
+    return {name: value for name, value in fields.items() if isinstance(value, str)}
+
+
 def new_application(guard: Middleware) -> web.Application:
     """Return an application with the security headers and the static files. `guard` checks every request."""
     app = web.Application(middlewares=[guard], client_max_size=MAX_REQUEST_BYTES)
@@ -102,7 +111,7 @@ class PageHandlers:
         action = self._actions.get(request.match_info["action"])
         if action is None:
             raise web.HTTPNotFound
-        form = {name: value for name, value in (await request.post()).items() if isinstance(value, str)}
+        form = await read_form(request)
         try:
             message, *warnings = await action(self._session_of(request).state.client, request.match_info["id"], form)
         except SwarmError as error:

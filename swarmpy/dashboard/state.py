@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import aclosing
 from typing import Final, NoReturn
 
@@ -15,6 +16,7 @@ from swarmpy.model.access import LOCAL_USER, CallerIdentity, Grant, Role
 
 RETRY_PAUSE_S: Final = 0.5
 PROBE_INTERVAL_S: Final = 1.0
+IDLE_PROBE_INTERVAL_S: Final = 20.0
 PROBE_TIMEOUT_S: Final = 3.0
 IDENTITY_INTERVAL_S: Final = 5.0
 NO_LEADER: Final = "the managers have no leader: an election is in progress, or the quorum is lost"
@@ -86,16 +88,19 @@ class ClusterState:
         self.mirror = mirror
         self._notify()
 
-    async def run(self) -> None:
+    async def run(self, is_viewed: Callable[[], bool] = lambda: True) -> None:
         """Follow the cluster until cancelled. Call `identify` and `load` first.
+
+        Args:
+            is_viewed: returns whether a page is open. Without one, the manager is polled less often.
 
         Raises:
             SwarmError: the client's token has expired, was revoked, or has no role left.
         """
         with unwrap_exception_group():
-            await self._run()
+            await self._run(is_viewed)
 
-    async def _run(self) -> None:
+    async def _run(self, is_viewed: Callable[[], bool]) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.queries.run())
             following = group.create_task(self._follow(needs_load=False))
@@ -107,7 +112,13 @@ class ClusterState:
                     following.cancel()
                     self._watch_error = RELOADING
                     following = group.create_task(self._follow(needs_load=True))
-                await self.clock.sleep(PROBE_INTERVAL_S)
+                await self._until_next_probe(is_viewed)
+
+    async def _until_next_probe(self, is_viewed: Callable[[], bool]) -> None:
+        due_s = self.clock.monotonic() + IDLE_PROBE_INTERVAL_S
+        await self.clock.sleep(PROBE_INTERVAL_S)
+        while not is_viewed() and not self.stale_reason and self.clock.monotonic() < due_s:
+            await self.clock.sleep(PROBE_INTERVAL_S)
 
     async def _follow(self, *, needs_load: bool) -> NoReturn:
         while True:

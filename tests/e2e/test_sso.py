@@ -148,7 +148,8 @@ async def test_a_job_exchanges_its_jwt(team):
 
 async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
     user = DEFAULT_USER if os.geteuid() == 0 else ""
-    assert (await team.node.cli("dashboard", "publish", f"--user={user}", f"{HOST},tls=internal")).out == f"{SITE}\n"
+    published = await team.node.cli("dashboard", "publish", f"--user={user}", f"{HOST},tls=internal")
+    assert published.out.splitlines()[-1] == SITE
 
     async def is_served():
         async with aiohttp.ClientSession() as http:

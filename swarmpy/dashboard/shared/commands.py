@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import shlex
 import sys
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import click
 
+from swarmpy.addresses import Address, parse_address
+from swarmpy.cli.service.wait import wait_for_convergence
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError, invalid, precondition
+from swarmpy.model.dashboard import SERVICE_LABEL, SERVICE_NAME, is_dashboard
+from swarmpy.model.node import Capability, Node
 
 if TYPE_CHECKING:
     from yarl import URL
@@ -18,8 +23,6 @@ if TYPE_CHECKING:
     from swarmpy.model.cluster import Cluster
     from swarmpy.model.route import RouteSpec
 
-SERVICE_NAME: Final = "swarmpy-dashboard"
-SERVICE_LABEL: Final = "swarmpy.dashboard"
 TARGET_PORT: Final = 8377
 DEFAULT_USER: Final = "64377"
 """A uid of its own: it cannot open the node's sockets, and tasks that run as `nobody` cannot read its memory."""
@@ -50,6 +53,8 @@ def publish(session: Session, address: str, program: str, user: str, url: str) -
     from swarmpy.dashboard.shared.server import CALLBACK_PATH
 
     route = _parse_route(address)
+    if url and _parse_origin(url).raw_host != route.host:
+        raise invalid(f"--url may change only the port: its host must be {route.host}")
     try:
         command = shlex.split(program) or (
             ["swarmpy"] if session.remote_context() else [sys.executable, "-m", "swarmpy"]
@@ -62,7 +67,13 @@ def publish(session: Session, address: str, program: str, user: str, url: str) -
         if not cluster.spec.access.port:
             raise precondition("the dashboard needs the user port: run `swarmpy swarm update --user-port 2376` first")
         origin = _parse_origin(url or f"https://{route.host}:{cluster.spec.edge.https_port}")
-        await _deploy(session, client, _service_spec(cluster, route, origin, command, user))
+        managers = [node for node in await client.nodes.list() if node.manager is not None]
+        if user and not any(Capability.SWITCH_USER in node.description.capabilities for node in managers):
+            raise precondition(
+                f"no manager runs swarmpyd as root, so the dashboard cannot run as user {user}: add --user '' to run "
+                "it as swarmpyd's user, who has full access to the cluster"
+            )
+        await _deploy(session, client, _service_spec(route, _serve_command(command, cluster, origin, managers), user))
         return origin
 
     origin = session.run(work)
@@ -74,33 +85,44 @@ def publish(session: Session, address: str, program: str, user: str, url: str) -
 @click.option("--url", required=True)
 @click.option("--root-digest", required=True)
 @click.option("--user-port", type=click.IntRange(1, 65535), required=True)
+@click.option("--manager", "managers", multiple=True)
 @click.pass_obj
-def serve(session: Session, url: str, root_digest: str, user_port: int) -> None:
-    """Serve the shared dashboard as a task on a manager, through that manager's user port."""
+def serve(session: Session, url: str, root_digest: str, user_port: int, managers: Sequence[str]) -> None:
+    """Serve the shared dashboard as a task on a manager, through that manager's user port or else another's."""
     import asyncio
     import signal
     import socket
 
-    from swarmpy.addresses import Address
+    from swarmpy.aio.race import race
     from swarmpy.client import Client
     from swarmpy.clock import SystemClock
     from swarmpy.dashboard.shared.server import serve_shared
+    from swarmpy.dashboard.shared.upgrades import until_reinstalled
+    from swarmpy.security.user_tokens import parse_user_token
 
     host, port, node = (session.environ.get(name, "") for name in ("HOST", "PORT", "SWARMPY_NODE_ADDR"))
     if not (host and port.isdigit() and node):
         raise precondition("this command runs only as a task: use `swarmpy dashboard publish`")
-    origin, manager = _parse_origin(url), str(Address(node, user_port))
+    origin = _parse_origin(url)
+    hosts = ",".join(str(Address(one, user_port)) for one in dict.fromkeys((node, *managers)))
+
+    def connect(token: str) -> Client:
+        # The client trusts the root that its token names, which a visitor must not choose.
+        if parse_user_token(token).root_digest != root_digest:
+            raise SwarmError(
+                Code.UNAUTHENTICATED,
+                "the token is for another cluster or root CA; after a root rotation, publish the dashboard again",
+            )
+        return Client.connect_to(hosts, token)
 
     async def work(anonymous: Client) -> None:
-        stopped = asyncio.Event()
+        stopped, clock = asyncio.Event(), SystemClock()
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopped.set)
         with socket.create_server((host, int(port)), family=socket.AF_INET6 if ":" in host else socket.AF_INET) as sock:
-            async with serve_shared(
-                sock, origin, anonymous, lambda text: Client.connect_to(manager, text), SystemClock()
-            ):
-                await stopped.wait()
+            async with serve_shared(sock, origin, anonymous, connect, clock):
+                await race(stopped.wait(), until_reinstalled(clock))  # the orchestrator starts a new task
 
-    session.run(work, connect=lambda: Client.connect_to(manager, root_digest=root_digest))
+    session.run(work, connect=lambda: Client.connect_to(hosts, root_digest=root_digest))
 
 
 def _parse_route(address: str) -> RouteSpec:
@@ -126,24 +148,29 @@ def _parse_origin(text: str) -> URL:
     return URL(str(URL(text).origin()))
 
 
-def _service_spec(cluster: Cluster, route: RouteSpec, origin: URL, command: list[str], user: str) -> ServiceSpec:
+def _serve_command(program: Sequence[str], cluster: Cluster, origin: URL, managers: Sequence[Node]) -> tuple[str, ...]:
+    options = (f"--url={origin}", f"--root-digest={cluster.root_ca.digest}", f"--user-port={cluster.spec.access.port}")
+    hosts = sorted(parse_address(node.manager.addr, node.name).host for node in managers if node.manager)
+    return (*program, "dashboard", "serve", *options, *(f"--manager={host}" for host in hosts))
+
+
+def _service_spec(route: RouteSpec, command: tuple[str, ...], user: str) -> ServiceSpec:
     """Return a spec with one replica, since sessions are in memory, on a manager, away from deployers' tasks."""
     from swarmpy.model.spec import ContainerSpec, Placement, ServiceSpec, TaskSpec, UpdateConfig
-    from swarmpy.model.states import Runtime
+    from swarmpy.model.states import FailureAction, Runtime
 
-    options = (f"--url={origin}", f"--root-digest={cluster.root_ca.digest}", f"--user-port={cluster.spec.access.port}")
     task = TaskSpec(
         runtime=Runtime.PROCESS,
-        container=ContainerSpec(command=(*command, "dashboard", "serve", *options), user=user, workdir="/"),
+        container=ContainerSpec(command=command, user=user, workdir="/"),
         placement=Placement(constraints=("node.role==manager",)),
     )
-    update = UpdateConfig(monitor_s=1.0)
+    update = UpdateConfig(monitor_s=1.0, failure_action=FailureAction.ROLLBACK)
     return ServiceSpec(name=SERVICE_NAME, labels={SERVICE_LABEL: "true"}, task=task, update=update, routes=(route,))
 
 
 async def _deploy(session: Session, client: Client, spec: ServiceSpec) -> None:
     def replace_own(current: ServiceSpec) -> ServiceSpec:
-        if SERVICE_LABEL not in current.labels:
+        if not is_dashboard(current):
             raise precondition(f"service {SERVICE_NAME} exists and is not a dashboard: remove it first")
         return spec
 
@@ -155,5 +182,4 @@ async def _deploy(session: Session, client: Client, spec: ServiceSpec) -> None:
         written = await client.services.create(spec)
     for warning in written.warnings:
         session.warn(f"Warning: {warning}")
-    with session.warn_if_slow(f"The dashboard has not started yet: see `swarmpy service ps {SERVICE_NAME}`"):
-        await client.converge(written.service)
+    await wait_for_convergence(session, client, written.service)

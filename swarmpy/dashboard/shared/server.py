@@ -8,6 +8,7 @@ import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from http import HTTPStatus
+from ipaddress import IPv6Address, IPv6Network, ip_address
 from typing import Final
 from urllib.parse import quote, unquote
 
@@ -20,7 +21,7 @@ from swarmpy.cli.access.browser_login import authorization_code
 from swarmpy.client import Client, Code, SwarmError
 from swarmpy.clock import Clock
 from swarmpy.dashboard.actions import build_actions
-from swarmpy.dashboard.handlers import BrowserSession, PageHandlers, html_response, new_application, running
+from swarmpy.dashboard.handlers import BrowserSession, PageHandlers, html_response, new_application, read_form, running
 from swarmpy.dashboard.rendering import Renderer
 from swarmpy.dashboard.shared.sessions import SessionStore
 from swarmpy.rate_limit import RateLimiter
@@ -84,11 +85,11 @@ class SharedDashboard:
         return html_response(html, HTTPStatus.UNAUTHORIZED)
 
     async def _token_login(self, request: web.Request) -> web.Response:
-        form = await request.post()
-        path = str(form.get("next", ""))
+        form = await read_form(request)
+        path = form.get("next", "")
         try:
             self._count_login(request)
-            return await self._sign_in(request, str(form.get("token", "")), path, owns_token=False)
+            return await self._sign_in(request, form.get("token", ""), path, owns_token=False)
         except SwarmError as error:
             return self._sign_in_page(path, error.message)
 
@@ -135,10 +136,24 @@ class SharedDashboard:
         return response
 
     def _count_login(self, request: web.Request) -> None:
-        """Limit each visitor, since the gateway sees all of them as one address. The route appends the last entry."""
-        forwarded = request.headers.getall(hdrs.X_FORWARDED_FOR, [request.remote or ""])
-        if not self._login_limit.allows(forwarded[-1].rpartition(",")[2].strip()[:64]):
+        """Limit each visitor, since the gateway sees all of them as one address."""
+        if not self._login_limit.allows(_visitor(request)):
             raise SwarmError(Code.RESOURCE_EXHAUSTED, "too many attempts from your address: wait a minute")
+
+
+def _visitor(request: web.Request) -> str:
+    """Return the client's IPv4 address or IPv6 network, or "" if it is not known.
+
+    The route appends its peer to X-Forwarded-For, and keeps earlier entries only if that peer is a trusted proxy.
+    """
+    entries = ",".join(request.headers.getall(hdrs.X_FORWARDED_FOR, [request.remote or ""])).split(",")
+    try:
+        address = ip_address(entries[-2:][0].strip())
+    except ValueError:
+        return ""
+    if isinstance(address, IPv6Address):
+        return str(address.ipv4_mapped or IPv6Network((int(address), 64), strict=False))
+    return str(address)
 
 
 def _local_path(text: str) -> str:

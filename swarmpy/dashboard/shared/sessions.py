@@ -102,7 +102,7 @@ class SessionStore:
         self._unloaded.discard(entry)
         await state.load()
         entry.is_loaded.set()
-        await state.run()
+        await state.run(lambda: entry.session.open_sockets > 0)
 
     def _make_room(self, user: str) -> None:
         current = [entry.session for entry in self._entries.values() if not entry.session.ended.is_set()]

@@ -1,6 +1,7 @@
 """The shared dashboard's sessions and request checks, against fake clients."""
 
 import asyncio
+import os
 import socket
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
@@ -12,7 +13,7 @@ from yarl import URL
 from swarmpy.client import Code, SwarmError
 from swarmpy.client.sso import PendingLogin
 from swarmpy.clock import SystemClock
-from swarmpy.dashboard.shared import sessions
+from swarmpy.dashboard.shared import sessions, upgrades
 from swarmpy.dashboard.shared.server import LOGIN_BURST, SESSION_COOKIE, serve_shared
 from swarmpy.model.access import CallerIdentity, Token, User
 from swarmpy.model.audit import AuditPage, AuditRecord, AuditTarget
@@ -24,6 +25,7 @@ from tests.support.users import grant, in_stack
 from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, returning, status
 
 ORIGIN = "https://swarm.test"
+FORM = "application/x-www-form-urlencoded"
 MARKUP = '"><injected>'
 
 
@@ -183,11 +185,29 @@ async def test_a_login_ends_only_in_the_browser_that_started_it_and_on_this_site
         assert response.headers["Location"] == path
 
 
-async def test_login_attempts_are_limited_for_each_visitor(site):
-    for _ in range(3 * LOGIN_BURST):
-        await status(site.http.post("/login", data={"token": "wrong"}, headers={"X-Forwarded-For": "192.0.2.1"}))
+@pytest.mark.parametrize(
+    ("guesser", "other"),
+    [
+        ("192.0.2.1", "192.0.2.2"),
+        ("::ffff:192.0.2.1", "::ffff:192.0.2.2"),
+        ("2001:db8::{}", "2001:db8:0:1::1"),
+        ("forged-{}, 192.0.2.1, 10.0.0.1", "192.0.2.2, 10.0.0.1"),  # through a trusted proxy
+    ],
+)
+async def test_login_attempts_are_limited_for_each_visitor(site, guesser, other):
+    def attempt(token, address):
+        headers = {"X-Forwarded-For": address}
+        return status(site.http.post("/login", data={"token": token}, headers=headers, allow_redirects=False))
+
+    for number in range(3 * LOGIN_BURST):
+        await attempt("wrong", guesser.format(number))
     assert len(site.clients) < 3 * LOGIN_BURST
-    await sign_in(site, "viewer shop")
+    assert await attempt("viewer shop", other) == 303
+
+
+@pytest.mark.parametrize("kind", ["multipart/form-data", FORM, f"{FORM}; charset=none"])
+async def test_a_malformed_form_is_a_bad_request(site, kind):
+    assert await status(site.http.post("/login", data=b"token=\xff", headers={"Content-Type": kind})) in (400, 415)
 
 
 async def test_sessions_are_bounded_and_revoke_the_tokens_of_their_logins(monkeypatch):
@@ -211,6 +231,17 @@ async def test_an_idle_session_ends_unless_a_page_is_open(monkeypatch):
         assert (store.find(idle), bool(store.find(watching))) == (None, True)
 
 
+async def test_a_session_without_a_page_rarely_polls_the_manager():
+    async with session_store() as (store, _, clock):
+        idle, watching = [store.find(await store.open("viewer a", owns_token=False)) for _ in range(2)]
+        watching.open_sockets = 1
+        await settle()
+        started = clock.now()
+        for _ in range(3):
+            await clock.advance(1)
+        assert (idle.state.confirmed_at, watching.state.confirmed_at) == (started, started + 3)
+
+
 async def test_the_loopback_dashboard_uses_a_tokens_roles_and_stops_with_it():
     client = UserClient("viewer shop")
     with pytest.raises(SwarmError, match="revoked"):
@@ -218,3 +249,16 @@ async def test_the_loopback_dashboard_uses_a_tokens_roles_and_stops_with_it():
             assert await status(http.get("/users")) == 404
             client.changes.put_nowait(SwarmError(Code.UNAUTHENTICATED, "revoked"))
             await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize("upgrade", [os.unlink, lambda path: os.utime(path, (1, 1))])
+async def test_an_upgrade_of_the_installation_is_noticed(tmp_path, upgrade):
+    clock, module = FakeClock(), tmp_path / "module.py"
+    module.touch()
+    waiting = asyncio.create_task(upgrades.until_reinstalled(clock, module))
+    await settle()
+    await clock.advance(upgrades.CHECK_INTERVAL_S)
+    assert not waiting.done()
+    upgrade(module)
+    await clock.advance(upgrades.CHECK_INTERVAL_S)
+    await waiting
