@@ -38,10 +38,7 @@ async def scale(client: Client, service_id: str, form: Form) -> list[str]:
 
 
 async def restart(client: Client, service_id: str, form: Form) -> list[str]:
-    def forced(spec: ServiceSpec) -> ServiceSpec:
-        return replace(spec, task=replace(spec.task, force_update=spec.task.force_update + 1))
-
-    written = await client.services.modify(service_id, forced)
+    written = await client.services.restart(service_id)
     verb = "Running" if written.service.spec.mode.kind.is_job else "Restarting"
     return [f"{verb} {written.service.name}", *written.warnings]
 

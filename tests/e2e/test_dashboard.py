@@ -98,7 +98,7 @@ async def test_find_scale_restart_and_roll_back_a_service(site, page):
 
     await confirm(page, "Roll back", "service rollback web")
     await expect(page.locator("#ready")).to_have_text("1 of 1")
-    await confirm(page, "Restart", "service update --force web")
+    await confirm(page, "Restart", "service restart web")
     assert (await site.client.services.get("web")).service.spec.task.force_update == 1
 
     await page.get_by_role("link", name="Placement").click()

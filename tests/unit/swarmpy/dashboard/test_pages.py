@@ -277,7 +277,7 @@ async def test_commands_name_the_cluster_of_the_dashboard():
     client = FakeClient(named("web"))
     client.cluster.issues = returning([ClusterIssue(X, X, X, X, X, X, X, "run `swarmpy node rm old`", 1.0)])
     async with dashboard(client, program="swarmpy --context prod") as (http, _, _):
-        assert "swarmpy --context prod service update --force web" in (await get(http, "/services/web")).text
+        assert "swarmpy --context prod service restart web" in (await get(http, "/services/web")).text
         assert "swarmpy --context prod node rm old" in (await get(http, "/")).text
 
 
