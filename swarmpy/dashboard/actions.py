@@ -11,10 +11,11 @@ from msgspec.structs import replace
 
 from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.cli.session import Session
-from swarmpy.client import Client, Code, Runtime, ServiceSpec, SwarmError
+from swarmpy.client import Client, Code, Runtime, ServiceFilter, ServiceSpec, SwarmError
 from swarmpy.errors import invalid
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service
+from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import Availability, enum_name
 from swarmpy.units import is_whole_number
 
@@ -22,6 +23,7 @@ Form = Mapping[str, str]
 Action = Callable[[Client, str, Form], Awaitable[list[str]]]
 
 MAX_NUMBER: Final = 2**31 - 1
+MAX_REVISION: Final = 2**63 - 1
 
 
 def _number(form: Form, name: str, maximum: int) -> int:
@@ -68,13 +70,15 @@ def _with_image(image: str, spec: ServiceSpec) -> ServiceSpec:
 
 async def _unchanged_service(client: Client, service_id: str, form: Form) -> Service:
     """Return the service, unless its spec has changed since the user saw what the action would do."""
-    revision = _number(form, "revision", 2**63 - 1)
+    revision = _number(form, "revision", MAX_REVISION)
     service = (await client.services.get(service_id)).service
     if service.spec_revision != revision:
-        raise SwarmError(
-            Code.OUT_OF_SEQUENCE, f"service {service.name} has changed since this dialog opened: close it and try again"
-        )
+        raise _changed_since_opened(f"service {service.name}")
     return service
+
+
+def _changed_since_opened(what: str) -> SwarmError:
+    return SwarmError(Code.OUT_OF_SEQUENCE, f"{what} has changed since this dialog opened: close it and try again")
 
 
 async def roll_back(client: Client, service_id: str, form: Form) -> list[str]:
@@ -88,6 +92,20 @@ async def restore(client: Client, service_id: str, form: Form) -> list[str]:
     service = await _unchanged_service(client, service_id, form)
     written = await client.services.rollback(service, to=version)
     return [f"Rolling {service.name} back to version {version}", *written.warnings]
+
+
+async def roll_back_stack(client: Client, service_id: str, form: Form) -> list[str]:
+    """Undo the latest deploy of a service's stack. The stack's name is a label, which may not be safe in a URL."""
+    revision = _number(form, "revision", MAX_REVISION)
+    stack = (await client.services.get(service_id)).service.stack
+    members = await client.services.list(ServiceFilter(labels={STACK_LABEL: stack}))
+    if any(one.service.spec_revision > revision for one in members):
+        raise _changed_since_opened(f"stack {stack}")
+    messages = [f"Rolling back {stack}"]
+    for step in await client.services.rollback_stack(stack):
+        notes = (f"skipped, because {step.skip_reason}",) if step.skip_reason else step.warnings
+        messages += (f"{step.name}: {note}" for note in notes)
+    return messages
 
 
 async def control_update(action: ReleaseAction, client: Client, service_id: str, form: Form) -> list[str]:
@@ -132,6 +150,7 @@ def build_actions(environ: Mapping[str, str] | None) -> dict[str, Action]:
         "image": partial(change_image, environ),
         "rollback": roll_back,
         "restore": restore,
+        "rollback-stack": roll_back_stack,
         **{enum_name(action): partial(control_update, action) for action in ReleaseAction if action},
         "remove-user": remove_user,
         "revoke": revoke_token,

@@ -108,6 +108,21 @@ async def test_find_scale_restart_and_roll_back_a_service(site, page):
     await expect(page.locator("#ready")).to_have_text("2 of 2")
 
 
+async def test_roll_back_a_stack(site, page):
+    services = site.client.services
+    spec = shell_service("blog_web", "exec sleep 600", replicas=0, labels={STACK_LABEL: "blog"})
+    written = await services.create(spec, deploy_id="first")
+    await services.update(written.service, replace(spec, mode=ServiceMode(replicas=1)), deploy_id="second")
+    await page.goto(f"{site.url}/stacks")
+    await page.get_by_role("link", name="blog", exact=True).click()
+    await expect(page.get_by_role("row", name="blog_web")).to_contain_text("Healthy")
+
+    await confirm(page, "Roll back", "stack rollback blog")
+
+    assert (await services.get("blog_web")).service.spec.mode.replicas == 0
+    await services.remove("blog_web")
+
+
 async def test_change_image(site, page):
     old, new = (f"127.0.0.1:1/app@sha256:{digit * 64}" for digit in "12")  # pinned, so no registry is asked
     task = TaskSpec(container=ContainerSpec(image=old))

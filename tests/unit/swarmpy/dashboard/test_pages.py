@@ -223,12 +223,14 @@ async def test_log_stream_restarts_only_for_another_search():
         ("image", {"image": " "}, "enter an image"),
         ("rollback", {"revision": "3"}, "has changed since this dialog opened"),
         ("promote", {"revision": "3"}, "has changed since this dialog opened"),
+        ("rollback-stack", {"revision": "3"}, "has changed since this dialog opened"),
         ("restore", {"revision": "4", "version": "x"}, "version must be a whole number"),
     ],
 )
 async def test_bad_action_is_explained(action, form, message):
     client = FakeClient()
     client.services.get = returning(SimpleNamespace(service=named("web", spec_revision=4)))
+    client.services.list = returning([await client.services.get("web")])
     async with (
         dashboard(client) as (http, origin, _),
         http.post(f"/actions/{action}/web", data=form, headers={"Origin": origin}) as response,
