@@ -1,8 +1,8 @@
 """The Python client: typed calls to a node and to its cluster's managers.
 
 The client handles request ids, deadlines, retries, pagination and the error messages for an unreachable node. It
-connects to the sockets in the state directory (`run/control.sock`, `run/node.sock`) or, through a context, over SSH. It
-takes and returns `swarmpy.model` structs; protobuf messages stay inside this package.
+connects to the sockets in the state directory (`run/control.sock`, `run/node.sock`) or, through a context, over SSH or
+to the user port. It takes and returns `swarmpy.model` structs; protobuf messages stay inside this package.
 
     async with Client.connect() as client:
         written = await client.services.create(spec)
@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from swarmpy.model.issues import ClusterIssue
     from swarmpy.model.network import NetworkSpec
     from swarmpy.model.node import NodeSpec
+    from swarmpy.model.release import ReleasePolicy, UpdateHook
     from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
     from swarmpy.model.route_status import RouteListing
     from swarmpy.model.secret import SecretSpec
@@ -74,6 +75,7 @@ if TYPE_CHECKING:
         TaskSpec,
         UpdateConfig,
     )
+    from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
     from swarmpy.model.states import ModeKind, Runtime, TaskState
     from swarmpy.reasons import Reason
 
@@ -97,6 +99,8 @@ __all__ = [
     "Grant",
     "Healthcheck",
     "Initialised",
+    "IssuerKind",
+    "IssuerSpec",
     "Joined",
     "ListedService",
     "LogBatch",
@@ -117,6 +121,7 @@ __all__ = [
     "ReceiverKind",
     "ReceiverStatus",
     "Recovered",
+    "ReleasePolicy",
     "Resources",
     "RestartPolicy",
     "Role",
@@ -131,6 +136,7 @@ __all__ = [
     "ServiceSpec",
     "ServiceStatus",
     "ServiceWriteResult",
+    "SsoRule",
     "SwarmError",
     "TaskFilter",
     "TaskSpec",
@@ -139,6 +145,7 @@ __all__ = [
     "Tokens",
     "UnlockKeys",
     "UpdateConfig",
+    "UpdateHook",
     "UpdatedConfig",
     "UpdatedSecret",
     "Written",
@@ -164,6 +171,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.issues": "ClusterIssue",
     "swarmpy.model.network": "NetworkSpec",
     "swarmpy.model.node": "NodeSpec",
+    "swarmpy.model.release": "ReleasePolicy UpdateHook",
     "swarmpy.model.route": "EdgeSpec RouteSpec TlsMode",
     "swarmpy.model.route_status": "RouteListing",
     "swarmpy.model.secret": "SecretSpec",
@@ -171,6 +179,7 @@ _EXPORTS_BY_MODULE: Final = {
         "ContainerSpec EndpointSpec Healthcheck NetworkAttachment Placement PortSpec Resources RestartPolicy "
         "ServiceMode ServiceSpec TaskSpec UpdateConfig"
     ),
+    "swarmpy.model.sso": "IssuerKind IssuerSpec SsoRule",
     "swarmpy.model.states": "ModeKind Runtime TaskState",
 }
 
