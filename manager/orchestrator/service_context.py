@@ -8,7 +8,7 @@ from functools import cached_property
 
 from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.policy.task_template import find_matching_version, template_key
-from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy
+from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, is_update_open
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
@@ -163,9 +163,7 @@ class ServiceContext:
     @property
     def monitors_new_slots(self) -> bool:
         """Whether new slots take part in the update: that of an idle service has no task to replace."""
-        service, state = self.service, self.service.update_status.state
-        is_open = state in IN_PROGRESS or (state is UpdateState.NONE and service.spec_version > 1)
-        return service.scales_to_zero and is_open and not service.moves
+        return self.service.scales_to_zero and is_update_open(self.service)
 
     def is_in_rollout(self, task: Task) -> bool:
         """Return whether the task's slot takes part in the current rollout. In a rebalance, only the moved slots do."""
