@@ -131,7 +131,7 @@ class SsoLogins:
         def change(tx: Transaction) -> Token:
             if (earlier := _session_with(tx, digest)) is not None:
                 return earlier
-            _make_room(tx, token, spec)
+            _enforce_session_limits(tx, token, spec)
             created = add_token(tx, token)
             self._audit.record_changes(tx, dataclasses.replace(caller, token_id=token.id), tx.changes())
             return created
@@ -161,7 +161,7 @@ def _session_with(view: StoreView, digest: str) -> Token | None:
     return token
 
 
-def _make_room(tx: Transaction, token: Token, spec: IssuerSpec) -> None:
+def _enforce_session_limits(tx: Transaction, token: Token, spec: IssuerSpec) -> None:
     """Delete the oldest session of the same identity or, if the issuer has too many, an expired one."""
     sessions = sorted(tx.find(TOKENS, "issuer_id", token.issuer_id), key=lambda one: (one.expires_at, one.version))
     own = [one for one in sessions if one.subject == token.subject]

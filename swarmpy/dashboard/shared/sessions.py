@@ -97,14 +97,14 @@ class SessionStore:
     async def _serve(self, key: str, entry: _Entry) -> None:
         state = entry.session.state
         await state.identify()  # before taking a slot, so that wrong tokens cannot fill them
-        self._make_room(state.identity.user)
+        self._enforce_session_limits(state.identity.user)
         self._entries[key] = entry
         self._unloaded.discard(entry)
         await state.load()
         entry.is_loaded.set()
         await state.run(lambda: entry.session.open_sockets > 0)
 
-    def _make_room(self, user: str) -> None:
+    def _enforce_session_limits(self, user: str) -> None:
         current = [entry.session for entry in self._entries.values() if not entry.session.ended.is_set()]
         own = [session for session in current if session.state.identity.user == user]
         if len(own) >= MAX_SESSIONS_PER_USER:
