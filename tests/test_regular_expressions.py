@@ -23,7 +23,7 @@ EXEMPT = {
     ("swarmpy/stack/files/lookalikes.py", "_FREE_TEXT"): "sees at most 500 characters of one line",
     ("swarmpy/stack/files/yaml_errors.py", r"':\\s.*:(\\s|$)'"): "sees at most 500 characters of one line",
     ("swarmpy/stack/files/yaml_errors.py", "pattern"): "constants, matched against a message of PyYAML",
-    ("swarmpy/stack/key_paths.py", "_STEP"): "sees at most 1024 characters",
+    ("swarmpy/spec_diff/compose_keys.py", "_STEP"): "sees at most 1024 characters",
     ("worker/executor/container/start_errors.py", "pattern"): "constants, each of which starts with a literal",
     (
         "worker/image/commit_config.py",

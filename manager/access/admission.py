@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.access.caller import Caller, current_caller
+from swarmpy.manager.access.caller import Principal, current_caller
 from swarmpy.manager.access.stacks import stack_of
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import (
@@ -29,7 +29,7 @@ from swarmpy.manager.store.tables import (
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.changes import SCALING_FIELDS, differs_only_in, is_scaling
-from swarmpy.model.allowlist.exceptions import Exceptions, Kind, Need
+from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, Need
 from swarmpy.model.allowlist.stack_access import CONSTRAINTS_PATH, StackAccess
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.network import Network, NetworkSpec
@@ -46,12 +46,16 @@ Row: TypeAlias = Service | Network | Secret | Config
 MAX_REPORTED: Final = 5
 """An error travels in gRPC metadata, which is limited to a few kilobytes."""
 _MAX_REPORTED_LENGTH: Final = 400
-_TABLES: Final[Mapping[Kind, Table[Any]]] = {Kind.NETWORK: NETWORKS, Kind.SECRET: SECRETS, Kind.CONFIG: CONFIGS}
+_TABLES: Final[Mapping[ExceptionKind, Table[Any]]] = {
+    ExceptionKind.NETWORK: NETWORKS,
+    ExceptionKind.SECRET: SECRETS,
+    ExceptionKind.CONFIG: CONFIGS,
+}
 _CHECKED_TABLES: Final = (SERVICES, *_TABLES.values())
 _KEPT_BY_ROLLBACK: Final = (*SCALING_FIELDS, "mode")
 
 
-def check_changes(view: StoreView, caller: Caller, changes: Sequence[RowChange[Any]]) -> None:
+def check_changes(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
     """Raise PERMISSION_DENIED if a created or updated row needs more than the caller's exceptions. A `WriteHook`."""
     for change in changes:
         before, after = change.before, change.after
@@ -65,7 +69,7 @@ def check_changes(view: StoreView, caller: Caller, changes: Sequence[RowChange[A
 
 def review(
     view: StoreView,
-    caller: Caller,
+    caller: Principal,
     spec: Spec,
     before: Row | None,
     *,
@@ -166,7 +170,7 @@ def check_abort(view: StoreView, service: Service) -> None:
 
 
 def confine(
-    view: StoreView, caller: Caller, spec: ServiceSpec, before: Service | None
+    view: StoreView, caller: Principal, spec: ServiceSpec, before: Service | None
 ) -> tuple[ServiceSpec, list[Need]]:
     """Return a deployer's spec with its tasks kept off managers, and a need if that leaves them no node.
 
@@ -181,11 +185,11 @@ def confine(
     is_moved = confined.task.placement != spec.task.placement
     if is_moved and not any(node.spec.role is NodeRole.WORKER for node in view.all(NODES)):
         hint = "join a worker: the swarm has none"
-        return confined, [Need(CONSTRAINTS_PATH, "running on managers", Kind.MANAGERS, hint=hint)]
+        return confined, [Need(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS, hint=hint)]
     return confined, []
 
 
-def check_exec(view: StoreView, caller: Caller, task: Task) -> None:
+def check_exec(view: StoreView, caller: Principal, task: Task) -> None:
     """Raise PERMISSION_DENIED if a task has more access than the caller could give it. `view` must be unfiltered.
 
     The task's own version counts: it may still be running after the service has got a harmless spec.
@@ -199,7 +203,7 @@ def check_exec(view: StoreView, caller: Caller, task: Task) -> None:
     needs = _excess(access, replace(service.spec, task=version.task))
     node = view.get(NODES, task.node_id)
     if node is not None and NodeRole.MANAGER in (node.role, node.spec.role):
-        needs += access.exceptions.unmet([Need(CONSTRAINTS_PATH, "running on managers", Kind.MANAGERS)])
+        needs += access.exceptions.unmet([Need(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS)])
     if needs:
         raise _denied(caller, f"enter the tasks of service {service.name}", needs)
 
@@ -210,14 +214,14 @@ def describe(need: Need) -> str:
     return f"{need.what} needs {grant}" + (f" (or {need.hint})" if need.hint else "")
 
 
-def _denied(caller: Caller, action: str, needs: Sequence[Need]) -> SwarmError:
+def _denied(caller: Principal, action: str, needs: Sequence[Need]) -> SwarmError:
     reasons = list(dict.fromkeys(describe(need)[:_MAX_REPORTED_LENGTH] for need in needs))
     if len(reasons) > MAX_REPORTED:
         reasons[MAX_REPORTED:] = [f"and {len(reasons) - MAX_REPORTED} more"]
     return SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not {action}: {'; '.join(reasons)}")
 
 
-def _access(view: StoreView, caller: Caller, stack: str) -> StackAccess:
+def _access(view: StoreView, caller: Principal, stack: str) -> StackAccess:
     grants = (grant for grant in caller.grants if grant.role is Role.DEPLOYER and grant.covers(stack))
     exceptions = Exceptions(text for grant in grants for text in grant.allow)
     return StackAccess(stack, exceptions, _StoredNeighbors(view, caller, stack))
@@ -282,10 +286,10 @@ def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator
 class _StoredNeighbors:
     """The `Neighbors` of a stack in the store. Stacks that the caller may deploy cannot take names from it."""
 
-    def __init__(self, view: StoreView, caller: Caller, stack: str) -> None:
+    def __init__(self, view: StoreView, caller: Principal, stack: str) -> None:
         self._view, self._caller, self._stack = view, caller, stack
 
-    def find(self, kind: Kind, ref: str) -> tuple[str, str] | None:
+    def find(self, kind: ExceptionKind, ref: str) -> tuple[str, str] | None:
         table = _TABLES[kind]
         row = self._view.get(table, ref) or next(iter(self._view.find(table, "name", ref)), None)
         return None if row is None else (row.name, stack_of(row))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.access.caller import Caller
+from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.rules import INTERNAL_SERVICES, PACKAGE, rule_for, service_of
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.view import StoreView
@@ -15,7 +15,7 @@ from swarmpy.security.user_tokens import CERTIFICATE_SCHEME, TOKEN_SCHEME, parse
 _WATCH: Final = f"{PACKAGE}Control/Watch"
 
 
-def authenticate(view: StoreView, credential: str, now_s: float, *, source: str = "", method: str = "") -> Caller:
+def authenticate(view: StoreView, credential: str, now_s: float, *, source: str = "", method: str = "") -> Principal:
     """Return the caller that a credential identifies.
 
     Raises:
@@ -32,10 +32,10 @@ def authenticate(view: StoreView, credential: str, now_s: float, *, source: str 
     _check_expiry(token, now_s)
     user = view.get(USERS, token.user_id)
     name = user.name if user else f"{'sso' if token.kind is TokenKind.SESSION else 'token'}:{token.name}"
-    return Caller(name, _checked_grants(view, token), token.id, token.user_id, source, method)
+    return Principal(name, _checked_grants(view, token), token.id, token.user_id, source, method)
 
 
-def check_rule(caller: Caller) -> None:
+def check_rule(caller: Principal) -> None:
     """Raise PERMISSION_DENIED unless the caller has, on some stack, the role that its method needs."""
     if service_of(caller.method) in INTERNAL_SERVICES:
         raise SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not make this call: it is only for nodes")
@@ -44,7 +44,7 @@ def check_rule(caller: Caller) -> None:
         raise caller.denied(rule.action, rule.role)
 
 
-def check_unchanged(view: StoreView, caller: Caller, now_s: float | None = None) -> Token:
+def check_unchanged(view: StoreView, caller: Principal, now_s: float | None = None) -> Token:
     """Return the token of an authenticated caller, if it still gives the same permissions.
 
     Raises:

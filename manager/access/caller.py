@@ -17,7 +17,7 @@ _ON_NO_STACK: Final = f" on *, because no {STACK_LABEL} label puts the object in
 
 
 @dataclass(frozen=True)
-class Caller:
+class Principal:
     """An authenticated caller and the call that it makes.
 
     `user` is a user's name, `token:<name>` for a token with its own grants, or `sso:<name>` for a session. `token_id`
@@ -61,20 +61,20 @@ class Caller:
         )
 
 
-LOCAL_ADMIN: Final = Caller(LOCAL_USER, (Grant(role=Role.ADMIN),))
+LOCAL_ADMIN: Final = Principal(LOCAL_USER, (Grant(role=Role.ADMIN),))
 ANONYMOUS_USER: Final = "(anonymous)"
 """The caller of a login. It has no grants, and no user can have this name."""
 
-_current: Final[ContextVar[Caller]] = ContextVar("caller", default=LOCAL_ADMIN)
+_current: Final[ContextVar[Principal]] = ContextVar("caller", default=LOCAL_ADMIN)
 
 
-def current_caller() -> Caller:
+def current_caller() -> Principal:
     """Return the caller of the request being served. Outside a request, that is the local admin."""
     return _current.get()
 
 
 @contextmanager
-def acting_as(caller: Caller) -> Iterator[None]:
+def acting_as(caller: Principal) -> Iterator[None]:
     """Make `caller` the current caller in the block, and in the tasks that it starts."""
     previous = _current.set(caller)
     try:

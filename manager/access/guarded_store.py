@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeAlias, TypeVar
 
 from swarmpy.manager.access.authentication import check_unchanged
-from swarmpy.manager.access.caller import Caller, current_caller
+from swarmpy.manager.access.caller import Principal, current_caller
 from swarmpy.manager.access.stacks import LABELED_TABLES, stack_of
 from swarmpy.manager.access.visibility import CommitFilter, FilteredView
 from swarmpy.manager.store.commit import RowChange
@@ -22,7 +22,7 @@ R = TypeVar("R")
 
 _LABELED_ROWS: Final = tuple(table.row for table in LABELED_TABLES)
 
-WriteHook: TypeAlias = Callable[[Transaction, Caller, Sequence[RowChange[Any]]], None]
+WriteHook: TypeAlias = Callable[[Transaction, Principal, Sequence[RowChange[Any]]], None]
 """Runs at the end of a transaction, with the rows that the handler changed. It may write, or raise to abort."""
 
 

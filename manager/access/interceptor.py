@@ -18,7 +18,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.gateway.methods import ANONYMOUS_CREDENTIAL, ANONYMOUS_METHODS
 from swarmpy.manager.access.audit.trail import SENSITIVE_READS, AuditTrail
 from swarmpy.manager.access.authentication import authenticate, check_rule, check_unchanged
-from swarmpy.manager.access.caller import ANONYMOUS_USER, LOCAL_ADMIN, Caller, acting_as
+from swarmpy.manager.access.caller import ANONYMOUS_USER, LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.rules import INTERNAL_SERVICES, service_of
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
@@ -32,7 +32,7 @@ CONTACT_INTERVAL_S: Final = 10.0
 MAX_CUT_OFF_S: Final = 30.0
 """How long users' streams continue on a manager that cannot reach a leader. It is much longer than an election."""
 
-_Handle = Callable[[Caller, Any, Any], Awaitable[Any]]
+_Handle = Callable[[Principal, Any, Any], Awaitable[Any]]
 
 
 class CallerInterceptor(grpc.aio.ServerInterceptor):
@@ -87,16 +87,16 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
                     await self._audit.record_failure(caller, error, request)
                 raise
 
-    async def _identify(self, method: str, metadata: Mapping[str, Any], context: Any) -> Caller:
+    async def _identify(self, method: str, metadata: Mapping[str, Any], context: Any) -> Principal:
         credential = metadata.get(CREDENTIAL_KEY)
         if credential is None:
-            return Caller(LOCAL_ADMIN.user, LOCAL_ADMIN.grants, method=method)
+            return Principal(LOCAL_ADMIN.user, LOCAL_ADMIN.grants, method=method)
         peer = from_alternative_names(context.auth_context().get("x509_subject_alternative_name", ()))
         if peer is not None and peer.role is not NodeRole.MANAGER:
             raise SwarmError(Code.PERMISSION_DENIED, "only managers may relay a user's call")
         source = metadata.get(SOURCE_KEY, "")[:MAX_SOURCE_LENGTH]
         if credential == ANONYMOUS_CREDENTIAL and method in ANONYMOUS_METHODS:
-            return Caller(ANONYMOUS_USER, (), source=source, method=method)
+            return Principal(ANONYMOUS_USER, (), source=source, method=method)
         identify = partial(authenticate, credential=credential, source=source, method=method)
         try:
             caller = identify(self._store.view(), now_s=self._clock.now())
@@ -107,7 +107,7 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
             return identify(self._store.view(), now_s=self._clock.now())
         return caller
 
-    async def _unary(self, inner: Any, caller: Caller, request: Any, context: Any) -> Any:
+    async def _unary(self, inner: Any, caller: Principal, request: Any, context: Any) -> Any:
         response = await inner(request, context)
         # A read has caught up with the leader by now, which may have revoked the token. Writes are checked in their
         # transaction.
@@ -115,14 +115,14 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
             check_unchanged(self._store.view(), caller)
         return response
 
-    async def _stream(self, inner: Any, caller: Caller, request: Any, context: Any) -> None:
+    async def _stream(self, inner: Any, caller: Principal, request: Any, context: Any) -> None:
         if caller.token_id:
             serve = self._write_responses(inner, caller, request, context)
             await race(serve, self._raise_when_changed(caller), self._raise_when_cut_off())
         else:
             await self._write_responses(inner, caller, request, context)
 
-    async def _write_responses(self, inner: Any, caller: Caller, request: Any, context: Any) -> None:
+    async def _write_responses(self, inner: Any, caller: Principal, request: Any, context: Any) -> None:
         if not inspect.isasyncgenfunction(inner):
             await inner(request, context)
             return
@@ -132,7 +132,7 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
                     check_unchanged(self._store.view(), caller, self._clock.now())
                 await context.write(response)
 
-    async def _raise_when_changed(self, caller: Caller) -> NoReturn:
+    async def _raise_when_changed(self, caller: Principal) -> NoReturn:
         """Raise as soon as the caller's token expires, is revoked or has other grants, even if the stream is idle."""
         while True:
             with self._store.watch(USERS, TOKENS, SSO_ISSUERS) as watch:

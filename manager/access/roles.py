@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.manager.access.caller import Caller
+from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.rules import rule_for
 from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of
 from swarmpy.manager.store import tables
@@ -21,7 +21,7 @@ from swarmpy.model.dashboard import is_dashboard
 from swarmpy.model.service import Service, ServiceVersion
 
 
-def check_roles(view: StoreView, caller: Caller, changes: Sequence[RowChange[Any]]) -> None:
+def check_roles(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
     """Raise PERMISSION_DENIED unless the caller's roles cover every change. `view` includes the changes."""
     # Labeled rows come first, because their messages name the object that the user asked to change.
     labeled = [change for change in changes if change.table in LABELED_TABLES]
@@ -36,7 +36,7 @@ def check_roles(view: StoreView, caller: Caller, changes: Sequence[RowChange[Any
             _check_other(view, caller, change, changes)
 
 
-def _check_labeled(caller: Caller, change: RowChange[Any]) -> None:
+def _check_labeled(caller: Principal, change: RowChange[Any]) -> None:
     before, after = change.before, change.after
     verb = "create" if before is None else "remove" if after is None else "update"
     if any(isinstance(row, Service) and is_dashboard(row.spec) for row in (before, after)):
@@ -54,7 +54,7 @@ def _check_labeled(caller: Caller, change: RowChange[Any]) -> None:
             raise caller.denied(f"{verb} {change.table.noun} {row.name}", role, stack_of(row))
 
 
-def _check_other(view: StoreView, caller: Caller, change: RowChange[Any], changes: Sequence[RowChange[Any]]) -> None:
+def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], changes: Sequence[RowChange[Any]]) -> None:
     table, before, after = change.table, change.before, change.after
     if table is tables.CLUSTERS and before is not None and after is not None:
         if not before.data_key and replace(after, data_key=b"", version=before.version) == before:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.access.caller import Caller, current_caller
+from swarmpy.manager.access.caller import Principal, current_caller
 from swarmpy.manager.access.redaction import redact
 from swarmpy.manager.access.rules import RULES
 from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of, stack_of_service
@@ -18,17 +18,17 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import T, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role, Token
-from swarmpy.model.allowlist.exceptions import Exceptions, Kind
+from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
 
 PUBLIC_TABLES: Final[frozenset[Table[Any]]] = frozenset({tables.CLUSTERS, tables.NODES})
 """Tables of which every user sees all rows. The handlers remove the keys from the cluster's row."""
 
-_SHAREABLE: Final[dict[Table[Any], Kind]] = {
-    tables.NETWORKS: Kind.NETWORK,
-    tables.SECRETS: Kind.SECRET,
-    tables.CONFIGS: Kind.CONFIG,
+_SHAREABLE: Final[dict[Table[Any], ExceptionKind]] = {
+    tables.NETWORKS: ExceptionKind.NETWORK,
+    tables.SECRETS: ExceptionKind.SECRET,
+    tables.CONFIGS: ExceptionKind.CONFIG,
 }
 _MAX_REMEMBERED_SERVICES: Final = 20_000
 
@@ -40,7 +40,7 @@ class FilteredView:
         redacted: redact the rows of stacks where the caller is only a viewer. Such rows must not be written back.
     """
 
-    def __init__(self, base: StoreView, caller: Caller, *, redacted: bool = True) -> None:
+    def __init__(self, base: StoreView, caller: Principal, *, redacted: bool = True) -> None:
         self.base = base
         self._caller, self._redacted = caller, redacted
         self._service_roles: dict[str, Role | None] = {}
@@ -158,7 +158,7 @@ class CommitFilter:
     An object that leaves the caller's stacks appears to be removed, and one that enters them appears to be created.
     """
 
-    def __init__(self, store: Store, caller: Caller, wanted: Iterable[Table[Any]], since: int | None) -> None:
+    def __init__(self, store: Store, caller: Principal, wanted: Iterable[Table[Any]], since: int | None) -> None:
         self._store, self._caller, self._wanted = store, caller, frozenset(wanted)
         # A task's removal may be read when its service and versions are gone from the store too.
         self._seen_services: dict[str, None] = {}

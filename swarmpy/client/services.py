@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from swarmpy.model.network import NetworkSpec
     from swarmpy.model.secret import SecretSpec
     from swarmpy.model.verdict import NodeVerdict
+    from swarmpy.spec_diff.versions import VersionDiff
 
 EVERY_SERVICE: Final = ServiceFilter()
 
@@ -127,6 +128,17 @@ class Services:
 
         response = await self._call(self._stub.GetServiceHistory, pb.GetServiceHistoryRequest(ref=ref), timeout_s)
         return tuple(from_proto(entry, HistoryEntry) for entry in response.entries)
+
+    async def diff(
+        self, ref: str, old: int | None = None, new: int | None = None, *, timeout_s: float | None = None
+    ) -> VersionDiff:
+        """Return what changed between two kept versions: by default, the current one and the one before it."""
+        from swarmpy.client.networks import Networks
+        from swarmpy.spec_diff.versions import diff_versions
+
+        history = await self.history(ref, timeout_s=timeout_s)
+        networks = await Networks(self._stub, self._call).list(timeout_s=timeout_s)
+        return diff_versions(history, old, new, {network.id: network.name for network in networks})
 
     async def restart(self, ref: str, *, timeout_s: float | None = None) -> ServiceWriteResult:
         """Replace all tasks of a service, following its update policy. A job runs again."""

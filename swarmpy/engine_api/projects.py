@@ -13,7 +13,7 @@ from typing import Any, Final
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.model.allowlist import node_access
-from swarmpy.model.allowlist.exceptions import Exceptions, Kind
+from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions
 from swarmpy.model.allowlist.fields import SPEC_FIELDS, AllowList, Fields, find_needs
 from swarmpy.model.container import ContainerConfig, HostConfig, PortBinding, RestartRule
 from swarmpy.model.network import NetworkSpec
@@ -119,9 +119,9 @@ class ProjectSocketScope:
 
     def _check(self, spec: ContainerConfig | NetworkSpec) -> None:
         paths = (self.socket, self.directory and posixpath.join(self.directory, "*"))
-        exceptions = Exceptions([Kind.SUBNETS, *(f"{Kind.BIND}={path}" for path in paths if path)])
+        exceptions = Exceptions([ExceptionKind.SUBNETS, *(f"{ExceptionKind.BIND}={path}" for path in paths if path)])
         for need in exceptions.unmet(find_needs(spec, PROJECT_FIELDS)):
-            if need.kind not in (Kind.BIND, Kind.BIND_READ_ONLY):
+            if need.kind not in (ExceptionKind.BIND, ExceptionKind.BIND_READ_ONLY):
                 raise _forbidden(need.what)
             where = (
                 f"only direct subdirectories of {self.directory} are allowed"

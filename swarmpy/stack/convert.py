@@ -32,13 +32,14 @@ from swarmpy.model.states import (
     VolumeAffinity,
 )
 from swarmpy.model.validate import validate_service
+from swarmpy.spec_diff.compose_keys import compose_key
+from swarmpy.spec_diff.equivalence import IMAGE_LABEL
 from swarmpy.stack import values
 from swarmpy.stack.configs_secrets import DATA_KINDS, StackConfigOrSecret, parse_data_declarations
 from swarmpy.stack.dependencies import convert_to_jobs, validate_dependencies
 from swarmpy.stack.diagnostics import StackDiagnostic, StackDiagnostics
-from swarmpy.stack.equivalence import IMAGE_LABEL
 from swarmpy.stack.files.tree import YamlNode
-from swarmpy.stack.key_paths import compose_key, node_at
+from swarmpy.stack.key_paths import node_at
 from swarmpy.stack.networks import StackNetwork, check_bridge_networks, parse_attachments, parse_networks, used_networks
 from swarmpy.stack.order import StackService
 from swarmpy.stack.schema import check_schema, is_bare_service

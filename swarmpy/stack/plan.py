@@ -20,7 +20,7 @@ from swarmpy.model.spec import PortSpec, ServiceSpec
 from swarmpy.model.task import Task
 from swarmpy.parsing.pairs import merge_env
 from swarmpy.parsing.ports import deduplicate_ports
-from swarmpy.stack.equivalence import are_equivalent
+from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.order import StackService, sort_by_dependencies
 
 

@@ -6,11 +6,12 @@ from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
 from swarmpy.errors import Code, Problem, SwarmError
+from swarmpy.spec_diff.compose_keys import compose_key
 from swarmpy.stack.configs_secrets import StackConfigOrSecret
 from swarmpy.stack.diagnostics import StackDiagnostic, format_diagnostics
 from swarmpy.stack.files.limits import MAX_ERRORS
 from swarmpy.stack.files.tree import YamlNode
-from swarmpy.stack.key_paths import compose_key, node_at
+from swarmpy.stack.key_paths import node_at
 from swarmpy.stack.networks import StackNetwork, network_key
 from swarmpy.stack.order import StackService
 

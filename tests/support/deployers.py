@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from msgspec.structs import replace
 
 from swarmpy.manager.access.admission import check_changes
-from swarmpy.manager.access.caller import Caller, acting_as
+from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretApi
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
@@ -29,7 +29,7 @@ from tests.support.store import put
 
 
 def deployer(*allow, stack="shop", role=Role.DEPLOYER):
-    return Caller("ci", (Grant(role, (stack,), parse_allow(allow)),))
+    return Principal("ci", (Grant(role, (stack,), parse_allow(allow)),))
 
 
 def acting(*allow, **grant):

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from swarmpy.manager.access.caller import Caller
+from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.view import StoreView
@@ -38,7 +38,7 @@ _BOOKKEEPING_FIELDS: Final = frozenset(
 
 
 def call_record(
-    caller: Caller, now: float, targets: Sequence[AuditTarget] = (), *, result: str = OK, detail: str = ""
+    caller: Principal, now: float, targets: Sequence[AuditTarget] = (), *, result: str = OK, detail: str = ""
 ) -> AuditRecord:
     """Return the record of the caller's current call."""
     if len(targets) > MAX_TARGETS:

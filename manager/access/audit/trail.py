@@ -12,7 +12,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.access.audit.records import call_record, changed_targets, request_targets
-from swarmpy.manager.access.caller import Caller
+from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.rules import PACKAGE
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
@@ -55,14 +55,14 @@ class AuditTrail:
         self._failure_limit = RateLimiter(clock, per_second=FAILURES_PER_S, burst=FAILURE_BURST)
         self._recent_dials: dict[AuditRecord, float] = {}
 
-    def record_changes(self, tx: Transaction, caller: Caller, changes: Sequence[RowChange[Any]]) -> None:
+    def record_changes(self, tx: Transaction, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
         """Add the record of a transaction to that transaction. This is a `WriteHook`."""
         if audit_log.is_enabled(tx) or any(change.table in (USERS, TOKENS, SSO_ISSUERS) for change in changes):
             targets = changed_targets(changes)
             if targets:
                 audit_log.append(tx, call_record(caller, self._clock.now(), targets))
 
-    async def record_access(self, caller: Caller, targets: Sequence[AuditTarget] = ()) -> None:
+    async def record_access(self, caller: Principal, targets: Sequence[AuditTarget] = ()) -> None:
         """Record a sensitive call that changes no row, such as an exec, before it runs.
 
         Raises:
@@ -83,7 +83,7 @@ class AuditTrail:
         if is_stored and caller.method == _DIAL:
             self._recent_dials[key] = now_s
 
-    async def record_failure(self, caller: Caller, error: SwarmError, request: object = None) -> None:
+    async def record_failure(self, caller: Principal, error: SwarmError, request: object = None) -> None:
         """Record a refused call or a failed write. Only a refusal's message is kept, as others may quote values."""
         is_failed_write = hasattr(request, "request_id") and not error.retryable
         is_refusal = error.code is Code.PERMISSION_DENIED
@@ -97,7 +97,7 @@ class AuditTrail:
         else:
             _log_unstored(record, "too many failed calls")
 
-    async def record_dry_run(self, caller: Caller, request: CheckSpecRequest, response: CheckSpecResponse) -> None:
+    async def record_dry_run(self, caller: Principal, request: CheckSpecRequest, response: CheckSpecResponse) -> None:
         """Record the refusals that a dry run found, since `stack deploy` then never attempts the write."""
         if response.refusals and (kind := request.WhichOneof("spec")):
             reasons = "; ".join(refusal.message for refusal in response.refusals)

@@ -12,7 +12,7 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.docker_json.timestamps import format_ago
 from swarmpy.errors import SwarmError
 from swarmpy.model.access import Grant, Role, Token
-from swarmpy.model.allowlist.exceptions import HELP, Kind
+from swarmpy.model.allowlist.exceptions import HELP, ExceptionKind
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate.access import normalize_grants
 from swarmpy.units import human_duration, parse_lifetime_s
@@ -57,15 +57,15 @@ def allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
     """Add the exception `managers` to a deployer's grant, with a warning, if its tasks would have no other node."""
     from swarmpy.client import NodeFilter
 
-    if grant.role is not Role.DEPLOYER or Kind.MANAGERS in grant.allow:
+    if grant.role is not Role.DEPLOYER or ExceptionKind.MANAGERS in grant.allow:
         return grant
     if session.run(lambda client: client.nodes.list(NodeFilter(roles=(NodeRole.WORKER,)))):
         return grant
     session.warn(
-        f"Warning: adding `--allow {Kind.MANAGERS}`, because the swarm has no workers. A task that escapes its "
-        "container on a manager controls the swarm. The exception stays when workers join: replace the grant then."
+        f"Warning: adding `--allow {ExceptionKind.MANAGERS}`, because the swarm has no workers. A task that escapes "
+        "its container on a manager controls the swarm. The exception stays when workers join: replace the grant then."
     )
-    return replace(grant, allow=(*grant.allow, Kind.MANAGERS.value))
+    return replace(grant, allow=(*grant.allow, ExceptionKind.MANAGERS.value))
 
 
 def parse_lifetime_flag_s(flag: str, text: str) -> float:

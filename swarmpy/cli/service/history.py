@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -11,13 +10,12 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.output.summaries import image_or_command, image_or_command_header
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.errors import not_found
 from swarmpy.model.history import HistoryEntry, VersionOutcome
 from swarmpy.model.states import enum_name
 from swarmpy.units import human_duration
 
 if TYPE_CHECKING:
-    from swarmpy.client import Client
+    pass
 
 _VERSION: Final = click.IntRange(min=1)
 
@@ -68,30 +66,11 @@ def diff(session: Session, ref: str, old: int | None, new: int | None) -> None:
 
     NEW defaults to the current version, and OLD to the one before it.
     """
-    from swarmpy.stack.diff import diff_specs
-
-    async def work(client: Client) -> tuple[Sequence[HistoryEntry], dict[str, str]]:
-        entries = await client.services.history(ref)
-        return entries, {network.id: network.name for network in await client.networks.list()}
-
-    entries, networks = session.run(work)
-    after = _find(entries, new or entries[0].number)
-    if after.number == 1 and old is None:
-        raise not_found(f"service {after.spec.name} has only one version: there is nothing to compare it with")
-    before = _find(entries, old or after.number - 1)
-    changes = diff_specs(before.spec, after.spec, networks)
+    found = session.run(lambda client: client.services.diff(ref, old, new))
+    before, after, changes = found.old, found.new, found.changes
     summary = ":" if changes else ": no visible differences"  # viewers get masked values
     if not changes and before.spec.task.force_update != after.spec.task.force_update:
         summary = ": only a restart"
     session.echo(f"{after.spec.name}, version {before.number} -> {after.number}{summary}")
     for change in changes:
         session.echo(f"  {change}")
-
-
-def _find(entries: Sequence[HistoryEntry], number: int) -> HistoryEntry:
-    for entry in entries:
-        if entry.number == number:
-            return entry
-    problem = "is no longer kept" if number < entries[0].number else "does not exist"
-    numbers = ", ".join(str(entry.number) for entry in reversed(entries))
-    raise not_found(f"version {number} of service {entries[0].spec.name} {problem}: choose one of {numbers}")

@@ -10,7 +10,7 @@ from swarmpy.cli.stack.data import ConfigOrSecretVersion, Payloads, apply_data, 
 from swarmpy.cli.stack.images import resolve_images
 from swarmpy.cli.stack.networks import with_network_ids
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.stack.equivalence import are_equivalent
+from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.plan import DeployAction, plan_deploy
 from swarmpy.stack.refusals import Declaration, locate, refusal_error
 

@@ -29,8 +29,8 @@ from swarmpy.cli.stack.volumes import check_volumes
 from swarmpy.client.waiting import converge, tasks_gone
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, precondition
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.spec_diff.compose_keys import with_compose_keys
 from swarmpy.stack.configs_secrets import load_data
-from swarmpy.stack.key_paths import with_compose_keys
 from swarmpy.stack.plan import DeployAction, DeployStep, plan_deploy
 from swarmpy.stack.warning_format import join_words
 

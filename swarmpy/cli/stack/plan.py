@@ -14,8 +14,8 @@ from swarmpy.cli.stack.networks import check_external, list_stack_networks, unus
 from swarmpy.cli.stack.permissions import drop_disallowed_settings
 from swarmpy.cli.stack.volumes import check_volumes
 from swarmpy.model.states import ModeKind, enum_name
+from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.stack.configs_secrets import load_data
-from swarmpy.stack.diff import diff_specs, replaces_tasks
 from swarmpy.stack.plan import DeployAction, DeployStep, plan_deploy
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ AUTO_PORT: Final = "auto"
 """The value of `port` that allows published ports whose number the swarm picks."""
 
 
-class Kind(enum.StrEnum):
+class ExceptionKind(enum.StrEnum):
     """What an exception allows. The values are stored in grants, so they must never be renamed."""
 
     PORT = "port"
@@ -56,7 +56,7 @@ class Need(NamedTuple):
 
     path: str
     what: str
-    kind: Kind | None = None
+    kind: ExceptionKind | None = None
     value: str = ""
     hint: str = ""
     detail: str = ""
@@ -78,7 +78,7 @@ class Need(NamedTuple):
 
 HELP: Final = (
     "Exceptions to a deployer's limits, such as port=8080,host=*.shop.example,bind=/srv/shop. "
-    f"Kinds: {', '.join(Kind)}."
+    f"Kinds: {', '.join(ExceptionKind)}."
 )
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][\w.:/@-]*\*?|\*", re.ASCII)
@@ -146,19 +146,24 @@ _NAMES: Final = _Syntax(
     "a name, which may end with *", lambda value: value if _NAME.fullmatch(value) else "", _matches_name
 )
 _SYNTAXES: Final[Mapping[str, _Syntax]] = {
-    Kind.PORT: _Syntax(f"a port, a range such as 8000-8099, or {AUTO_PORT}", _parse_ports, _matches_port),
-    Kind.CAP: _Syntax(
+    ExceptionKind.PORT: _Syntax(f"a port, a range such as 8000-8099, or {AUTO_PORT}", _parse_ports, _matches_port),
+    ExceptionKind.CAP: _Syntax(
         "a capability, such as NET_ADMIN",
         lambda value: capability_name(value).removeprefix(CAPABILITY_PREFIX),
         lambda pattern, name: pattern in (name, "ALL"),
     ),
-    **dict.fromkeys((Kind.HOST, Kind.ALIAS), _HOSTS),
-    **dict.fromkeys((Kind.BIND, Kind.BIND_READ_ONLY, Kind.DEVICE), _PATHS),
-    **dict.fromkeys((Kind.NETWORK, Kind.VOLUME, Kind.SECRET, Kind.CONFIG, Kind.SYSCTL), _NAMES),
-    **dict.fromkeys((Kind.RESOURCE, Kind.RUNTIME, Kind.LOG_DRIVER, Kind.VOLUME_DRIVER), _NAMES),
+    **dict.fromkeys((ExceptionKind.HOST, ExceptionKind.ALIAS), _HOSTS),
+    **dict.fromkeys((ExceptionKind.BIND, ExceptionKind.BIND_READ_ONLY, ExceptionKind.DEVICE), _PATHS),
+    **dict.fromkeys(
+        (ExceptionKind.NETWORK, ExceptionKind.VOLUME, ExceptionKind.SECRET, ExceptionKind.CONFIG, ExceptionKind.SYSCTL),
+        _NAMES,
+    ),
+    **dict.fromkeys(
+        (ExceptionKind.RESOURCE, ExceptionKind.RUNTIME, ExceptionKind.LOG_DRIVER, ExceptionKind.VOLUME_DRIVER), _NAMES
+    ),
 }
 """The kinds that take a value."""
-_IMPLIED_BY: Final = {Kind.BIND_READ_ONLY: Kind.BIND, Kind.ALIAS: Kind.HOST}
+_IMPLIED_BY: Final = {ExceptionKind.BIND_READ_ONLY: ExceptionKind.BIND, ExceptionKind.ALIAS: ExceptionKind.HOST}
 
 
 def parse_allow(values: Iterable[str]) -> tuple[str, ...]:
@@ -177,8 +182,8 @@ def _parse_one(text: str) -> str:
     if len(text) > MAX_LENGTH:
         raise invalid(f"the exception {text[:40]!r}... is too long: the maximum is {MAX_LENGTH} characters")
     kind, equals, value = text.partition("=")
-    if kind not in tuple(Kind):
-        raise invalid(f"unknown exception {text!r}: use one of {', '.join(Kind)}, as in port=8080,port=8443")
+    if kind not in tuple(ExceptionKind):
+        raise invalid(f"unknown exception {text!r}: use one of {', '.join(ExceptionKind)}, as in port=8080,port=8443")
     syntax = _SYNTAXES.get(kind)
     if syntax is None:
         if equals:
@@ -198,7 +203,7 @@ class Exceptions:
             kind, _, value = text.partition("=")
             self._values.setdefault(kind, []).append(value)
 
-    def allow(self, kind: Kind, value: str = "") -> bool:
+    def allow(self, kind: ExceptionKind, value: str = "") -> bool:
         """Return whether an exception of this kind matches the value."""
         if kind in _IMPLIED_BY and self.allow(_IMPLIED_BY[kind], value):
             return True

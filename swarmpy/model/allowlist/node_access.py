@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from swarmpy.model.allowlist.exceptions import AUTO_PORT, Kind, Need, is_clean_path
+from swarmpy.model.allowlist.exceptions import AUTO_PORT, ExceptionKind, Need, is_clean_path
 from swarmpy.model.kernel import CAPABILITY_PREFIX, DEFAULT_CAPABILITIES, DOMAIN_NAME, capability_name
 from swarmpy.model.network import ADDRESS_FIELDS, HOST, NetworkSpec
 from swarmpy.model.node import RUNC
@@ -31,7 +31,7 @@ _PRIORITY_ULIMITS: Final = ("nice", "rtprio")
 
 def task_needs(task: TaskSpec) -> Iterator[Need]:
     if task.runtime is not Runtime.CONTAINER:
-        yield Need("runtime", "a plain process on the node", Kind.PROCESS)
+        yield Need("runtime", "a plain process on the node", ExceptionKind.PROCESS)
 
 
 def container_needs(container: ContainerSpec) -> Iterator[Need]:
@@ -39,18 +39,18 @@ def container_needs(container: ContainerSpec) -> Iterator[Need]:
     for number, text in enumerate(container.cap_add):
         if (capability := capability_name(text)) not in DEFAULT_CAPABILITIES:
             name = capability.removeprefix(CAPABILITY_PREFIX)
-            yield Need(f"cap_add[{number}]", f"the capability {name}", Kind.CAP, name)
+            yield Need(f"cap_add[{number}]", f"the capability {name}", ExceptionKind.CAP, name)
     for number, limit in enumerate(container.ulimits):
         if limit.name in _PRIORITY_ULIMITS and limit.hard:
-            yield Need(f"ulimits[{number}]", f"the ulimit {limit.name}", Kind.CAP, "SYS_NICE")
+            yield Need(f"ulimits[{number}]", f"the ulimit {limit.name}", ExceptionKind.CAP, "SYS_NICE")
     if container.oom_score_adj < 0:
-        yield Need("oom_score_adj", "a negative OOM score adjustment", Kind.CAP, "SYS_RESOURCE")
+        yield Need("oom_score_adj", "a negative OOM score adjustment", ExceptionKind.CAP, "SYS_RESOURCE")
     yield from sysctl_needs(container)
 
 
 def sysctl_needs(container: ContainerSpec) -> Iterator[Need]:
     for name in sorted(container.sysctls.keys() - {DOMAIN_NAME}):
-        yield Need(f"sysctls[{name!r}]", f"setting sysctls ({name})", Kind.SYSCTL, name)
+        yield Need(f"sysctls[{name!r}]", f"setting sysctls ({name})", ExceptionKind.SYSCTL, name)
 
 
 def isolation_needs(isolation: Isolation) -> Iterator[Need]:
@@ -61,57 +61,59 @@ def isolation_needs(isolation: Isolation) -> Iterator[Need]:
         ("apparmor", "a custom AppArmor profile"),
     ):
         if value := getattr(isolation, field):
-            yield Need(field, what, Kind.PRIVILEGED, detail=str(value))
+            yield Need(field, what, ExceptionKind.PRIVILEGED, detail=str(value))
     for field in ("pid", "ipc", "uts", "cgroup"):
         if getattr(isolation, field) is NamespaceMode.HOST:
-            yield Need(field, f"the host {field} namespace", Kind.PRIVILEGED)
+            yield Need(field, f"the host {field} namespace", ExceptionKind.PRIVILEGED)
     for number, device in enumerate(isolation.devices):
-        yield Need(f"devices[{number}]", f"using host devices ({device.source})", Kind.DEVICE, device.source)
+        yield Need(f"devices[{number}]", f"using host devices ({device.source})", ExceptionKind.DEVICE, device.source)
     if isolation.runtime not in ("", RUNC):
-        yield Need("runtime", f"the runtime {isolation.runtime}", Kind.RUNTIME, isolation.runtime)
+        yield Need("runtime", f"the runtime {isolation.runtime}", ExceptionKind.RUNTIME, isolation.runtime)
 
 
 def mount_needs(mount: Mount) -> Iterator[Need]:
     """The options of the `local` driver can mount any directory or device of the node."""
     if mount.driver not in ("", LOCAL) or mount.driver_options:
         what, options = "a volume with a custom driver or driver options", str(sorted(mount.driver_options.items()))
-        yield Need("", what, Kind.VOLUME_DRIVER, mount.driver or LOCAL, detail=options)
+        yield Need("", what, ExceptionKind.VOLUME_DRIVER, mount.driver or LOCAL, detail=options)
     if mount.options.get("propagation", "rprivate") not in ("private", "rprivate"):
-        yield Need("options['propagation']", "mount propagation", Kind.PRIVILEGED)
+        yield Need("options['propagation']", "mount propagation", ExceptionKind.PRIVILEGED)
     if mount.type not in (MountType.VOLUME, MountType.TMPFS):
         is_read_only = mount.read_only and mount.options.get("recursive") != "writable"
-        need = Need("", f"a bind mount of {mount.source}", Kind.BIND_READ_ONLY if is_read_only else Kind.BIND)
+        need = Need(
+            "", f"a bind mount of {mount.source}", ExceptionKind.BIND_READ_ONLY if is_read_only else ExceptionKind.BIND
+        )
         hint = "" if is_clean_path(mount.source) else "write the path without placeholders, `..` or extra slashes"
         yield need._replace(value=mount.source, hint=hint)
 
 
 def log_driver_needs(driver: LogDriver) -> Iterator[Need]:
     if driver.name not in _LOCAL_LOG_DRIVERS:
-        yield Need("name", f"the log driver {driver.name}", Kind.LOG_DRIVER, driver.name)
+        yield Need("name", f"the log driver {driver.name}", ExceptionKind.LOG_DRIVER, driver.name)
 
 
 def resource_needs(resources: Resources) -> Iterator[Need]:
     """Generic resources, such as GPUs, give a task devices of the node."""
     for name in sorted(resources.generic):
-        yield Need("generic", f"the resource {name}", Kind.RESOURCE, name)
+        yield Need("generic", f"the resource {name}", ExceptionKind.RESOURCE, name)
 
 
 def attachment_needs(attachment: NetworkAttachment) -> Iterator[Need]:
     """`network=*` must not include the host network, on which a task can use any port and reach local services."""
     if attachment.target == HOST:
-        yield Need("", "the host network", Kind.PRIVILEGED)
+        yield Need("", "the host network", ExceptionKind.PRIVILEGED)
 
 
 def port_needs(port: PortSpec) -> Iterator[Need]:
     if port.published:
-        yield Need("", f"publishing port {port.published}", Kind.PORT, str(port.published))
+        yield Need("", f"publishing port {port.published}", ExceptionKind.PORT, str(port.published))
     elif port.publish:
-        yield Need("", "publishing a port with an automatic number", Kind.PORT, AUTO_PORT)
+        yield Need("", "publishing a port with an automatic number", ExceptionKind.PORT, AUTO_PORT)
 
 
 def route_needs(route: RouteSpec) -> Iterator[Need]:
     for host in route.hosts:
-        yield Need("", f"a route for {host}", Kind.HOST, host)
+        yield Need("", f"a route for {host}", ExceptionKind.HOST, host)
 
 
 def network_needs(network: NetworkSpec) -> Iterator[Need]:
@@ -120,4 +122,4 @@ def network_needs(network: NetworkSpec) -> Iterator[Need]:
     if network.config_only or network.config_from:
         yield Need("config_from", "a config-only or config-from network")
     if field := next((name for name in ADDRESS_FIELDS if getattr(network, name)), ""):
-        yield Need(field, "choosing a network's addresses", Kind.SUBNETS)
+        yield Need(field, "choosing a network's addresses", ExceptionKind.SUBNETS)

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from swarmpy.model import constraints
-from swarmpy.model.allowlist.exceptions import Exceptions, Kind, Need
+from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, Need
 from swarmpy.model.allowlist.fields import find_needs
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import PREDEFINED, NetworkSpec
@@ -38,7 +38,7 @@ _TEMPLATE_HINT: Final = "use only placeholders such as {{.Task.Slot}}, without l
 class Neighbors(Protocol):
     """The rest of the cluster, as far as it decides what belongs to a stack."""
 
-    def find(self, kind: Kind, ref: str) -> tuple[str, str] | None:
+    def find(self, kind: ExceptionKind, ref: str) -> tuple[str, str] | None:
         """Return the name and the stack of a network, secret or config, given by name or id; None if it is missing."""
 
     def is_taken(self, name: str) -> bool:
@@ -69,25 +69,25 @@ class StackAccess:
         on a shared one, `db` would get a part of the connections that other stacks make to their own `db`. The
         stack's volumes get `OWNER_LABEL`.
         """
-        task = (spec if self.exceptions.allow(Kind.MANAGERS) else _on_workers(spec)).task
+        task = (spec if self.exceptions.allow(ExceptionKind.MANAGERS) else _on_workers(spec)).task
         networks = tuple(self._without_short_alias(spec, attachment) for attachment in task.networks)
         mounts = tuple(self._with_owner(spec, mount) for mount in task.container.mounts)
         return replace(spec, task=replace(task, networks=networks, container=replace(task.container, mounts=mounts)))
 
     def restored(self, earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
         """Return the spec that a rollback from `current` to `earlier` stores."""
-        return earlier if self.exceptions.allow(Kind.MANAGERS) else keep_off_managers(earlier, current)
+        return earlier if self.exceptions.allow(ExceptionKind.MANAGERS) else keep_off_managers(earlier, current)
 
     def _with_owner(self, spec: ServiceSpec, mount: Mount) -> Mount:
         mount = without_owner(mount)
         is_own = mount.type is MountType.VOLUME and _sample(mount.source, spec).startswith(f"{self.stack}_")
-        if not is_own or self.exceptions.allow(Kind.VOLUME, _volume_pattern(mount)):
+        if not is_own or self.exceptions.allow(ExceptionKind.VOLUME, _volume_pattern(mount)):
             return mount
         return replace(mount, labels={**mount.labels, OWNER_LABEL: self.stack})
 
     def _without_short_alias(self, spec: ServiceSpec, attachment: NetworkAttachment) -> NetworkAttachment:
         short = self._short_name(spec)
-        if self._is_private(attachment) or self.exceptions.allow(Kind.ALIAS, short):
+        if self._is_private(attachment) or self.exceptions.allow(ExceptionKind.ALIAS, short):
             return attachment
         return replace(attachment, aliases=tuple(alias for alias in attachment.aliases if alias.lower() != short))
 
@@ -97,17 +97,17 @@ class StackAccess:
         yield from self._label_needs("task.container.labels", container.labels)
         for number, mount in enumerate(container.mounts):
             yield from self._mount_needs(f"task.container.mounts[{number}]", spec, mount)
-        for kind, references in ((Kind.SECRET, container.secrets), (Kind.CONFIG, container.configs)):
+        for kind, references in ((ExceptionKind.SECRET, container.secrets), (ExceptionKind.CONFIG, container.configs)):
             for number, reference in enumerate(references):
                 yield from self._object_needs(f"task.container.{kind}s[{number}]", kind, reference.source)
         for number, route in enumerate(spec.routes):
             for name in route.secret_names:
-                yield from self._object_needs(f"routes[{number}]", Kind.SECRET, name)
+                yield from self._object_needs(f"routes[{number}]", ExceptionKind.SECRET, name)
         for number, attachment in enumerate(spec.task.networks):
             if attachment.target in PREDEFINED:
                 continue
             path, is_private = f"task.networks[{number}]", self._is_private(attachment)
-            yield from self._object_needs(path, Kind.NETWORK, attachment.target)
+            yield from self._object_needs(path, ExceptionKind.NETWORK, attachment.target)
             for alias in attachment.aliases:
                 yield from self._dns_name_needs(f"{path}.aliases", spec, alias, is_private=is_private)
             if container.hostname:
@@ -117,7 +117,7 @@ class StackAccess:
 
     def _placement_needs(self, spec: ServiceSpec) -> Iterator[Need]:
         if not _has_constraint(spec, _OFF_MANAGERS):
-            yield Need(CONSTRAINTS_PATH, "running on managers", Kind.MANAGERS)
+            yield Need(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS)
         for constraint in map(constraints.parse, spec.task.placement.constraints):
             # Where such a task is placed shows where the other service runs.
             if constraint.key == constraints.SERVICE and self.stack:
@@ -132,7 +132,7 @@ class StackAccess:
     def _mount_needs(self, path: str, spec: ServiceSpec, mount: Mount) -> Iterator[Need]:
         if mount.type is MountType.BIND:
             for parent in map(str, PurePosixPath(mount.source).parents):
-                if self.exceptions.allow(Kind.BIND, parent):
+                if self.exceptions.allow(ExceptionKind.BIND, parent):
                     hint = f"mount {parent} instead: a task that mounts it could make this path a symbolic link"
                     yield Need(path, f"a bind mount of {mount.source}", hint=hint)
         yield from self._label_needs(path, mount.labels)
@@ -142,9 +142,11 @@ class StackAccess:
         if "{{" in name:
             yield Need(path, f"the volume {mount.source}", hint=_TEMPLATE_HINT)
         elif not self._owns_name(name):
-            yield Need(path, f"the volume {mount.source} outside the stack", Kind.VOLUME, _volume_pattern(mount))
+            yield Need(
+                path, f"the volume {mount.source} outside the stack", ExceptionKind.VOLUME, _volume_pattern(mount)
+            )
 
-    def _object_needs(self, path: str, kind: Kind, ref: str) -> Iterator[Need]:
+    def _object_needs(self, path: str, kind: ExceptionKind, ref: str) -> Iterator[Need]:
         if name := self._foreign_name(kind, ref):
             yield Need(path, f"the {kind} {name} outside the stack", kind, name)
 
@@ -158,12 +160,12 @@ class StackAccess:
         is_own = name == spec.name.lower() or ("." not in name and self._owns_name(name, ignore_case=True))
         if not is_own and not (is_plain and is_private):
             value = "*" if "{{" in text else name
-            yield Need(path, f"the DNS name {text}", Kind.ALIAS, value, f"use a name like {self.stack}_NAME")
+            yield Need(path, f"the DNS name {text}", ExceptionKind.ALIAS, value, f"use a name like {self.stack}_NAME")
 
     def _is_private(self, attachment: NetworkAttachment) -> bool:
-        return attachment.target in PREDEFINED or not self._foreign_name(Kind.NETWORK, attachment.target)
+        return attachment.target in PREDEFINED or not self._foreign_name(ExceptionKind.NETWORK, attachment.target)
 
-    def _foreign_name(self, kind: Kind, ref: str) -> str:
+    def _foreign_name(self, kind: ExceptionKind, ref: str) -> str:
         """Return the name of an object outside the stack, or "". A missing one is treated like an existing one."""
         found = self.neighbors.find(kind, ref)
         if found is None:

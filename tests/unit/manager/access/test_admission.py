@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.admission import check_exec
-from swarmpy.manager.access.caller import Caller, acting_as
+from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
 from swarmpy.manager.store.tables import NODES, SECRETS, SERVICES
 from swarmpy.model.access import Grant, Role
@@ -213,7 +213,7 @@ async def test_the_transaction_checks_writes_that_bypass_the_service_api(swarm):
 
 async def test_exceptions_apply_only_to_the_stacks_of_their_grant(swarm):
     grants = (Grant(Role.DEPLOYER, ("shop",)), Grant(Role.DEPLOYER, ("lab",), ("privileged",)))
-    with acting_as(Caller("ci", (*grants, Grant(Role.VIEWER, ("*",), ("privileged",))))):
+    with acting_as(Principal("ci", (*grants, Grant(Role.VIEWER, ("*",), ("privileged",))))):
         await refused(swarm.create(service_spec(privileged=True)))
         await swarm.create(service_spec("lab_web", "lab", privileged=True))
         await refused(swarm.update(service_spec("lab_web", "shop")))

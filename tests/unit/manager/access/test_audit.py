@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import audit_pb2
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.client.audit import Audit
-from swarmpy.client.call import Caller as RpcCaller
+from swarmpy.client.call import Caller
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.access.audit import log, trail
 from swarmpy.manager.access.audit.records import changed_keys
-from swarmpy.manager.access.caller import LOCAL_ADMIN, Caller, acting_as
+from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.audit import AuditServicer
 from swarmpy.manager.store.tables import AUDIT_RECORDS, SERVICES, TOKENS, USERS
@@ -25,7 +25,9 @@ from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
 from tests.support.clock import FakeClock, settle
 from tests.support.store import running_store
 
-ADA = Caller("ada", (Grant(role=Role.ADMIN),), "t1", source="192.0.2.7", method="/swarmpy.api.v1.Control/UpdateService")
+ADA = Principal(
+    "ada", (Grant(role=Role.ADMIN),), "t1", source="192.0.2.7", method="/swarmpy.api.v1.Control/UpdateService"
+)
 
 
 def service(**container):
@@ -132,7 +134,7 @@ async def test_without_a_leader_only_the_local_socket_may_make_audited_calls(aud
 
 async def test_connections_of_a_forwarded_port_get_one_record_a_minute(audited):
     await audited.start()
-    dialing = Caller("ada", (), "t1", method="/swarmpy.api.v1.TaskAccess/Dial")
+    dialing = Principal("ada", (), "t1", method="/swarmpy.api.v1.TaskAccess/Dial")
     for task in "aaab":
         await audited.trail.record_access(dialing, [AuditTarget("task", task)])
     await audited.clock.advance(trail.DIAL_INTERVAL_S)
@@ -159,7 +161,7 @@ async def test_a_client_that_follows_the_log_outlasts_a_timeout_but_not_an_outag
             raise SwarmError(Code.DEADLINE_EXCEEDED, "no response")
         return await servicer.ReadAudit(request, None)
 
-    call = RpcCaller(settle, clock=audited.clock)
+    call = Caller(settle, clock=audited.clock)
     pages = Audit(SimpleNamespace(ReadAudit=read), call).read(follow=True)
     await anext(pages)
     await audited.trail.record_access(ADA)

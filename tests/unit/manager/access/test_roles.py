@@ -10,7 +10,7 @@ from swarmpy.api.v1 import containers_pb2
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.client import TaskFilter
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.access.caller import Caller, acting_as
+from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, read_page
@@ -159,7 +159,7 @@ async def test_an_operator_may_undo_a_deploy_but_not_replace_its_record(api):
         "may not deploy stack shop"
         in (await expect_error(client.services.update(service, scaled, deploy_id="2"))).message
     )
-    with acting_as(Caller("otto", (grant("operator", "shop"),), method="/swarmpy.api.v1.Control/RollbackStack")):
+    with acting_as(Principal("otto", (grant("operator", "shop"),), method="/swarmpy.api.v1.Control/RollbackStack")):
         await RollbacksApi(GuardedStore(api.store, (check_roles,)), api.clock).undo_deploy("shop", "r", force=False)
     assert (await client.services.get("shop_web")).service.spec == first.spec
 
@@ -204,14 +204,14 @@ async def test_a_dry_run_does_not_confirm_a_guess_of_a_shared_secret(api):
 
 
 async def test_a_write_to_any_other_table_needs_an_admin(api):
-    with acting_as(Caller("ci", (grant("deployer", "*"),))):
+    with acting_as(Principal("ci", (grant("deployer", "*"),))):
         write = GuardedStore(api.store, (check_roles,)).update(lambda tx: tx.create(NODES, Node(id="n2")))
         assert "needs the admin role" in (await expect_error(write)).message
     assert not api.store.view().all(NODES)
 
 
 async def test_a_write_is_refused_if_its_token_was_revoked_after_authentication(api):
-    with acting_as(Caller("ci", (grant("admin"),), token_id="revoked")):
+    with acting_as(Principal("ci", (grant("admin"),), token_id="revoked")):
         write = GuardedStore(api.store).update(lambda tx: tx.create(NODES, Node(id="n2")))
         assert (await expect_error(write)).code is Code.UNAUTHENTICATED
 
@@ -221,7 +221,7 @@ async def test_a_request_id_does_not_return_another_callers_result(api):
     (token,) = api.store.view().all(TOKENS)
     guarded = GuardedStore(api.store)
     assert await guarded.update(lambda tx: "theirs", request_id="r") == "theirs"
-    with acting_as(Caller("ci", token.grants, token.id)):
+    with acting_as(Principal("ci", token.grants, token.id)):
         assert [await guarded.update(lambda tx, n=n: n, request_id="r") for n in (1, 2)] == [1, 1]
 
 
@@ -233,7 +233,7 @@ async def test_a_repeated_request_does_not_return_a_service_that_is_now_hidden_o
     guarded = GuardedStore(api.store)
 
     async def repeat():
-        with acting_as(Caller("anna", anna.grants, token.id)):
+        with acting_as(Principal("anna", anna.grants, token.id)):
             return await guarded.update(lambda tx: tx.get(SERVICES, service.id), request_id="r")
 
     assert await repeat() == await repeat() == service
@@ -296,7 +296,7 @@ async def test_an_id_prefix_is_not_ambiguous_with_hidden_objects(api):
 async def test_a_page_stops_after_a_bounded_number_of_hidden_rows(api):
     tasks = (Task(id=f"t{n}", service_id="hidden", spec_version=1, slot=n) for n in range(MAX_SCANNED_ROWS + 1))
     await put(api.store, TASKS, *tasks)
-    with acting_as(Caller("ci", (grant("viewer", "shop"),))):
+    with acting_as(Principal("ci", (grant("viewer", "shop"),))):
         page = read_page(GuardedStore(api.store).view(), TASKS, pb.Page(), lambda task: True)
     assert (page.rows, bool(page.next_page)) == ([], True)
 
@@ -374,7 +374,7 @@ async def test_a_watch_reports_the_removal_of_a_task_whose_service_is_gone(api):
             tx.delete(SERVICE_VERSIONS, f"{service.id}.1")
 
     guarded, revision = GuardedStore(api.store), api.store.revision
-    with acting_as(Caller("ci", (grant("viewer", "shop"),))), guarded.watch(TASKS) as early:
+    with acting_as(Principal("ci", (grant("viewer", "shop"),))), guarded.watch(TASKS) as early:
         await api.store.update(remove_everything)
         with guarded.watch(TASKS, since=revision) as resumed:
             for watch in (early, resumed):
@@ -460,7 +460,7 @@ async def test_exec_is_checked_against_the_stack_of_its_task(api, ref, options, 
         await deploy(api, image_spec(stack))
     await deploy(api, image_spec("shop-agent", mounts=(Mount(source="/", target="/host"),)))
     request = containers_pb2.StreamRequest(exec=containers_pb2.ExecBegin(ref=ref, **options)).SerializeToString()
-    caller = Caller("ci", (grant("deployer", "shop*"), grant("operator", "wiki")), method=EXEC)
+    caller = Principal("ci", (grant("deployer", "shop*"), grant("operator", "wiki")), method=EXEC)
     with acting_as(caller), pytest.raises(SwarmError) as raised:
         authorize_task_call(api.store.view(), EXEC, request, node_id)
     assert raised.value.code is code
@@ -469,6 +469,6 @@ async def test_exec_is_checked_against_the_stack_of_its_task(api, ref, options, 
 async def test_the_node_gets_the_id_of_the_task_that_was_checked(api):
     await deploy(api, image_spec("shop"))
     request = containers_pb2.StreamRequest(exec=containers_pb2.ExecBegin(ref="blog_web.1.task-shop"))
-    with acting_as(Caller("ci", (grant("deployer", "shop"),), method=EXEC)):
+    with acting_as(Principal("ci", (grant("deployer", "shop"),), method=EXEC)):
         _, relayed = authorize_task_call(api.store.view(), EXEC, request.SerializeToString(), "n1")
     assert containers_pb2.StreamRequest.FromString(relayed).exec.ref == "task-shop"

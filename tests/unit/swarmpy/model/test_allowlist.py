@@ -7,7 +7,7 @@ import pytest
 
 from swarmpy.engine_api.projects import PROJECT_FIELDS
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.allowlist.exceptions import Exceptions, Kind, parse_allow
+from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, parse_allow
 from swarmpy.model.allowlist.fields import SPEC_FIELDS, Fields, find_needs
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.container import ContainerConfig
@@ -83,17 +83,32 @@ def test_invalid_exceptions_are_rejected(text):
 @pytest.mark.parametrize(
     ("text", "kind", "allowed", "refused"),
     [
-        ("bind=/srv/shop", Kind.BIND, ["/srv/shop"], ["/srv/shop2", "/srv/shop/a", "/srv", "/srv/shop/.."]),
-        ("bind=/srv/*", Kind.BIND, ["/srv/a"], ["/srv", "/srv/", "/srv/..", "/srv/a/link", "/srv/{{.Task.ID}}"]),
-        ("bind=/srv", Kind.BIND_READ_ONLY, ["/srv"], ["/etc"]),
-        ("bind-ro=/srv", Kind.BIND, [], ["/srv"]),
-        ("port=8000-8099", Kind.PORT, ["8000", "8099"], ["7999", "8100", "auto"]),
-        ("port=auto", Kind.PORT, ["auto"], ["30000"]),
-        ("host=*.shop.example", Kind.HOST, ["a.shop.example", "*.shop.example"], ["shop.example", "myshop.example"]),
-        ("host=shop.example", Kind.HOST, ["shop.example"], ["*.shop.example", "shop.example.org", "*.example"]),
-        ("secret=shared_*", Kind.SECRET, ["shared_a"], ["shared", "bank_shared_a"]),
-        ("secret=*", Kind.CONFIG, [], ["a"]),
-        ("future=*", Kind.PRIVILEGED, [], [""]),
+        ("bind=/srv/shop", ExceptionKind.BIND, ["/srv/shop"], ["/srv/shop2", "/srv/shop/a", "/srv", "/srv/shop/.."]),
+        (
+            "bind=/srv/*",
+            ExceptionKind.BIND,
+            ["/srv/a"],
+            ["/srv", "/srv/", "/srv/..", "/srv/a/link", "/srv/{{.Task.ID}}"],
+        ),
+        ("bind=/srv", ExceptionKind.BIND_READ_ONLY, ["/srv"], ["/etc"]),
+        ("bind-ro=/srv", ExceptionKind.BIND, [], ["/srv"]),
+        ("port=8000-8099", ExceptionKind.PORT, ["8000", "8099"], ["7999", "8100", "auto"]),
+        ("port=auto", ExceptionKind.PORT, ["auto"], ["30000"]),
+        (
+            "host=*.shop.example",
+            ExceptionKind.HOST,
+            ["a.shop.example", "*.shop.example"],
+            ["shop.example", "myshop.example"],
+        ),
+        (
+            "host=shop.example",
+            ExceptionKind.HOST,
+            ["shop.example"],
+            ["*.shop.example", "shop.example.org", "*.example"],
+        ),
+        ("secret=shared_*", ExceptionKind.SECRET, ["shared_a"], ["shared", "bank_shared_a"]),
+        ("secret=*", ExceptionKind.CONFIG, [], ["a"]),
+        ("future=*", ExceptionKind.PRIVILEGED, [], [""]),
     ],
 )
 def test_what_an_exception_matches(text, kind, allowed, refused):

@@ -6,8 +6,8 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.release import UpdateHook
+from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.stack.convert import convert
-from swarmpy.stack.diff import diff_specs, replaces_tasks
 from swarmpy.stack.files.merge import merge
 from swarmpy.stack.files.tree import parse
 

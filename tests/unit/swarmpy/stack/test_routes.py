@@ -9,8 +9,8 @@ from swarmpy.errors import SwarmError
 from swarmpy.model.service import Service
 from swarmpy.model.template import target_ports
 from swarmpy.parsing.routes import format_route
+from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.stack.convert import convert
-from swarmpy.stack.diff import diff_specs, replaces_tasks
 from swarmpy.stack.files.tree import parse
 from swarmpy.stack.plan import plan_deploy
 from swarmpy.stack.traefik import route_suggestions

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.errors import InvalidSpecError, Problem
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
-from swarmpy.stack.key_paths import compose_key, with_compose_keys
+from swarmpy.spec_diff.compose_keys import compose_key, with_compose_keys
 
 SPEC = ServiceSpec(task=TaskSpec(container=ContainerSpec(env=("A=1", "B=2"))))
 

@@ -12,8 +12,8 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
+from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.convert import convert
-from swarmpy.stack.equivalence import are_equivalent
 from swarmpy.stack.files.tree import parse
 from swarmpy.stack.plan import DeployAction, plan_deploy
 

@@ -22,8 +22,8 @@ from swarmpy.parsing import autoscaling
 from swarmpy.parsing.ports import format_port, protocol_name
 from swarmpy.parsing.release import format_settings
 from swarmpy.parsing.routes import format_route
-from swarmpy.stack.equivalence import normalize_spec
-from swarmpy.stack.key_paths import compose_key
+from swarmpy.spec_diff.compose_keys import compose_key
+from swarmpy.spec_diff.equivalence import normalize_spec
 
 _ENV: Final = "task.container.env"
 _COMMANDS: Final = ("task.container.command", "task.container.args", "release.before_update.command")

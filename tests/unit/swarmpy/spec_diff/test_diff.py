@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.stack.convert import convert
-from swarmpy.stack.diff import diff_specs, replaces_tasks
 from swarmpy.stack.files.tree import parse
 
 
