@@ -148,6 +148,8 @@ class DocsCluster(Cluster):
             await client.secrets.remove(secret.id)
         for volume in await client.volumes.list():
             await client.volumes.remove(volume.name, force=True)
+        for token in await client.tokens.list():
+            await client.tokens.revoke(token.id)
 
     def _create_files(self) -> None:
         for directory in ("lib/swarmpy", "folder/programs"):
