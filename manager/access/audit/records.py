@@ -33,7 +33,16 @@ _DERIVED_TABLES: Final = (
 """Rows that change only as a consequence of another row's change."""
 _NAME_FIELDS: Final = ("name", "ref", "service_id", "node_id", "stack")
 _BOOKKEEPING_FIELDS: Final = frozenset(
-    {"version", "updated_at", "spec_revision", "retry_revision", "spec_version", "previous_spec"}
+    {
+        "version",
+        "updated_at",
+        "spec_revision",
+        "retry_revision",
+        "spec_version",
+        "previous_spec",
+        "update_status",
+        "origin",
+    }
 )
 
 

@@ -20,7 +20,7 @@ from swarmpy.manager.api.audit import AuditServicer
 from swarmpy.manager.store.tables import AUDIT_RECORDS, SERVICES, TOKENS, USERS
 from swarmpy.model.access import Grant, Role, Token, User
 from swarmpy.model.audit import AuditRecord, AuditTarget
-from swarmpy.model.service import Service
+from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
 from tests.support.clock import FakeClock, settle
 from tests.support.store import running_store
@@ -82,6 +82,11 @@ async def test_a_change_is_recorded_in_its_transaction_without_values(audited):
     assert record.targets == (AuditTarget("service", "shop_web", "shop", "update", keys),)
     assert record.version == new.version
     assert b"secret" not in msgspec.msgpack.encode(record)
+
+
+def test_the_status_that_follows_from_a_change_is_no_changed_key():
+    new = replace(service(image="b"), update_status=UpdateStatus(message="rollback requested"), spec_version=2)
+    assert list(changed_keys(service(), new)) == ["task.container.image"]
 
 
 def test_many_changed_variables_do_not_hide_other_keys():
