@@ -40,6 +40,7 @@ from swarmpy.manager.api.forwarding import FORWARDED_KEY, LeaderForwarder
 from swarmpy.manager.api.logs import read_last_lines
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.sso_logins import SsoLogins
+from swarmpy.manager.api.sso_sessions import SessionWriter
 from swarmpy.manager.api.tunnels.registry import TunnelRegistry
 from swarmpy.manager.autolock import AutolockKeyEncryptor
 from swarmpy.manager.autoscaler.loop import Autoscaler
@@ -147,7 +148,6 @@ class Manager:
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)
-        self._sso_logins = SsoLogins(self._store, clock, random_bytes, self._audit, partial(send_request, os.environ))
         self._api_store = GuardedStore(self._store, (check_roles, check_changes), (self._audit.record_changes,))
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
@@ -332,6 +332,7 @@ class Manager:
         }
 
     def _create_servers(self) -> GrpcServers:
+        http, sessions = partial(send_request, os.environ), SessionWriter(self._store, self._audit, self._forwarder)
         return GrpcServers(
             settings=self._settings,
             clock=self._clock,
@@ -347,7 +348,8 @@ class Manager:
             authority=self._authority,
             audit=self._audit,
             audit_writer=self._audit_writer,
-            sso_logins=self._sso_logins,
+            sso_logins=SsoLogins(self._store, self._clock, self._random_bytes, self._audit, http, sessions),
+            session_writer=sessions,
             dispatcher=self._dispatcher,
             broker=self._broker,
             tunnels=self._tunnels,

@@ -55,6 +55,7 @@ from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.api.servicer import ControlServicer, HealthServicer
 from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
+from swarmpy.manager.api.sso_sessions import SessionWriter
 from swarmpy.manager.api.tunnels.broker import TunnelBroker
 from swarmpy.manager.api.tunnels.proxy import NodeCallProxy
 from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
@@ -114,6 +115,7 @@ class GrpcServers:
     audit: AuditTrail
     audit_writer: AuditWriter
     sso_logins: SsoLogins
+    session_writer: SessionWriter
     dispatcher: Dispatcher
     broker: LogBroker
     tunnels: TunnelRegistry
@@ -194,6 +196,7 @@ class GrpcServers:
         payloads = PayloadsServicer(SecretAndConfigDataProvider(self.store), self._caller)
         payloads_pb2_grpc.add_PayloadsServicer_to_server(payloads, server)
         audit_pb2_grpc.add_AuditWriterServicer_to_server(self.audit_writer, server)
+        sso_pb2_grpc.add_SessionWriterServicer_to_server(self.session_writer, server)
         tunnels_pb2_grpc.add_TunnelBrokerServicer_to_server(self._create_tunnel_broker(), server)
         tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self.tunnels, peer_name), server)
         level = self.settings.feature_level

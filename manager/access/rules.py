@@ -86,6 +86,7 @@ INTERNAL_SERVICES: Final = frozenset(
         "Payloads",
         "Raft",
         "ServiceImages",
+        "SessionWriter",
         "TunnelBroker",
         "Tunnels",
     }

@@ -22,6 +22,7 @@ MANAGER_ONLY_SERVICES: Final = frozenset(
         "swarmpy.api.v1.Access",
         "swarmpy.api.v1.Sso",
         "swarmpy.api.v1.AuditWriter",
+        "swarmpy.api.v1.SessionWriter",
         "swarmpy.api.v1.Alerts",
         "swarmpy.api.v1.Routes",
     }

@@ -15,11 +15,10 @@ from swarmpy.manager.access.sso.http import IssuerHttp
 from swarmpy.manager.access.sso.identity import identify, no_role_error
 from swarmpy.manager.access.sso.provider import ProviderClient
 from swarmpy.manager.api.cluster import get_cluster
-from swarmpy.manager.api.users import add_token, check_digest, token_to_proto
+from swarmpy.manager.api.sso_sessions import SessionWriter, find_session
+from swarmpy.manager.api.users import check_digest, token_to_proto
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS
-from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.tables import SSO_ISSUERS
 from swarmpy.model.access import Token, TokenKind
 from swarmpy.model.sso import CI_SESSION_TTL_S, Issuer, IssuerKind, IssuerSpec
 from swarmpy.model.validate.sso import is_secure_url
@@ -28,9 +27,6 @@ from swarmpy.security import sealing
 from swarmpy.security.pkce import is_verifier, nonce_of
 
 BASE_SCOPES: Final = ("openid", "profile", "email")
-MAX_SESSIONS_PER_IDENTITY: Final = {IssuerKind.BROWSER: 20, IssuerKind.CI: 100}
-"""A further login ends the oldest. The parallel jobs of a branch share one identity."""
-MAX_SESSIONS_PER_ISSUER: Final = 5000
 LOGIN_BURST: Final = 200
 LOGINS_PER_S: Final = 0.1
 """For one identity, which could otherwise push everything else out of the audit log."""
@@ -41,13 +37,19 @@ def secret_purpose(issuer: Issuer) -> str:
 
 
 class SsoLogins:
-    """Serves anonymous callers, so it uses the plain store and writes its own audit records."""
+    """Verifies logins on the manager that receives them. Its callers are anonymous, so it reads the plain store."""
 
     def __init__(
-        self, store: Store, clock: Clock, random_bytes: RandomBytes, audit: AuditTrail, http: IssuerHttp
+        self,
+        store: Store,
+        clock: Clock,
+        random_bytes: RandomBytes,
+        audit: AuditTrail,
+        http: IssuerHttp,
+        sessions: SessionWriter,
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
-        self._audit, self._http = audit, http
+        self._audit, self._http, self._sessions = audit, http, sessions
         self._providers: dict[tuple[str, str], ProviderClient] = {}
         self._login_limit = RateLimiter(clock, per_second=LOGINS_PER_S, burst=LOGIN_BURST)
 
@@ -72,7 +74,7 @@ class SsoLogins:
         if bool(request.jwt) == bool(request.code):
             raise invalid("a login needs either a JWT or an authorization code")
         # A retry finds its session by the digest, since a code cannot be redeemed twice.
-        token = _session_with(self._store.view(), request.digest)
+        token = find_session(self._store.view(), request.digest)
         if token is None:
             issuer, claims = await (self._verify_job(request.jwt) if request.jwt else self._verify_browser(request))
             token = await self._open_session(issuer, claims, request.digest)
@@ -127,16 +129,7 @@ class SsoLogins:
             subject=identity.subject,
             conditions=tuple(dict.fromkeys(rule.condition for rule in identity.rules)),
         )
-
-        def change(tx: Transaction) -> Token:
-            if (earlier := _session_with(tx, digest)) is not None:
-                return earlier
-            _enforce_session_limits(tx, token, spec)
-            created = add_token(tx, token)
-            self._audit.record_changes(tx, dataclasses.replace(caller, token_id=token.id), tx.changes())
-            return created
-
-        return await self._store.update(change)
+        return await self._sessions.store(token, caller.source)
 
     def _browser_issuer(self) -> Issuer:
         for issuer in self._store.view().all(SSO_ISSUERS):
@@ -152,22 +145,3 @@ class SsoLogins:
         if key not in self._providers:
             self._providers[key] = ProviderClient(issuer.spec, self._http, self._clock)
         return self._providers[key]
-
-
-def _session_with(view: StoreView, digest: str) -> Token | None:
-    token = next(iter(view.find(TOKENS, "digest", digest)), None)
-    if token is not None and token.kind is not TokenKind.SESSION:
-        raise invalid("the digest is already in use: generate a new secret")
-    return token
-
-
-def _enforce_session_limits(tx: Transaction, token: Token, spec: IssuerSpec) -> None:
-    """Delete the oldest session of the same identity or, if the issuer has too many, an expired one."""
-    sessions = sorted(tx.find(TOKENS, "issuer_id", token.issuer_id), key=lambda one: (one.expires_at, one.version))
-    own = [one for one in sessions if one.subject == token.subject]
-    if len(own) >= MAX_SESSIONS_PER_IDENTITY[spec.kind]:
-        tx.delete(TOKENS, min(own, key=lambda one: one.version).id)
-    elif len(sessions) >= MAX_SESSIONS_PER_ISSUER:
-        if not sessions[0].is_expired(token.created_at):
-            raise precondition(f"issuer {spec.name} has {MAX_SESSIONS_PER_ISSUER} open sessions: try again later")
-        tx.delete(TOKENS, sessions[0].id)

@@ -112,6 +112,6 @@ class Sso:
 
     async def _log_in(self, request: pb.SsoLoginRequest) -> CreatedToken:
         secret = new_user_token("", self._call.random_bytes)
-        request.request_id, request.digest = self._call.request_id(), secret.digest
+        request.digest = secret.digest
         response = await self._call(self._stub.Login, request, self._timeout_s)
         return CreatedToken(from_proto(response.token, Token), UserToken(response.root_digest, secret.secret).text)

@@ -187,7 +187,7 @@ async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
         (await team.swarm.client.tokens.create("boss", grants=[grant("admin")])).text
     )
     await admin.get_by_role("button", name="Sign in").click()
-    await expect(admin.get_by_role("row", name="UpdateService").first).to_contain_text("sso:anna@acme.test")
+    await expect(admin.get_by_role("row", name="RestartService").first).to_contain_text("sso:anna@acme.test")
     await admin.get_by_role("link", name="Tokens").click()
     await admin.get_by_role("row", name="anna").get_by_role("button", name="Revoke").click()
     await admin.locator("dialog[open] [type=submit]").click()

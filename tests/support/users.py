@@ -7,6 +7,7 @@ import tempfile
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc.aio
 import msgspec
@@ -15,6 +16,7 @@ from scripts.cluster.credentials import connect_as
 from swarmpy.api.v1 import access_pb2_grpc, control_pb2_grpc, events_pb2_grpc, sso_pb2_grpc
 from swarmpy.client import Client
 from swarmpy.client.paths import sockets
+from swarmpy.clock import SystemClock
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.access.audit.trail import AuditTrail
@@ -22,10 +24,12 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.event_history import EventHistory
+from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
+from swarmpy.manager.api.sso_sessions import SessionWriter
 from swarmpy.manager.api.users import AccessServicer
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model import features
@@ -62,6 +66,7 @@ class AccessHarness:
         self.state_dir, self.store, self.clock = state_dir, store, FakeClock()
         self.admin = Client(sockets(state_dir))
         self.issuer = FakeIssuer(self.clock)
+        self.forwarder = LeaderForwarder(SimpleNamespace(is_leader=True), {}.__getitem__, SystemClock())
         self.on_read_barrier = partial(asyncio.sleep, 0)
         self._stack, self._tokens = stack, 0
         stack.push_async_callback(self.admin.aclose)
@@ -98,7 +103,8 @@ async def access_api():
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         access_pb2_grpc.add_AccessServicer_to_server(AccessServicer(guarded, clock, random_bytes), server)
         audit = AuditTrail(store, clock, lambda record: store.update(lambda tx: audit_log.append(tx, record)))
-        logins = SsoLogins(store, clock, random_bytes, audit, harness.issuer)
+        sessions = SessionWriter(store, audit, harness.forwarder)
+        logins = SsoLogins(store, clock, random_bytes, audit, harness.issuer, sessions)
         sso_pb2_grpc.add_SsoServicer_to_server(SsoServicer(guarded, random_bytes, logins), server)
         events = EventHistory(store, clock, partial(asyncio.sleep, 0))
         events_pb2_grpc.add_EventHistoryServicer_to_server(events, server)

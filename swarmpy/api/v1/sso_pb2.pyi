@@ -336,15 +336,15 @@ Global___LoginSettings: _TypeAlias = LoginSettings  # noqa: Y015
 
 @_typing.final
 class SsoLoginRequest(_message.Message):
+    """It has no request id, so it is not forwarded: a second manager could not redeem the code again."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
-    REQUEST_ID_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
     JWT_FIELD_NUMBER: _builtins.int
     CODE_FIELD_NUMBER: _builtins.int
     VERIFIER_FIELD_NUMBER: _builtins.int
     REDIRECT_URI_FIELD_NUMBER: _builtins.int
-    request_id: _builtins.str
     digest: _builtins.str
     """of the new session's secret, which the client generates"""
     jwt: _builtins.str
@@ -355,7 +355,6 @@ class SsoLoginRequest(_message.Message):
     def __init__(
         self,
         *,
-        request_id: _builtins.str = ...,
         digest: _builtins.str = ...,
         jwt: _builtins.str = ...,
         code: _builtins.str = ...,
@@ -364,7 +363,7 @@ class SsoLoginRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "digest", b"digest", "jwt", b"jwt", "redirect_uri", b"redirect_uri", "request_id", b"request_id", "verifier", b"verifier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "digest", b"digest", "jwt", b"jwt", "redirect_uri", b"redirect_uri", "verifier", b"verifier"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -392,3 +391,46 @@ class SsoLoginResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SsoLoginResponse: _TypeAlias = SsoLoginResponse  # noqa: Y015
+
+@_typing.final
+class StoreSessionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOKEN_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    token: _builtins.bytes
+    """MessagePack"""
+    source: _builtins.str
+    """the client's address, for the audit log"""
+    def __init__(
+        self,
+        *,
+        token: _builtins.bytes = ...,
+        source: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["source", b"source", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoreSessionRequest: _TypeAlias = StoreSessionRequest  # noqa: Y015
+
+@_typing.final
+class StoreSessionResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOKEN_FIELD_NUMBER: _builtins.int
+    token: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        token: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoreSessionResponse: _TypeAlias = StoreSessionResponse  # noqa: Y015

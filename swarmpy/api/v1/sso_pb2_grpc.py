@@ -314,3 +314,79 @@ class Sso:
             timeout,
             metadata,
             _registered_method=True)
+
+
+class SessionWriterStub:
+    """Served by the leader to other managers.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.StoreSession = channel.unary_unary(
+                '/swarmpy.api.v1.SessionWriter/StoreSession',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_sso__pb2.StoreSessionRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_sso__pb2.StoreSessionResponse.FromString,
+                _registered_method=True)
+
+
+class SessionWriterServicer:
+    """Served by the leader to other managers.
+    """
+
+    def StoreSession(self, request, context):
+        """Idempotent, by the session's digest.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_SessionWriterServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'StoreSession': grpc.unary_unary_rpc_method_handler(
+                    servicer.StoreSession,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_sso__pb2.StoreSessionRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_sso__pb2.StoreSessionResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'swarmpy.api.v1.SessionWriter', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('swarmpy.api.v1.SessionWriter', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class SessionWriter:
+    """Served by the leader to other managers.
+    """
+
+    @staticmethod
+    def StoreSession(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.SessionWriter/StoreSession',
+            swarmpy_dot_api_dot_v1_dot_sso__pb2.StoreSessionRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_sso__pb2.StoreSessionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)

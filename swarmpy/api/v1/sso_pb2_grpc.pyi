@@ -104,3 +104,34 @@ class SsoServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_sso_pb2.SsoLoginResponse, _abc.Awaitable[_sso_pb2.SsoLoginResponse]]: ...
 
 def add_SsoServicer_to_server(servicer: SsoServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
+
+class SessionWriterStub:
+    """Served by the leader to other managers."""
+
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> SessionWriterAsyncStub: ...
+    StoreSession: _grpc.UnaryUnaryMultiCallable[_sso_pb2.StoreSessionRequest, _sso_pb2.StoreSessionResponse]
+    """Idempotent, by the session's digest."""
+
+@_typing.type_check_only
+class SessionWriterAsyncStub(SessionWriterStub):
+    """Served by the leader to other managers."""
+
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    StoreSession: _aio.UnaryUnaryMultiCallable[_sso_pb2.StoreSessionRequest, _sso_pb2.StoreSessionResponse]  # type: ignore[assignment]
+    """Idempotent, by the session's digest."""
+
+class SessionWriterServicer(metaclass=_abc_1.ABCMeta):
+    """Served by the leader to other managers."""
+
+    @_abc_1.abstractmethod
+    def StoreSession(
+        self,
+        request: _sso_pb2.StoreSessionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_sso_pb2.StoreSessionResponse, _abc.Awaitable[_sso_pb2.StoreSessionResponse]]:
+        """Idempotent, by the session's digest."""
+
+def add_SessionWriterServicer_to_server(servicer: SessionWriterServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

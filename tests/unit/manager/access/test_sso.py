@@ -21,7 +21,7 @@ from swarmpy.manager.access.sso import provider
 from swarmpy.manager.access.sso.http import MAX_RESPONSE_BYTES, IssuerRequest, send_request
 from swarmpy.manager.access.sso.identity import identify
 from swarmpy.manager.access.sso.verification import import_keys
-from swarmpy.manager.api.sso_logins import MAX_SESSIONS_PER_IDENTITY
+from swarmpy.manager.api.sso_sessions import MAX_SESSIONS_PER_IDENTITY
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS
 from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
 from swarmpy.model.validate.sso import normalize_issuer
@@ -194,6 +194,24 @@ async def test_a_code_works_only_once_and_only_with_its_verifier(api):
     await refused(Code.UNAUTHENTICATED, "issuer is not", log_in(api, iss="https://other.test"))
     await refused(Code.UNAUTHENTICATED, "another client", log_in(api, aud=[AUDIENCE, "other"], azp="other"))
     await refused(Code.UNAUTHENTICATED, "not trusted", sso.exchange(api.issuer.sign(groups=["devs"])))
+
+
+async def test_an_election_during_a_login_does_not_redeem_the_code_again(api):
+    class Electing:
+        """Has no leader for the first two attempts to store the session."""
+
+        leader_addr, attempts = "", 0
+
+        @property
+        def is_leader(self):
+            self.attempts += 1
+            return self.attempts > 2
+
+    await api.admin.sso.add(PEOPLE)
+    api.forwarder.consensus = election = Electing()
+    me = await api.connect((await log_in(api)).text).users.whoami()
+    assert (me.user, election.attempts) == ("sso:anna", 3)
+    assert "request_id" not in sso_pb2.SsoLoginRequest.DESCRIPTOR.fields_by_name, "it would be forwarded and repeated"
 
 
 def test_the_challenge_matches_the_example_of_rfc_7636():
