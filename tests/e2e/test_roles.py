@@ -189,20 +189,31 @@ class Team(Swarm):
 
     async def call(self, token, method, fields=None):
         """Make a call and return its error, or None. Without `fields`, a write is invalid and changes nothing."""
+        for _ in range(10):
+            error = await self._call_once(token, method, fields)
+            # gRPC loses the status of a stream that is refused while its client is writing.
+            if not (method.client_streaming and error is not None and error.code is Code.INTERNAL):
+                break
+        return error
+
+    async def _call_once(self, token, method, fields):
         request = GetMessageClass(method.input_type)(**(fields or {}))
         if fields and "request_id" in method.input_type.fields_by_name:
             request.request_id = f"r{next(NUMBERS)}"
         metadata = [("authorization", f"Bearer {token}")]
         metadata += [(NODE_KEY, self.worker.name.encode())] if is_node_call(method) else []
-        call = self.channel.stream_stream(f"/{method.containing_service.full_name}/{method.name}")(
-            metadata=tuple(metadata), timeout=20
-        )
+        path, options = f"/{method.containing_service.full_name}/{method.name}", {"metadata": metadata, "timeout": 20}
+        if method.client_streaming:
+            call = self.channel.stream_stream(path)(**options)
+        else:
+            call = self.channel.unary_stream(path)(request.SerializeToString(), **options)
         try:
             if method.containing_service.name == "TaskAccess":
                 await call.read()  # the node's greeting
-            with suppress(grpc.RpcError, asyncio.InvalidStateError):  # the call has ended, which `read` reports
-                await call.write(request.SerializeToString())
-                await call.done_writing()
+            if method.client_streaming:
+                with suppress(grpc.RpcError, asyncio.InvalidStateError):  # the call has ended, which `read` reports
+                    await call.write(request.SerializeToString())
+                    await call.done_writing()
             responses = 2 if method.name == "Logs" else 1  # its first is only a greeting
             for _ in range(responses):
                 await call.read()
