@@ -117,6 +117,10 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
 
     async def _stream(self, inner: Any, caller: Principal, request: Any, context: Any) -> None:
         if caller.token_id:
+            if inspect.isasyncgenfunction(inner):
+                # The first write includes the headers. If it were cancelled, gRPC would send them again with the
+                # status, which then never reaches the client.
+                await context.send_initial_metadata(())
             serve = self._write_responses(inner, caller, request, context)
             await race(serve, self._raise_when_changed(caller), self._raise_when_cut_off())
         else:
