@@ -8,16 +8,15 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarmpy.security.names import USER_PORT_NAME
-from swarmpy.security.x509 import RootCaKeyPair, certificate_builder, key_usage, load_csr_key, load_root_key
+from swarmpy.security.x509 import RootCaKeyPair, load_csr_key, sign_leaf
 
 
 def issue_gateway_certificate(
@@ -26,7 +25,7 @@ def issue_gateway_certificate(
     """Issue a server certificate for `USER_PORT_NAME` and `names`, which are DNS names or IP addresses."""
     alternatives = [_general_name(name) for name in dict.fromkeys((USER_PORT_NAME, *names))]
     extensions = (x509.SubjectAlternativeName(alternatives), x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]))
-    return _issue(root, load_csr_key(csr_pem), USER_PORT_NAME, extensions, now_s, expires_s)
+    return sign_leaf(root, load_csr_key(csr_pem), _subject(USER_PORT_NAME), extensions, now_s, expires_s)
 
 
 def issue_user_certificate(
@@ -38,7 +37,8 @@ def issue_user_certificate(
         expires_s: Unix time; 0 for the root's expiry.
     """
     extensions = (x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]),)
-    return _issue(root, load_csr_key(csr_pem), f"token {token_id}", extensions, now_s, expires_s or float("inf"))
+    subject = _subject(f"token {token_id}")
+    return sign_leaf(root, load_csr_key(csr_pem), subject, extensions, now_s, expires_s or float("inf"))
 
 
 def key_digest(cert_der: bytes) -> str:
@@ -63,20 +63,5 @@ def _general_name(name: str) -> x509.GeneralName:
         return x509.DNSName(name)
 
 
-def _issue(
-    root: RootCaKeyPair,
-    key: ec.EllipticCurvePublicKey,
-    common_name: str,
-    extensions: Sequence[x509.ExtensionType],
-    now_s: float,
-    expires_s: float,
-) -> bytes:
-    issuer = x509.load_pem_x509_certificate(root.cert_pem)
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
-    expires_s = min(expires_s, issuer.not_valid_after_utc.timestamp())
-    builder = certificate_builder(subject, issuer.subject, key, now_s, expires_s)
-    builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-    builder = builder.add_extension(key_usage(signs_certificates=False), critical=True)
-    for extension in extensions:
-        builder = builder.add_extension(extension, critical=False)
-    return builder.sign(load_root_key(root.key_pem), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+def _subject(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])

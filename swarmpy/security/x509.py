@@ -6,6 +6,7 @@ Keys are EC P-256, except for user-supplied roots. There is no I/O, and times ar
 from __future__ import annotations
 
 import datetime
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -119,22 +120,33 @@ def issue(root: RootCaKeyPair, csr_pem: bytes, name: CertificateSubject, *, now_
         SwarmError: INVALID_ARGUMENT, the request is malformed or its signature is invalid.
     """
     public = load_csr_key(csr_pem)
-    issuer = x509.load_pem_x509_certificate(root.cert_pem)
-    subject = _subject(name.node_id, name.cluster_id)
-    expires_s = min(now_s + lifetime_s, issuer.not_valid_after_utc.timestamp())
-    builder = certificate_builder(subject, issuer.subject, public, now_s, expires_s)
     alternatives = [
         x509.DNSName(role_name(name.cluster_id, name.role)),
         x509.DNSName(node_name(name)),
         x509.UniformResourceIdentifier(spiffe_uri(name)),
     ]
-    builder = builder.add_extension(x509.SubjectAlternativeName(alternatives), critical=False)
+    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    extensions = (x509.SubjectAlternativeName(alternatives), x509.ExtendedKeyUsage(usages))
+    return sign_leaf(root, public, _subject(name.node_id, name.cluster_id), extensions, now_s, now_s + lifetime_s)
+
+
+def sign_leaf(
+    root: RootCaKeyPair,
+    key: ec.EllipticCurvePublicKey,
+    subject: x509.Name,
+    extensions: Sequence[x509.ExtensionType],
+    now_s: float,
+    expires_s: float,
+) -> bytes:
+    """Return a PEM certificate that cannot sign others, and that expires with the root at the latest."""
+    issuer = x509.load_pem_x509_certificate(root.cert_pem)
+    expires_s = min(expires_s, issuer.not_valid_after_utc.timestamp())
+    builder = certificate_builder(subject, issuer.subject, key, now_s, expires_s)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     builder = builder.add_extension(key_usage(signs_certificates=False), critical=True)
-    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-    cert = builder.sign(load_root_key(root.key_pem), hashes.SHA256())
-    return cert.public_bytes(serialization.Encoding.PEM)
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=False)
+    return builder.sign(load_root_key(root.key_pem), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
 def validity(cert_pem: bytes) -> tuple[float, float]:
