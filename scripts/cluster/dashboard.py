@@ -33,9 +33,11 @@ async def run_dashboard(node: Node) -> AsyncIterator[tuple[asyncio.subprocess.Pr
 
 
 @asynccontextmanager
-async def open_browser(*args: str, trusts_any_certificate: bool = False) -> AsyncIterator[BrowserContext]:
-    """Yield a new profile in the system's Chromium, which is started with `args`."""
-    if (path := shutil.which("chromium")) is None:
+async def open_browser(
+    *args: str, program: str = "chromium", trusts_any_certificate: bool = False
+) -> AsyncIterator[BrowserContext]:
+    """Yield a new profile in the system's Chromium, which `program` starts with `args`."""
+    if (path := shutil.which(program)) is None:
         raise RuntimeError("Chromium is not installed: apt-get install chromium")
     async with (
         async_playwright() as playwright,

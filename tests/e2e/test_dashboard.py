@@ -13,10 +13,11 @@ from playwright.async_api import expect
 from yarl import URL
 
 from scripts.cluster import Cluster, until
-from scripts.cluster.dashboard import open_browser, run_dashboard
+from scripts.cluster.dashboard import run_dashboard
 from swarmpy.client import ConfigSpec, ContainerSpec, Runtime, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import Availability
+from tests.support.browser import isolated_browser
 
 pytestmark = [
     pytest.mark.e2e,
@@ -41,7 +42,7 @@ async def site():
     async with Cluster(managers=3) as cluster:
         leader = await cluster.leader()
         follower = next(node for node in cluster.managers if node is not leader)
-        async with run_dashboard(follower) as (process, link), open_browser() as browser:
+        async with run_dashboard(follower) as (process, link), isolated_browser() as browser:
             page, errors = await browser.new_page(), []
             # Chromium reports violations of the content security policy as console errors.
             page.on("console", lambda message: message.type == "error" and errors.append(message.text))

@@ -18,13 +18,13 @@ from playwright.async_api import expect
 from yarl import URL
 
 from scripts.cluster import command_line
-from scripts.cluster.dashboard import open_browser
 from swarmpy.addresses import USER_PORT
 from swarmpy.dashboard.assets import XTERM_FILE
 from swarmpy.dashboard.shared.commands import DEFAULT_USER
 from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.route import EdgeSpec
 from swarmpy.model.states import NodeRole
+from tests.support.browser import isolated_browser
 from tests.support.ports import free_port
 from tests.support.swarm import Swarm, process_spec
 from tests.support.users import grant, in_stack
@@ -81,11 +81,8 @@ async def team():
             "sso", "add", "--client-id=swarm", "--client-secret-file=-", "acme", issuer, stdin=b"secret\n"
         )
         await cli("sso", "grant", "--group=devs", "--role=deployer", "--stack=shop", "--allow=process,managers", "acme")
-        # The provider's page names a style sheet on the internet, so the browser may resolve only our own hosts.
-        rules = f"MAP {HOST} {follower.address}, MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"
-        browser = await stack.enter_async_context(
-            open_browser(f"--host-resolver-rules={rules}", "--no-proxy-server", trusts_any_certificate=True)
-        )
+        hosts = {HOST: follower.address}
+        browser = await stack.enter_async_context(isolated_browser(hosts, trusts_any_certificate=True))
         yield SimpleNamespace(swarm=swarm, node=follower, issuer=issuer, digest=added.err.split()[-1], browser=browser)
 
 

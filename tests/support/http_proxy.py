@@ -51,15 +51,16 @@ class HttpProxy:
             else:
                 outer.write(head)
             async with asyncio.TaskGroup() as group:
-                group.create_task(_forward(reader, outer))
-                group.create_task(_forward(inner, writer))
+                group.create_task(forward(reader, outer))
+                group.create_task(forward(inner, writer))
         except (OSError, asyncio.IncompleteReadError):
             return
         finally:
             writer.close()
 
 
-async def _forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Copy a stream to its end, then close the writer."""
     while data := await reader.read(1 << 16):
         writer.write(data)
         await writer.drain()
