@@ -149,10 +149,10 @@ class TunnelRig:
         credentials = live_server_credentials(lambda: self.founding.identity)
         self.address = f"127.0.0.1:{network.add_secure_port('127.0.0.1:0', credentials)}"
         audit = AuditTrail(self.store, self.clock, lambda record: self.store.update(lambda tx: append(tx, record)))
-        proxy = NodeCallProxy(
+        self.proxy = NodeCallProxy(
             self.registry, broker.request, self.store, consensus.read_barrier, self.address, self.clock, audit
         )
-        return [network, self._local_server("control.sock", proxy), self._local_server("node.sock", self.api)]
+        return [network, self._local_server("control.sock", self.proxy), self._local_server("node.sock", self.api)]
 
     def _local_server(self, name: str, handler: grpc.GenericRpcHandler) -> grpc.aio.Server:
         server = grpc.aio.server(handlers=(handler,), interceptors=(AuthAndErrorInterceptor(),), options=SERVER)

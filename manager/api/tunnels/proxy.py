@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import grpc
 
+from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.aio.race import race
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
@@ -78,7 +79,8 @@ class NodeCallProxy(grpc.GenericRpcHandler):
             requests = await _started(requests)  # a refused call does not reach the node
         with self._registry.open(node.id) as tunnel:
             await self._connect(tunnel, node, method, context.time_remaining())
-            await context.send_initial_metadata(())
+            # If a revocation interrupted this, gRPC would repeat the headers with the status, which is then lost.
+            await run_to_completion(context.send_initial_metadata(()))
             await race(
                 _relay_responses(tunnel, node, context),
                 _relay_requests(tunnel, requests),

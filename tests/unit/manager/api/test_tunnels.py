@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import grpc
 import grpc.aio
@@ -16,13 +17,13 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.model.states import NodeState
 from swarmpy.reasons import Reason
 from swarmpy.rpc.dial import WINDOW_BYTES, manager_channel
-from swarmpy.rpc.status import to_error
+from swarmpy.rpc.status import NODE_KEY, to_error
 from swarmpy.rpc.tunnel import TUNNEL_KEY
 from tests.support.tunnels import METHOD, tunnel_rig
 
 CHUNK = bytes(256 * 1024)
-MAX_IN_FLIGHT_BYTES = 4 * WINDOW_BYTES
-"""One window for each of the three connections, and the messages that the relays hold."""
+MAX_IN_FLIGHT_BYTES = 3 * (2 * WINDOW_BYTES)
+"""Each of the three connections holds a window, and less than another in gRPC's buffers and the relay's messages."""
 
 
 async def error_of(awaitable):
@@ -135,6 +136,27 @@ async def test_stalled_node_stops_the_client_and_cancelling_frees_everything():
         call.cancel()
         other.cancel()
         await rig.until_closed()
+
+
+async def test_cancellation_does_not_interrupt_the_headers():
+    """gRPC would send them again with the status, and the client would wait forever. A revocation cancels like this."""
+    started, sent = asyncio.Event(), asyncio.get_running_loop().create_future()
+
+    async def send_initial_metadata(metadata):
+        started.set()
+        await sent
+
+    async with tunnel_rig() as rig:
+        handler = rig.proxy.service(SimpleNamespace(method=METHOD, invocation_metadata=((NODE_KEY, b"w1"),)))
+        context = SimpleNamespace(time_remaining=lambda: None, send_initial_metadata=send_initial_metadata)
+        serving = asyncio.ensure_future(handler.stream_stream(None, context))
+        await started.wait()
+        serving.cancel()
+        await round_trip(rig.call())
+        assert not sent.cancelled()
+        sent.set_result(None)
+        with pytest.raises(asyncio.CancelledError):
+            await serving
 
 
 @pytest.mark.parametrize(
