@@ -15,7 +15,9 @@ from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.audit import OK, AuditRecord, AuditTarget
+from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.states import enum_name
 
 MAX_TARGETS: Final = 4
 MAX_KEYS_PER_MAP: Final = 8
@@ -42,6 +44,7 @@ _BOOKKEEPING_FIELDS: Final = frozenset(
         "previous_spec",
         "update_status",
         "origin",
+        "release_request",
     }
 )
 
@@ -89,9 +92,15 @@ def _target(change: RowChange[Any]) -> AuditTarget:
         kind=change.table.noun,
         name=getattr(row, "name", "") or row.id,
         stack=labels.get(STACK_LABEL, ""),
-        action="update" if is_update else "create" if before is None else "remove",
+        action=_update_action(before, after) if is_update else "create" if before is None else "remove",
         keys=tuple(changed_keys(before, after)) if is_update else (),
     )
+
+
+def _update_action(before: Any, after: Any) -> str:
+    """Return `update`, or a new instruction for a release, such as `promote`, which the changed keys would not show."""
+    is_instruction = isinstance(after, Service) and after.release_request != before.release_request
+    return enum_name(after.release_request.action) if is_instruction else "update"
 
 
 def changed_keys(before: msgspec.Struct, after: msgspec.Struct) -> Iterator[str]:

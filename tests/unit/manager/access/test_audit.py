@@ -20,6 +20,7 @@ from swarmpy.manager.api.audit import AuditServicer
 from swarmpy.manager.store.tables import AUDIT_RECORDS, SERVICES, TOKENS, USERS
 from swarmpy.model.access import Grant, Role, Token, User
 from swarmpy.model.audit import AuditRecord, AuditTarget
+from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
 from tests.support.clock import FakeClock, settle
@@ -82,6 +83,15 @@ async def test_a_change_is_recorded_in_its_transaction_without_values(audited):
     assert record.targets == (AuditTarget("service", "shop_web", "shop", "update", keys),)
     assert record.version == new.version
     assert b"secret" not in msgspec.msgpack.encode(record)
+
+
+@pytest.mark.parametrize("action", ["pause", "resume", "promote", "abort"])
+async def test_an_instruction_for_a_release_is_named(audited, action):
+    await audited.start()
+    old = await audited.api.update(lambda tx: tx.create(SERVICES, service()))
+    request = ReleaseRequest(old.spec_version, ReleaseAction[action.upper()])
+    await audited.api.update(lambda tx: tx.update(SERVICES, replace(old, release_request=request)))
+    assert audited.records[-1].targets == (AuditTarget("service", "shop_web", "shop", action),)
 
 
 def test_the_status_that_follows_from_a_change_is_no_changed_key():
