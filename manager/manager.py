@@ -144,7 +144,7 @@ class Manager:
         self._events = EventHistory(self._store, clock, self._leader_tracker.read_barrier)
         self._stats = ClusterStats(self._store, clock)
         self._autoscaler = Autoscaler(self._store, clock, self._stats)
-        self._analyzer = ReleaseAnalyzer(self._store, clock, self._stats.history)
+        self._analyzer = ReleaseAnalyzer(self._store, clock, self._stats.history, self._stats.silent_nodes)
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)

@@ -20,7 +20,7 @@ MIN_REQUESTS_TO_PASS: Final = 100
 PASS_AFTER_S: Final = 30.0
 TOO_LITTLE_AFTER_S: Final = 60.0
 MAX_WAIT_S: Final = 300.0
-"""How long a doubtful version delays the update."""
+"""How long a doubtful version, or a silent node, delays the update."""
 WARM_UP_S: Final = 10.0
 """Latency is ignored for this long after a version's first request, while it fills caches and opens connections."""
 _NO_REQUESTS: Final = Proportion()
@@ -32,14 +32,16 @@ class Contenders:
 
     Attributes:
         new_name: the subject of messages, such as "canary shop.1".
-        is_ready: a task of the new version is ready.
+        is_ready: a task of the new version is ready, on a node that is not down.
         is_alone: no task of an old version gets traffic.
+        silent_node: the name of a node that may have requests, but does not report them.
     """
 
     new_name: str
     old_version: int
     is_ready: bool = True
     is_alone: bool = False
+    silent_node: str = ""
 
 
 class Judgement(NamedTuple):
@@ -64,6 +66,7 @@ class ReleaseJudge:
     def __init__(self, errors_before: Proportion = _NO_REQUESTS) -> None:
         self._errors, self._latency = Comparison(errors_before), Comparison(_NO_REQUESTS)
         self._ready_s: float | None = None
+        self._counted_since_s: float | None = None  # since when a new task is ready and all nodes report
         self._first_request_s: float | None = None
 
     def step(
@@ -72,6 +75,10 @@ class ReleaseJudge:
         """Record the requests since the previous step, and return the verdict on everything so far."""
         if self._ready_s is None and contenders.is_ready:
             self._ready_s = now_s
+        if contenders.silent_node or not contenders.is_ready:
+            self._counted_since_s = None
+        elif self._counted_since_s is None:
+            self._counted_since_s = now_s
         if self._first_request_s is None and (new.requests or new.timed):
             self._first_request_s = now_s
         warm_up_s = min(WARM_UP_S, _shortened(PASS_AFTER_S, policy) / 3) if policy.max_latency_s else 0.0
@@ -104,13 +111,18 @@ class ReleaseJudge:
         is_doubtful = any(metric.comparison.is_doubtful(metric.limit) for metric in metrics)
         requests = min(metric.comparison.total.new.total for metric in metrics)
         is_enough = requests >= MIN_REQUESTS_TO_PASS and not is_doubtful
-        wait_s = MAX_WAIT_S if is_doubtful else _shortened(PASS_AFTER_S if is_enough else TOO_LITTLE_AFTER_S, policy)
-        if waited_s < wait_s:
+        if is_enough:
+            is_due = waited_s >= _shortened(PASS_AFTER_S, policy)
+        else:
+            counted_s = 0.0 if self._counted_since_s is None else now_s - self._counted_since_s
+            is_due = not is_doubtful and counted_s >= _shortened(TOO_LITTLE_AFTER_S, policy)
+        if not is_due and waited_s < MAX_WAIT_S:
             return Judgement(AnalysisVerdict.PENDING)
         numbers = "; ".join(_quote(metric, metric.comparison.total, contenders) for metric in metrics)
         if is_enough:
             return Judgement(AnalysisVerdict.PASSED, f"{contenders.new_name}: {numbers}")
-        too_few = f"too little traffic to judge ({_requests(requests)} in {format_duration(round(waited_s))})"
+        missing = f", and no counts from node {contenders.silent_node}" if contenders.silent_node else ""
+        too_few = f"too little traffic to judge ({_requests(requests)} in {format_duration(round(waited_s))}{missing})"
         reason = f"the requests are inconclusive ({numbers})" if is_doubtful else too_few
         message = f"{contenders.new_name}: {reason}; going by health checks"
         return Judgement(AnalysisVerdict.TOO_LITTLE_TRAFFIC, message)

@@ -16,13 +16,15 @@ from swarmpy.manager.analysis.comparison import Proportion
 from swarmpy.manager.analysis.judge import Contenders, ReleaseJudge
 from swarmpy.manager.policy.release_traffic import is_under_analysis
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import SERVICES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
+from swarmpy.model.node import Node
 from swarmpy.model.release_progress import is_canary, is_withheld, stable_version
 from swarmpy.model.service import Service
+from swarmpy.model.states import NodeState
 from swarmpy.model.stats import StatsPoint, Usage
 from swarmpy.model.stats_report import MAX_PERIOD_S, MAX_REPORT_BYTES, MIN_PERIOD_S
 from swarmpy.model.version_counts import REPORT_INTERVAL_S, VersionCounts, VersionReport, add_counts
@@ -55,13 +57,19 @@ class ReleaseAnalyzer:
 
     Args:
         usage_history: returns a service's usage during the given number of seconds, oldest first.
+        silent_nodes: returns the nodes whose requests are not being reported. An idle node sends no counts either.
     """
 
     def __init__(
-        self, store: Store, clock: Clock, usage_history: Callable[[Service, float], Sequence[StatsPoint]]
+        self,
+        store: Store,
+        clock: Clock,
+        usage_history: Callable[[Service, float], Sequence[StatsPoint]],
+        silent_nodes: Callable[[], Sequence[Node]],
     ) -> None:
         self._store = store
         self._usage_history = usage_history
+        self._silent_nodes = silent_nodes
         self._clock = clock
         self._releases: dict[str, _Release] = {}
 
@@ -100,8 +108,9 @@ class ReleaseAnalyzer:
                     self._track(change.id, change.after)
                 continue
             due_s = self._clock.monotonic() + REPORT_INTERVAL_S
+            silent_node = min((node.name for node in self._silent_nodes()), default="")
             for release in list(self._releases.values()):
-                await self._step(release)
+                await self._step(release, silent_node)
                 await asyncio.sleep(0)
 
     def _track(self, service_id: str, service: Service | None) -> None:
@@ -116,10 +125,10 @@ class ReleaseAnalyzer:
                 service, ReleaseJudge(_errors(points[-1].usage if points else Usage()))
             )
 
-    async def _step(self, release: _Release) -> None:
+    async def _step(self, release: _Release, silent_node: str) -> None:
         service, new, old = release.service, release.new, release.old
         release.new = release.old = _NO_COUNTS
-        contenders = find_contenders(self._store.view(), service)
+        contenders = find_contenders(self._store.view(), service, silent_node)
         verdict, message = release.judge.step(service.spec.release, contenders, new, old, self._clock.monotonic())
         if _is_stronger(verdict, service):
             log.info("release_judged", service=service.name, verdict=verdict.name.lower(), reason=message)
@@ -127,7 +136,7 @@ class ReleaseAnalyzer:
             await self._store.update(partial(_store_verdict, service.id, analysis))
 
 
-def find_contenders(view: StoreView, service: Service) -> Contenders:
+def find_contenders(view: StoreView, service: Service, silent_node: str) -> Contenders:
     """Return which versions of a service are serving."""
     ready = [task for task in view.find(TASKS, "service_id", service.id) if task.is_endpoint]
     new = [task for task in ready if task.spec_version == service.spec_version]
@@ -135,9 +144,15 @@ def find_contenders(view: StoreView, service: Service) -> Contenders:
     return Contenders(
         new_name=f"canary {service.name}.{new[0].slot}" if is_one_canary else f"version {service.spec_version}",
         old_version=stable_version(service),
-        is_ready=bool(new),
+        is_ready=not all(_is_down(view, task.node_id) for task in new),
         is_alone=all(task.spec_version == service.spec_version or is_withheld(service, task) for task in ready),
+        silent_node=silent_node,
     )
+
+
+def _is_down(view: StoreView, node_id: str) -> bool:
+    node = view.get(NODES, node_id)
+    return node is None or node.state is NodeState.DOWN
 
 
 def _errors(usage: Usage) -> Proportion:

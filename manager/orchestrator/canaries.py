@@ -60,7 +60,7 @@ class CanarySlots:
         if (crashed := _first_crash(context.service, canaries)) is not None:
             self._crashed[place] = crashed
         task = canaries[-1]
-        if not task.is_endpoint:
+        if not task.is_endpoint or context.is_on_down_node(task):
             is_just_prepared = before is not None and before.grace_s and task.state >= TaskState.READY
             since = context.now if before is None or (is_just_prepared and not task.restarts) else before.since
             self._unready[place] = _Unready(task, since, prepare_grace_s(context.service, task))

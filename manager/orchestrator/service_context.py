@@ -253,6 +253,11 @@ class ServiceContext:
         node = self.node(task.node_id) if task.node_id else None
         return node is not None and _accepts_tasks(node) and not is_shutting_down(node)
 
+    def is_on_down_node(self, task: Task) -> bool:
+        """Return whether the task's status may be stale. It stays on such a node if no other can take it."""
+        node = self.node(task.node_id) if task.node_id else None
+        return node is not None and node.state is NodeState.DOWN
+
     def trusted_at(self, task: Task) -> float:
         """Return the wall-clock time from which a ready task is trusted enough to stop its predecessors.
 

@@ -93,6 +93,10 @@ class ClusterStats:
         """Return the nodes' current samples, by node id."""
         return self._table.current_samples(self._store.view(), self._clock.monotonic())
 
+    def silent_nodes(self) -> list[Node]:
+        """Return the nodes that may serve clients and are not down, but whose report is overdue."""
+        return self._table.silent_nodes(self._store.view(), self._clock.monotonic())
+
     def disk_ratios(self) -> dict[str, float]:
         """Return the used fraction of each node's disk, by node id, leaving out those for which it is unknown."""
         return self._table.disk_ratios(self._store.view(), self._clock.monotonic())

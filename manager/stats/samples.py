@@ -12,7 +12,7 @@ from swarmpy.manager.stats.routes import RouteRates, RouteTotals
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import AppProtocol, PublishMode
-from swarmpy.model.node import Node
+from swarmpy.model.node import Capability, Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.stats import NodeStats, ServiceStats, TaskStats, TrafficTotals, Usage
@@ -20,6 +20,7 @@ from swarmpy.model.stats_report import ResourceSample, StatsReport, Traffic
 from swarmpy.model.task import Task
 
 MAX_MISSED_REPORTS: Final = 3
+_OVERDUE_PERIODS: Final = 1.5
 _RESOURCES: Final = ResourceSample.__struct_fields__
 _RUNNING: Final = TaskState.RUNNING  # looking up an enum member costs as much as the rest of `_is_running`
 _IDLE: Final = Usage(cpu_cores=0.0, memory_bytes=0.0)
@@ -138,6 +139,20 @@ class NodeStatsTable:
     def current_samples(self, view: StoreView, now_s: float) -> dict[str, NodeStatsSample]:
         """Return the samples that are not outdated, by node ID."""
         return {key: sample for key in self._samples if (sample := self._current(view, key, now_s))}
+
+    def silent_nodes(self, view: StoreView, now_s: float) -> list[Node]:
+        """Return the nodes with a load balancer that are not down, and have no sample or an overdue one."""
+        punctual = {
+            key
+            for key, one in self._samples.items()
+            if now_s - one.received_s <= _OVERDUE_PERIODS * one.report.period_s
+        }
+        return [
+            node
+            for node in view.all(NODES)
+            if node.state is not NodeState.DOWN and Capability.DATA_PLANE in node.description.capabilities
+            if node.id not in punctual
+        ]
 
     def report_sizes(self) -> list[int]:
         """Return the number of rows in each node's latest report."""

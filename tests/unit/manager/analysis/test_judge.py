@@ -42,7 +42,8 @@ def run(lines):
     judge, output, last = ReleaseJudge(), [], AnalysisVerdict.PENDING
     seconds = [options for duration, options in map(parse, lines[1:]) for _ in range(int(duration[:-1]))]
     for now_s, options in enumerate(seconds, 1):
-        contenders = Contenders("canary shop.1", 7, is_ready="unready" not in options, is_alone="alone" in options)
+        is_ready, is_alone = "unready" not in options, "alone" in options
+        contenders = Contenders("canary shop.1", 7, is_ready, is_alone, silent_node=options.get("silent", ""))
         verdict, message = judge.step(policy, contenders, counts(options, "new"), counts(options, "old"), now_s)
         if verdict not in (last, AnalysisVerdict.PENDING) and last is not AnalysisVerdict.FAILED:
             output.append(f"{now_s}s {verdict.name}: {message}")

@@ -12,12 +12,12 @@ from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.endpoints import decoder
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseStage, ReleaseStatus
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec, TaskSpec
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.stats import StatsPoint, Usage
 from swarmpy.model.task import Task
 from swarmpy.model.version_counts import VersionCounts
@@ -39,10 +39,10 @@ async def store_with(service):
 
 
 @contextlib.asynccontextmanager
-async def leader(store, history=()):
+async def leader(store, history=(), silent_nodes=()):
     """Yield a function that reports the same rows each second, and returns the service afterwards."""
     clock = FakeClock()
-    analyzer = ReleaseAnalyzer(store, clock, lambda *_: history)
+    analyzer = ReleaseAnalyzer(store, clock, lambda *_: history, lambda: silent_nodes)
 
     async def report(seconds, *rows):
         for _ in range(seconds):
@@ -89,6 +89,22 @@ async def test_a_single_replica_is_compared_with_the_stats_from_before_its_updat
         assert (await report(10, (8, 50, 50))).analysis_verdict is verdict
 
 
+async def test_a_silent_node_is_not_taken_for_too_little_traffic():
+    silent = [Node(id="n", spec=NodeSpec(name="w1"))]
+    async with store_with(SHOP) as store, leader(store, silent_nodes=silent) as report:
+        assert (await report(70)).analysis is None
+        silent.clear()
+        assert (await report(59)).analysis is None
+        assert (await report(2)).analysis_verdict is AnalysisVerdict.TOO_LITTLE_TRAFFIC
+
+
+async def test_a_canary_on_a_node_that_is_down_is_not_ready():
+    async with store_with(SHOP) as store, leader(store) as report:
+        await report(10)
+        await store.update(lambda tx: tx.update(NODES, replace(tx.get(NODES, "n"), state=NodeState.DOWN)))
+        assert (await report(100)).analysis is None
+
+
 async def test_a_service_without_a_release_in_progress_gets_no_verdict():
     async with store_with(replace(SHOP, release=ReleaseStatus())) as store, leader(store) as report:
         assert (await report(10, (8, 50, 50), (7, 95, 0))).analysis is None
@@ -98,7 +114,7 @@ async def test_a_service_without_a_release_in_progress_gets_no_verdict():
 async def test_an_invalid_report_is_rejected(data):
     async with running_store() as store:
         with pytest.raises(ValueError, match=r"MessagePack|>= 0"):
-            ReleaseAnalyzer(store, FakeClock(), lambda *_: ()).receive(data)
+            ReleaseAnalyzer(store, FakeClock(), lambda *_: (), list).receive(data)
 
 
 async def test_blue_green_hides_its_tasks_from_earlier_releases_and_switches_in_one_update():

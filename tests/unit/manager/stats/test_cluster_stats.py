@@ -13,7 +13,7 @@ from swarmpy.manager.stats.cluster_stats import ClusterStats
 from swarmpy.manager.stats.metrics import ClusterMetricsCollector
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.endpoints import AppProtocol, ServicePort
-from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.service import Endpoint, Service
 from swarmpy.model.spec import ServiceSpec, TaskSpec
@@ -122,6 +122,21 @@ async def test_responses_are_summed_by_route_and_unknown_without_a_serving_node(
     await set_routes("shop", "later")
     shop, later = (await leader.service(WEB)).routes
     assert (shop.requests_per_s, shop.responses["5xx"], later) == (None, 5, RouteStats("later"))
+
+
+async def test_a_load_balancers_node_is_silent_until_it_reports_in_time_or_is_down(leader):
+    def silent():
+        return [node.id for node in leader.stats.silent_nodes()]
+
+    await leader.change(NODES, "n1", description=NodeDescription(capabilities=(Capability.DATA_PLANE,)))
+    assert silent() == ["n1"]
+    leader.report("n1")
+    await leader.clock.advance(7)
+    assert silent() == []
+    await leader.clock.advance(1)
+    assert silent() == ["n1"]
+    await leader.change(NODES, "n1", state=NodeState.DOWN)
+    assert silent() == []
 
 
 async def test_traffic_that_no_load_balancer_sees_is_unknown(leader):
