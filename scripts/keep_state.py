@@ -16,6 +16,7 @@ import json
 import os
 import shlex
 import shutil
+import socket
 import struct
 import sys
 import tarfile
@@ -36,6 +37,7 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.service import RegistryAuth
 from swarmpy.model.spec import ContainerSpec, NetworkAttachment, Placement, ServiceSpec, TaskSpec
 from swarmpy.security import identity, node_key
+from swarmpy.worker.machine.namespace import open_in
 from tests.support.images import Entry, ImageBuilder, directory, write_layout_tar
 
 NODE, ROWS, SAVED, LOCAL, UNLOCK_KEY = "node", "rows.json", "saved.snap", "local.json", "unlock-key"
@@ -129,6 +131,11 @@ SETUP_COMMANDS: Final = (
     "alert add --webhook http://127.0.0.1:1/slack --format slack",
     "alert add --heartbeat http://127.0.0.1:1/heartbeat",
 )
+ISSUER_PORT: Final = 9400
+SSO_COMMANDS: Final = (
+    f"sso add --client-id swarm --client-secret-file {{root}}/client-secret acme http://127.0.0.1:{ISSUER_PORT}",
+    "sso grant --group devs --role deployer --stack shop acme",
+)
 POST_SNAPSHOT_COMMANDS: Final = (
     "service update -d --env-add COLOUR=blue web",
     "config rm settings-2",
@@ -192,6 +199,7 @@ async def _populate(cluster: Cluster) -> None:
     await node.cli("image", "import", str(image), "pause:1")
     for line in SETUP_COMMANDS:
         await _run_command(node, line, cluster.root)
+    await _add_issuer(node, cluster.root)
     await node.client.services.create(WITH_PASSWORD, auth=PASSWORD)
     await until(lambda: _has_replicas(node, RUNNING), what="the services are running")
     await until(lambda: _has_alerts(node), what="an alert is stored")
@@ -213,6 +221,25 @@ async def _populate(cluster: Cluster) -> None:
     for volume in await node.client.volumes.list():
         await asyncio.to_thread(Path(volume.mountpoint, "data").write_text, f"stored in {volume.name}")
     (cluster.root / LOCAL).write_text(json.dumps(await local_objects(node), indent=1))
+
+
+async def _add_issuer(node: Node, root: Path) -> None:
+    """Set up single sign-on, for which a provider must respond in the node's network namespace."""
+    (root / "client-secret").write_text("secret")
+    command = (*node.location.nsenter, sys.executable, "-m", "oidc_provider_mock", f"--port={ISSUER_PORT}")
+    provider = await asyncio.create_subprocess_exec(*command)
+
+    async def is_listening() -> bool:
+        with open_in(node.location.netns, socket.socket) as probe:
+            return probe.connect_ex(("127.0.0.1", ISSUER_PORT)) == 0
+
+    try:
+        await until(is_listening, what="the provider listens")
+        for line in SSO_COMMANDS:
+            await _run_command(node, line, root)
+    finally:
+        provider.kill()
+        await provider.wait()
 
 
 async def local_objects(node: Node) -> dict[str, dict[str, Any]]:
