@@ -102,7 +102,7 @@ async def test_find_scale_restart_and_roll_back_a_service(site, page):
     await confirm(page, "Restart", "service restart web")
     assert (await site.client.services.get("web")).service.spec.task.force_update == 1
 
-    await page.get_by_role("link", name="Placement").click()
+    await page.get_by_role("link", name="Placement", exact=True).click()
     await expect(page.locator("#placement tbody tr")).to_have_count(3)
     await page.go_back()
     await site.client.services.scale("web", 2)
@@ -158,7 +158,7 @@ async def test_updates_keep_focus_selection_and_dialogs(site, page):
     await expect(rows).to_have_count(1)
     assert await page.evaluate("getSelection().toString()") == "keep-b"
 
-    await page.get_by_role("link", name="keep-b").click()
+    await page.get_by_role("link", name="keep-b", exact=True).click()
     await page.get_by_role("button", name="Scale").click()
     await page.keyboard.type("7")
     await site.client.services.scale("keep-b", 1)
@@ -187,7 +187,7 @@ async def test_terminal_survives_updates_and_ends_with_the_page(site, page):
     service = await site.client.services.create(shell_service("shell", "exec sleep 600"))
     await site.client.converge(service.service)
     await page.goto(f"{site.url}/services/shell?tab=terminal")
-    await page.get_by_role("link", name="shell.1").click()
+    await page.get_by_role("link", name="shell.1", exact=True).click()
     screen = page.frame_locator("iframe").locator(".xterm-rows")
     await expect(screen).to_contain_text(re.compile(r"[$#]"))
     await page.keyboard.type("kept=$((6*7)); echo pid=$$.\n")
@@ -202,7 +202,7 @@ async def test_terminal_survives_updates_and_ends_with_the_page(site, page):
     async def has_ended():
         return not await asyncio.to_thread(Path(f"/proc/{pid}").exists)
 
-    await page.get_by_role("link", name="Close").click()
+    await page.get_by_role("link", name="Close", exact=True).click()
     await until(has_ended, what="the shell has ended")
 
 
@@ -212,7 +212,7 @@ async def test_drain_asks_first_and_activate_undoes_it(site, page):
 
     await page.goto(f"{site.url}/nodes")
     await expect(page.locator("#raft tbody tr")).to_have_count(3)
-    await page.locator("#map").get_by_role("link", name="node3").click()
+    await page.locator("#map").get_by_role("link", name="node3", exact=True).click()
     await page.get_by_role("button", name="Drain").click()
     await page.keyboard.press("Enter")  # Cancel has the focus
     assert await availability() is Availability.ACTIVE

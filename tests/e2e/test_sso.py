@@ -163,13 +163,13 @@ async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
     await anna.get_by_role("link", name="Use single sign-on").click()
     await anna.get_by_role("button", name="anna").click()
     await expect(anna.locator("tbody tr")).to_have_count(1)
-    await anna.get_by_role("link", name="shop_web").click()
+    await anna.get_by_role("link", name="shop_web", exact=True).click()
     await anna.get_by_role("button", name="Restart").click()
     await anna.locator("dialog[open] [type=submit]").click()
-    await anna.get_by_role("link", name="History").click()
+    await anna.get_by_role("link", name="History", exact=True).click()
     await expect(anna.locator("#version-2")).to_contain_text("sso:anna@acme.test")
     await team.swarm.client.converge((await team.swarm.client.services.get("shop_web")).service)
-    await anna.get_by_role("link", name="Logs").click()
+    await anna.get_by_role("link", name="Logs", exact=True).click()
     await expect(anna.locator("#log")).to_contain_text("hello")
     pages = [anna]
     if XTERM_FILE.exists():
@@ -185,7 +185,7 @@ async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
     )
     await admin.get_by_role("button", name="Sign in").click()
     await expect(admin.get_by_role("row", name="RestartService").first).to_contain_text("sso:anna@acme.test")
-    await admin.get_by_role("link", name="Tokens").click()
+    await admin.get_by_role("link", name="Tokens", exact=True).click()
     await admin.get_by_role("row", name="anna").get_by_role("button", name="Revoke").click()
     await admin.locator("dialog[open] [type=submit]").click()
     for page in pages:
