@@ -16,7 +16,6 @@ import json
 import os
 import shlex
 import shutil
-import socket
 import struct
 import sys
 import tarfile
@@ -39,6 +38,7 @@ from swarmpy.model.spec import ContainerSpec, NetworkAttachment, Placement, Serv
 from swarmpy.security import identity, node_key
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.images import Entry, ImageBuilder, directory, write_layout_tar
+from tests.support.swarm import is_listening
 
 NODE, ROWS, SAVED, LOCAL, UNLOCK_KEY = "node", "rows.json", "saved.snap", "local.json", "unlock-key"
 STATE_ROOT: Final = Path("/tmp/swarmpy-kept")
@@ -229,12 +229,11 @@ async def _add_issuer(node: Node, root: Path) -> None:
     command = (*node.location.nsenter, sys.executable, "-m", "oidc_provider_mock", f"--port={ISSUER_PORT}")
     provider = await asyncio.create_subprocess_exec(*command)
 
-    async def is_listening() -> bool:
-        with open_in(node.location.netns, socket.socket) as probe:
-            return probe.connect_ex(("127.0.0.1", ISSUER_PORT)) == 0
+    async def has_started() -> bool:
+        return open_in(node.location.netns, lambda: is_listening("127.0.0.1", ISSUER_PORT))
 
     try:
-        await until(is_listening, what="the provider listens")
+        await until(has_started, what="the provider listens")
         for line in SSO_COMMANDS:
             await _run_command(node, line, root)
     finally:

@@ -18,9 +18,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.autoscaling import ScalingDecision
-from swarmpy.model.node import Capability
 from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState
 
 CHECKS_PER_REPORT: Final = 5
 """Nodes report at different moments, so the load is checked several times in each of their periods."""
@@ -121,8 +119,7 @@ class Autoscaler:
         return {
             node.id
             for node in self._store.view().all(NODES)
-            if node.state is not NodeState.DOWN and Capability.DATA_PLANE in node.description.capabilities
-            if node.id not in samples or samples[node.id].report.traffic is None
+            if node.may_serve_clients and (node.id not in samples or samples[node.id].report.traffic is None)
         }
 
     async def _wake_until(self, deadline_s: float) -> None:

@@ -12,7 +12,7 @@ from swarmpy.manager.stats.routes import RouteRates, RouteTotals
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import AppProtocol, PublishMode
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.stats import NodeStats, ServiceStats, TaskStats, TrafficTotals, Usage
@@ -147,12 +147,7 @@ class NodeStatsTable:
             for key, one in self._samples.items()
             if now_s - one.received_s <= _OVERDUE_PERIODS * one.report.period_s
         }
-        return [
-            node
-            for node in view.all(NODES)
-            if node.state is not NodeState.DOWN and Capability.DATA_PLANE in node.description.capabilities
-            if node.id not in punctual
-        ]
+        return [node for node in view.all(NODES) if node.may_serve_clients and node.id not in punctual]
 
     def report_sizes(self) -> list[int]:
         """Return the number of rows in each node's latest report."""

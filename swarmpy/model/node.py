@@ -164,6 +164,11 @@ class Node(Model, frozen=True):
         """The display name: the name in the spec, or else the host name."""
         return self.spec.name or self.description.hostname
 
+    @property
+    def may_serve_clients(self) -> bool:
+        """Whether the node has a load balancer and is not down."""
+        return self.state is not NodeState.DOWN and Capability.DATA_PLANE in self.description.capabilities
+
 
 def with_spec(node: Node, spec: NodeSpec, *, revision: int, now_s: float) -> Node:
     """Return the node with a new spec, written by the transaction at `revision`."""
