@@ -10,6 +10,7 @@ standard output
 
 from __future__ import annotations
 
+import difflib
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -49,10 +50,17 @@ def run_golden(path: Path, run: Callable[[str], CommandResult], direct: Callable
             elif line.startswith("$ "):
                 answers.append(run(line[2:]).text())
         blocks.append("\n".join((*head, *filter(None, answers))))
-    result = "\n\n".join(blocks) + "\n"
+    check_golden(path, "\n\n".join(blocks) + "\n")
+
+
+def check_golden(path: Path, actual: str) -> None:
+    """Fail with a diff if the text differs from the file. With REWRITE=1, write the text to the file instead."""
     if os.environ.get("REWRITE") == "1":
-        path.write_text(result)
-    assert result == path.read_text(), f"{path.name} answers otherwise; look at the diff after REWRITE=1"
+        path.write_text(actual)
+    expected = path.read_text()
+    if actual != expected:
+        diff = difflib.unified_diff(expected.splitlines(True), actual.splitlines(True), "expected", "actual")
+        raise AssertionError(f"the output differs from {path.name} (REWRITE=1 updates it):\n{''.join(diff)}")
 
 
 def _blocks(text: str) -> list[list[str]]:

@@ -6,9 +6,10 @@ regenerates the expected output.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from pathlib import Path
+
+from tests.support.golden import check_golden
 
 SEPARATOR = "----"
 
@@ -22,7 +23,4 @@ def check_scenario(path: Path, run: Callable[[list[str]], list[str]]) -> None:
         end = lines.index(SEPARATOR) if SEPARATOR in lines else len(lines)
         commands = [line for line in lines[:end] if not line.startswith("#")]
         blocks.append("\n".join([*lines[:end], SEPARATOR, *run(commands)]))
-    got = "\n\n".join(blocks) + "\n"
-    if os.environ.get("REWRITE") == "1":
-        path.write_text(got)
-    assert got == path.read_text(), f"{path.name} gives other results; look at the diff after REWRITE=1"
+    check_golden(path, "\n\n".join(blocks) + "\n")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +14,7 @@ from swarmpy.worker.oci.command import build_env
 from swarmpy.worker.oci.inputs import BindMountSpec, Device, NodeContainerFeatures, OciSpecInputs, TmpfsMountSpec
 from swarmpy.worker.oci.spec import build_exec_process, build_spec
 from swarmpy.worker.oci.users import PasswdAndGroupFiles, resolve_user
+from tests.support.golden import check_golden
 from tests.support.oci import ImageValues
 
 SCENARIOS = Path(__file__).parents[3] / "testdata" / "oci" / "spec.txt"
@@ -127,10 +127,7 @@ def test_specs_match_the_golden_file() -> None:
             if not line.startswith("#"):
                 scenario.take(line)
         blocks.append("\n".join([*head, "----", scenario.text()]))
-    result = "\n\n".join(blocks) + "\n"
-    if os.environ.get("REWRITE") == "1":
-        SCENARIOS.write_text(result)
-    assert result == SCENARIOS.read_text(), "spec.txt says otherwise; look at the diff after REWRITE=1"
+    check_golden(SCENARIOS, "\n\n".join(blocks) + "\n")
 
 
 def test_exec_process_inherits_the_container_settings() -> None:
