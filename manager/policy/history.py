@@ -14,10 +14,10 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
 from swarmpy.model.history import MAX_HISTORY_BYTES, MAX_KEPT_SPEC_BYTES, MAX_VERSIONS, HistoryEntry, VersionOutcome
 from swarmpy.model.hook import HookState
-from swarmpy.model.release_progress import describe_release
+from swarmpy.model.release_progress import describe_release, is_rolling_out
 from swarmpy.model.service import Service, VersionOrigin, version_id
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import RunState, UpdateState
+from swarmpy.model.states import RunState
 
 _MAX_MESSAGE_LENGTH: Final = 500
 _RUN_OUTCOMES: Final = {
@@ -106,7 +106,6 @@ def _outcome(service: Service) -> tuple[VersionOutcome, str]:
         return VersionOutcome.COMPLETED, ""
     if status.state in PAUSED:
         return VersionOutcome.PAUSED, status.message
-    is_unseen = status.state is UpdateState.NONE and service.spec_version > 1
-    if is_unseen or status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+    if is_rolling_out(service):
         return VersionOutcome.IN_PROGRESS, describe_release(service)
     return VersionOutcome.COMPLETED, ""

@@ -12,7 +12,7 @@ from swarmpy.client.release_reports import awaits_verdict, hook_output, release_
 from swarmpy.client.results import Change
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
-from swarmpy.model.release_progress import awaited_action, is_retired, release_stage, requested_action
+from swarmpy.model.release_progress import awaited_action, is_retired, is_rolling_out, release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.retries import is_retried
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
@@ -123,6 +123,11 @@ class Convergence:
             release=release_lines(self._service),
             awaits=self._awaited_action(has_all_slots=len(shown) >= wanted),
         )
+
+    @property
+    def is_rolling_out(self) -> bool:
+        """Whether the managers have yet to record the end of the update, even if its tasks are all running."""
+        return is_rolling_out(self._service)
 
     def _awaited_action(self, *, has_all_slots: bool) -> ReleaseAction:
         """Return the instruction that the update needs, once added replicas are up and the canaries are judged."""

@@ -26,6 +26,9 @@ PROGRESS_TIMEOUT_S: Final = 600.0
 PATIENCE_S: Final = PROGRESS_TIMEOUT_S
 """The former name of `PROGRESS_TIMEOUT_S`."""
 
+COMPLETION_TIMEOUT_S: Final = 10.0
+"""How long to wait, after the monitor period, for the managers to record the update as complete."""
+
 Received = Changes | SwarmError
 
 
@@ -56,6 +59,9 @@ async def converge(
     patience_s: float = PROGRESS_TIMEOUT_S,
 ) -> Progress:
     """Wait until the service has matched its spec for `monitor_s` seconds in a row, or its update is complete.
+
+    After a nonzero `monitor_s`, the managers get `COMPLETION_TIMEOUT_S` to end the update. Otherwise the caller's next
+    read could still find it in progress, and its next update would be recorded as interrupting this one.
 
     The wait also ends if the update needs the user to promote or resume it: see `awaits` in the returned progress.
 
@@ -146,12 +152,13 @@ async def _wait_until_stable(
         if progress.verified or progress.awaits:
             return progress
         deadline.update(progress, loop.time())
-        if not progress.converged:
-            stable_at_s = None
-        elif stable_at_s is None:
-            stable_at_s = loop.time() + monitor_s
+        if progress.converged:
+            stable_at_s = stable_at_s or loop.time() + monitor_s
+            ends_at_s: float | None = stable_at_s + (COMPLETION_TIMEOUT_S if monitor_s and state.is_rolling_out else 0)
+        else:
+            stable_at_s, ends_at_s = None, deadline.expires_at_s
         try:
-            async with asyncio.timeout_at(stable_at_s if progress.converged else deadline.expires_at_s):
+            async with asyncio.timeout_at(ends_at_s):
                 state.apply(_changes_or_raise(await queue.get()).changes)
         except TimeoutError:
             if progress.converged:

@@ -29,6 +29,15 @@ def stable_version(service: Service) -> int:
     return service.spec_version if release.stage is ReleaseStage.NONE else release.stable_version
 
 
+def is_rolling_out(service: Service) -> bool:
+    """Return whether the current version's update is running or about to start. A rebalance does not count."""
+    status = service.update_status
+    if status.completed_at or service.moves:
+        return False
+    is_unseen = status.state is UpdateState.NONE and service.spec_version > 1
+    return is_unseen or status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+
+
 def requested_action(service: Service) -> ReleaseAction:
     """Return the user's latest instruction for the current version's update."""
     request = service.release_request

@@ -243,6 +243,41 @@ async def test_converge_returns_early_once_the_update_is_complete(client: Client
         await converge(client, service, monitor_s=3600.0, show=partial(complete, cluster))
 
 
+async def start_update(client, cluster, state):
+    """Return a service whose tasks run its new version, while the manager still reports the update as `state`."""
+    created = (await client.services.create(make_service().spec)).service
+    task = msgspec.structs.replace(created.spec.task, force_update=1)
+    service = cluster.update(created.id, created.version, msgspec.structs.replace(created.spec, task=task))
+    status = UpdateStatus(state=state, started_at=service.updated_at)
+    cluster.put(msgspec.structs.replace(service, update_status=status))
+    return service
+
+
+@pytest.mark.parametrize("state", [UpdateState.NONE, UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED])
+async def test_converge_outlasts_the_monitor_period_until_the_manager_ends_the_update(client, cluster, state):
+    service = await start_update(client, cluster, state)
+
+    def complete_late(progress):
+        asyncio.get_running_loop().call_later(0.05, complete, cluster, progress)
+
+    progress = await converge(client, service, monitor_s=0.001, show=complete_late, rollback=True)
+    assert progress.verified
+
+
+async def test_converge_returns_if_the_manager_never_ends_the_update(client, cluster, monkeypatch):
+    monkeypatch.setattr("swarmpy.client.waiting.COMPLETION_TIMEOUT_S", 0.01)
+    service = await start_update(client, cluster, UpdateState.UPDATING)
+    progress = await converge(client, service, monitor_s=0.001, show=lambda progress: None)
+    assert (progress.converged, progress.verified) == (True, False)
+
+
+async def test_converge_without_a_monitor_period_does_not_wait_for_the_manager(client, cluster, monkeypatch):
+    monkeypatch.setattr("swarmpy.client.waiting.COMPLETION_TIMEOUT_S", 3600.0)
+    service = await start_update(client, cluster, UpdateState.UPDATING)
+    async with asyncio.timeout(10):
+        assert (await converge(client, service, monitor_s=0.0, show=lambda progress: None)).converged
+
+
 async def test_converge_raises_the_update_failure(client: Client, cluster: FakeCluster) -> None:
     cluster.settle = by_hand
     service = (await client.services.create(make_service().spec)).service
