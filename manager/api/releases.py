@@ -16,11 +16,11 @@ from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable
 from swarmpy.manager.api.retries import resume_update
-from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, is_update_open, next_updated_at
+from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, next_updated_at
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
-from swarmpy.model.release_progress import release_stage, requested_action
+from swarmpy.model.release_progress import is_update_open, release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseRequest, ReleaseStage
 from swarmpy.model.service import Service
 from swarmpy.model.states import enum_name

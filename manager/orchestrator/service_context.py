@@ -8,11 +8,11 @@ from functools import cached_property
 
 from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.policy.task_template import find_matching_version, template_key
-from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy, is_update_open
+from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_canary, release_stage, requested_action
+from swarmpy.model.release_progress import is_canary, is_update_open, release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
 from swarmpy.model.service import Service, ServiceVersion

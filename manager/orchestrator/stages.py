@@ -17,11 +17,11 @@ from swarmpy.manager.orchestrator.phase import SlotUpdatePhase
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.orchestrator.updater import UpdatePlan, plan_update
-from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, is_update_open
+from swarmpy.manager.policy.update_policy import PAUSED, is_rollback
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.hook import HookState
 from swarmpy.model.place import SlotId
-from swarmpy.model.release_progress import STANDBY_S, describe_release, is_retired, requested_action
+from swarmpy.model.release_progress import STANDBY_S, describe_release, is_retired, is_update_open, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage, ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.states import FailureAction, UpdateState

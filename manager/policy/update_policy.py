@@ -58,13 +58,6 @@ def rollback_target(service: Service, spec: ServiceSpec) -> ServiceSpec:
     return service.spec if service.release.min_serving_version == service.spec_version else before
 
 
-def is_update_open(service: Service) -> bool:
-    """Return whether an update or a rollback has been requested and has not ended. A rebalance is neither."""
-    state = service.update_status.state
-    is_open = state in IN_PROGRESS or (state is UpdateState.NONE and service.spec_version > 1)
-    return is_open and not service.moves and not service.spec.mode.kind.is_job
-
-
 def progress_deadline_s(service: Service) -> float:
     """Return how long a new task may take to become ready before it counts as failed."""
     return service.spec.release.deadline_s or DEFAULT_DEADLINE_S

@@ -29,13 +29,18 @@ def stable_version(service: Service) -> int:
     return service.spec_version if release.stage is ReleaseStage.NONE else release.stable_version
 
 
+def is_update_open(service: Service) -> bool:
+    """Return whether an update or a rollback has been requested and has not ended. A rebalance is neither."""
+    state = service.update_status.state
+    is_unseen = state is UpdateState.NONE and service.spec_version > 1
+    is_open = is_unseen or state.is_paused or state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+    return is_open and not service.moves and not service.spec.mode.kind.is_job
+
+
 def is_rolling_out(service: Service) -> bool:
-    """Return whether the current version's update is running or about to start. A rebalance does not count."""
+    """Return whether an update is open, and is neither paused nor complete except for tasks without a node."""
     status = service.update_status
-    if status.completed_at or service.moves:
-        return False
-    is_unseen = status.state is UpdateState.NONE and service.spec_version > 1
-    return is_unseen or status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+    return is_update_open(service) and not status.state.is_paused and not status.completed_at
 
 
 def requested_action(service: Service) -> ReleaseAction:
