@@ -231,12 +231,14 @@ class Session:
         import asyncio
 
         from swarmpy.aio.workarounds import backport_timeout_fix
+        from swarmpy.rpc.late_completions import ignore_late_completions
 
         backport_timeout_fix()
         # Keep the result off the task: asyncio.run calls repr() on it when restoring SIGINT, which is slow.
         results: list[T] = []
 
         async def with_client() -> None:
+            ignore_late_completions()
             async with (connect or self._connect_shared)() as client:
                 results.append(await work(client))
 

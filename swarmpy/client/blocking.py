@@ -10,6 +10,7 @@ from typing import Any, Self, TypeVar
 
 from swarmpy.client.call import DEFAULT_TIMEOUT_S
 from swarmpy.client.client import Client
+from swarmpy.rpc.late_completions import ignore_late_completions
 
 T = TypeVar("T")
 
@@ -74,6 +75,7 @@ async def _store_result(results: list[T], call: Coroutine[Any, Any, T]) -> None:
 
 
 async def _connect(state_dir: Path | None, timeout_s: float, *, stale: bool, context: str | None) -> Client:
+    ignore_late_completions()
     return Client.connect(state_dir=state_dir, timeout_s=timeout_s, stale=stale, context=context)
 
 

@@ -84,16 +84,17 @@ def serve_status(session: Session) -> None:
     from swarmpy.client.host_status import CLUSTER_REQUEST, MACHINE_REQUEST
 
     state_dir = _local_state_dir(session, "system serve-status")
-    for line in session.stdin():
-        status: msgspec.Struct
-        if line.strip() == MACHINE_REQUEST:
-            status = machine_status(state_dir)
-        elif line.strip() == CLUSTER_REQUEST:
-            status = asyncio.run(_cluster_status(state_dir))
-        else:
-            status = asyncio.run(_check(state_dir))
-        session.echo(msgspec.json.encode(status).decode())
-        session.out.flush()
+    with asyncio.Runner() as runner:  # one loop for all requests: see swarmpy.rpc.late_completions
+        for line in session.stdin():
+            status: msgspec.Struct
+            if line.strip() == MACHINE_REQUEST:
+                status = machine_status(state_dir)
+            elif line.strip() == CLUSTER_REQUEST:
+                status = runner.run(_cluster_status(state_dir))
+            else:
+                status = runner.run(_check(state_dir))
+            session.echo(msgspec.json.encode(status).decode())
+            session.out.flush()
 
 
 def machine_status(state_dir: Path) -> MachineStatus:
