@@ -235,8 +235,8 @@ async def test_a_removed_task_leaves_nothing_behind(bench: WorkerHarness) -> Non
     bench.manager.remove("task1")
     await bench.manager.until(lambda: not (bench.directory / "tasks" / "task1").exists(), "the folder is gone")
     assert not members(status.pid)
-    assert not list((bench.directory / "worker" / "tasks").iterdir())
-    assert not bench.worker.runner.statuses
+    await bench.manager.until(lambda: not any((bench.directory / "worker" / "tasks").iterdir()), "the record is gone")
+    await bench.manager.until(lambda: not bench.worker.runner.statuses, "the task is forgotten")
 
 
 @pytest.mark.needs("root")
