@@ -14,6 +14,7 @@ from typing import Final
 import structlog
 
 from swarmpy.addresses import Address
+from swarmpy.aio.sockets import accept_connection
 from swarmpy.aio.workarounds import abort
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
@@ -77,12 +78,11 @@ class BootstrapServer:
                     accepting.cancel()
 
     async def _accept_loop(self, sock: socket.socket, contexts: _TlsContextCache) -> None:
-        loop = asyncio.get_running_loop()
         async with asyncio.TaskGroup() as group:
             while True:
                 await self._connection_limit.acquire()
                 try:
-                    connection, peer = await loop.sock_accept(sock)
+                    connection, peer = await accept_connection(sock)
                 except OSError as error:
                     # The peer already disconnected, or file descriptors ran out; some may be freed soon.
                     self._connection_limit.release()

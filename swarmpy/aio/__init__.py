@@ -1,1 +1,1 @@
-"""Helpers for asyncio: cancellation, exception groups, blocking calls, and workarounds for Python 3.11.2."""
+"""Helpers for asyncio: cancellation, exception groups, blocking calls, sockets, and workarounds for Python 3.11.2."""

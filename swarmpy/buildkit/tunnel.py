@@ -15,6 +15,7 @@ from typing import Final, Protocol
 
 import grpc.aio
 
+from swarmpy.aio.sockets import accept_connection
 from swarmpy.buildkit.api.session_pb2 import BytesMessage
 from swarmpy.rpc.dial import unix_channel
 
@@ -72,7 +73,7 @@ async def run_client(
         async with unix_channel(path) as channel:
             channel.get_state(try_to_connect=True)
             with register(channel):
-                accepted, _ = await asyncio.get_running_loop().sock_accept(listening)
+                accepted, _ = await accept_connection(listening)
                 await relay(connection, *await asyncio.open_unix_connection(sock=accepted))
 
 

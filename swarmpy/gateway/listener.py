@@ -14,6 +14,7 @@ import msgspec
 import structlog
 
 from swarmpy.aio.race import race
+from swarmpy.aio.sockets import accept_connection
 from swarmpy.gateway.connections import Connection, ConnectionTable
 from swarmpy.gateway.handshakes import HandshakeQueue
 from swarmpy.gateway.protocol import GatewaySettings
@@ -74,13 +75,13 @@ class UserPortListener:
         async with asyncio.TaskGroup() as group:
             while True:
                 try:
-                    sock, peer = await asyncio.get_running_loop().sock_accept(listener)
+                    sock, peer = await accept_connection(listener)
                 except OSError as error:  # the peer already disconnected, or file descriptors ran out
                     log.warning("accept_failed", reason=error.strerror)
                     await asyncio.sleep(ACCEPT_RETRY_DELAY_S)
                 else:
                     group.create_task(self._serve(sock, str(peer[0])))
-                    await asyncio.sleep(0)  # sock_accept does not yield while connections are waiting
+                    await asyncio.sleep(0)  # accept_connection does not yield while connections are waiting
 
     async def _serve(self, sock: socket.socket, source: str) -> None:
         with sock, self._connections.open(source) as connection:

@@ -17,6 +17,7 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
+from swarmpy.aio.sockets import accept_connection
 from swarmpy.buildkit import tunnel
 from swarmpy.buildkit.api import control_pb2, gateway_pb2, secrets_pb2, session_pb2, ssh_pb2
 from swarmpy.buildkit.api.control_pb2_grpc import ControlStub
@@ -233,7 +234,7 @@ async def grpc_channel(engine: Path) -> AsyncIterator[grpc.aio.Channel]:
         listening.setblocking(False)
         async with _upgrade_connection(engine, "/grpc", {}) as connection, unix_channel(path) as channel:
             channel.get_state(try_to_connect=True)
-            accepted, _ = await asyncio.get_running_loop().sock_accept(listening)  # only one connection is relayed
+            accepted, _ = await accept_connection(listening)  # only one connection is relayed
             own = await asyncio.open_unix_connection(sock=accepted)
             joining = asyncio.create_task(_pipe_connections(connection, own))
             yield channel

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import click
 
 from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.aio.sockets import accept_connection
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.parsing.port_numbers import parse_port_number
@@ -85,7 +86,7 @@ async def _forward(session: Session, client: Client, ref: str, listeners: Sequen
     async def accept(listener: socket.socket, port: int) -> None:
         while True:
             try:
-                sock, _ = await asyncio.get_running_loop().sock_accept(listener)
+                sock, _ = await accept_connection(listener)
             except ConnectionAbortedError:
                 continue  # macOS reports a client that gave up while it waited in the listen queue
             await capacity.acquire()
