@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import sys
@@ -11,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from scripts.cluster.forks import ForkedProcess
+from swarmpy.aio.sockets import wait_readable
 
 
 @dataclass(frozen=True)
@@ -32,19 +32,9 @@ async def run(args: Sequence[str], environ: Mapping[str, str], *, stdin: bytes =
         command = stack.enter_context(
             contextlib.closing(ForkedProcess([sys.executable, "-m", "swarmpy", *args], environ, descriptors))
         )
-        await _wait_readable(command.report.fileno())
+        await wait_readable(command.report.fileno())
         out, err = map(_read_output, descriptors[1:])
         return Output(command.wait(), out, err)
-
-
-async def _wait_readable(descriptor: int) -> None:
-    loop = asyncio.get_running_loop()
-    ready = asyncio.Event()
-    loop.add_reader(descriptor, ready.set)
-    try:
-        await ready.wait()
-    finally:
-        loop.remove_reader(descriptor)
 
 
 def _read_output(descriptor: int) -> str:

@@ -12,18 +12,21 @@ async def accept_connection(listener: socket.socket) -> tuple[socket.socket, Any
 
     `loop.sock_accept` leaks a connection that arrives just as it is cancelled. This leaves it in the listen queue.
     """
-    loop, readable = asyncio.get_running_loop(), asyncio.Event()
     while True:
         try:
             sock, peer = listener.accept()
         except BlockingIOError:
-            readable.clear()
+            await wait_readable(listener.fileno())
         else:
             sock.setblocking(False)
             return sock, peer
-        descriptor = listener.fileno()
-        loop.add_reader(descriptor, readable.set)
-        try:
-            await readable.wait()
-        finally:
-            loop.remove_reader(descriptor)
+
+
+async def wait_readable(descriptor: int) -> None:
+    """Wait without reading. `loop.sock_recv` can lose data when it is cancelled."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(descriptor, readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(descriptor)

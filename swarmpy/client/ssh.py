@@ -21,6 +21,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from swarmpy.aio.sockets import wait_readable
 from swarmpy.client.contexts import SshHost
 from swarmpy.errors import Code, SwarmError, precondition
 
@@ -192,22 +193,13 @@ class SshConnection:
         line = b""
         while self._unanswered:
             while b"\n" not in self._received and len(self._received) < MAX_RESPONSE_BYTES:
-                await self._wait_readable()
+                await wait_readable(self._pipe.fileno())
                 if not (data := self._pipe.recv(MAX_RESPONSE_BYTES)):
                     raise EOFError
                 self._received += data
             line, _, self._received = self._received.partition(b"\n")
             self._unanswered -= 1
         return line
-
-    async def _wait_readable(self) -> None:
-        """Wait without reading: `sock_recv` can lose data when it is cancelled."""
-        loop, readable, descriptor = asyncio.get_running_loop(), asyncio.Event(), self._pipe.fileno()
-        loop.add_reader(descriptor, readable.set)
-        try:
-            await readable.wait()
-        finally:
-            loop.remove_reader(descriptor)
 
     def _exit_error(self) -> SwarmError:
         status = _wait_or_kill(self._master)

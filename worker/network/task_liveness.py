@@ -21,6 +21,7 @@ import struct
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from swarmpy.aio.sockets import wait_readable
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.endpoints import Transport
 
@@ -141,7 +142,7 @@ async def probe_ports(
 
         async def collect() -> None:
             while waiting:
-                await _readable(ready.fileno())
+                await wait_readable(ready.fileno())
                 for descriptor, _ in ready.poll(0):
                     sock, backend = waiting.pop(descriptor)
                     error = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
@@ -179,13 +180,3 @@ def _start_connect(sock: socket.socket, backend: PortAddress, source: str) -> bo
             sock.bind((source, 0))
         return sock.connect_ex((backend.address, backend.port)) in (0, errno.EINPROGRESS)
     return False
-
-
-async def _readable(descriptor: int) -> None:
-    loop = asyncio.get_running_loop()
-    event = asyncio.Event()
-    loop.add_reader(descriptor, event.set)
-    try:
-        await event.wait()
-    finally:
-        loop.remove_reader(descriptor)
