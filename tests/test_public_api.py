@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from scripts.public_api import broken_commands, broken_names, commands, python_names
+from swarmpy import __version__
 from swarmpy.client import Consensus, ConsensusMember, TaskState
 from swarmpy.client.progress import SlotProgress
 
@@ -38,6 +39,11 @@ def test_python_names_of_a_release_still_work(release):
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.stem)
 def test_commands_and_flags_of_a_release_still_work(release):
     assert broken_commands(json.loads(release.read_text())["commands"], commands()) == {}
+
+
+def test_changelog_starts_with_this_version():
+    changelog = (Path(__file__).parents[1] / "CHANGELOG.md").read_text()
+    assert next(line for line in changelog.splitlines() if line.startswith("## ")) == f"## {__version__}"
 
 
 def test_consensus_takes_positional_arguments_in_the_order_of_either_release():

@@ -10,7 +10,7 @@ from typing import Final
 
 from swarmpy.errors import invalid
 
-LEVEL: Final = 7
+LEVEL: Final = 8
 """The feature level of this release."""
 
 CONFIGS: Final = 2

@@ -25,7 +25,7 @@ from tests.support.managers import wait_for_tasks
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("git-history")]
 OLDER = {features.LEVEL_ENV_VAR: "1"}
-RELEASES: Final = {5: "a12943c", 6: "89fe6634"}
+RELEASES: Final = {5: "a12943c", 6: "89fe6634", 7: "e1900070"}
 """The commit of each release, by its feature level."""
 LAST_LEVEL: Final = max(RELEASES)
 
