@@ -29,6 +29,7 @@ from swarmpy.model.endpoints import (
 from swarmpy.model.hostnames import task_hostname
 from swarmpy.model.network import PREDEFINED, to_network_row
 from swarmpy.model.node import Node
+from swarmpy.model.release_progress import is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import EndpointMode, MountType
 from swarmpy.model.task import Task
@@ -86,7 +87,7 @@ def task_backend(task: Task, node: Node, *, autoscaled: bool = False) -> Backend
     )
 
 
-def task_neighbor(task: Task, node: Node, hostname: str = "") -> Neighbour:
+def task_neighbor(task: Task, node: Node, hostname: str = "", *, withheld: bool = False) -> Neighbour:
     """Return a task's addresses on its networks, and the node that hosts it."""
     return Neighbour(
         task_id=task.id,
@@ -96,6 +97,7 @@ def task_neighbor(task: Task, node: Node, hostname: str = "") -> Neighbour:
         node_addr=node.data_addr,
         addresses=task.networks,
         hostname=hostname,
+        is_named=task.is_wanted and not withheld,
     )
 
 
@@ -343,4 +345,6 @@ class EndpointSet:
         if node is None:
             return None
         service = self._services_with_hostname.get(task.service_id)
-        return task_neighbor(task, node, task_hostname(service, task, node) if service is not None else "")
+        hostname = task_hostname(service, task, node) if service is not None else ""
+        releasing = self._releasing.get(task.service_id)
+        return task_neighbor(task, node, hostname, withheld=releasing is not None and is_withheld(releasing, task))

@@ -202,6 +202,10 @@ class Neighbour(Model, frozen=True):
 
     `node_addr` is its node's data address. Its `Backend` determines whether it receives connections. `hostname` is the
     host name from the service spec, if any, and resolves to this task on its networks.
+
+    With `is_named`, the task's own names (hostname, slot and ID) resolve to it even while it is no backend, because the
+    members of a cluster need each other to become ready. It is false for a task that is stopping, or from which a
+    release withholds traffic.
     """
 
     task_id: str
@@ -211,6 +215,7 @@ class Neighbour(Model, frozen=True):
     node_addr: str
     addresses: tuple[NetworkAddress, ...] = ()
     hostname: str = ""
+    is_named: bool = False
 
 
 class NodeAddress(Model, frozen=True):

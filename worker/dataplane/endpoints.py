@@ -62,6 +62,9 @@ class EndpointTable:
         """Return the backends that get a service's traffic, ordered by slot; () if there are none."""
         return tuple([backend for backend in self._by_service.get(service_id, ()) if not backend.standby])
 
+    def is_backend(self, task_id: str) -> bool:
+        return task_id in self._backends
+
     def canaries(self, service_id: str) -> tuple[Backend, ...]:
         """Return a service's canaries, including those on standby."""
         return tuple(backend for backend in self._by_service.get(service_id, ()) if backend.canary)

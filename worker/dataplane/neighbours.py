@@ -23,13 +23,14 @@ NO_NEIGHBOUR_CHANGES: Final = NeighbourChanges()
 
 
 class NeighbourTable:
-    """`Neighbour` rows, indexed by task ID, address and hostname. Rows that refer to unknown networks are kept."""
+    """`Neighbour` rows, by task ID, address, hostname and service. Rows that refer to unknown networks are kept."""
 
     def __init__(self) -> None:
         self._rows: dict[str, Neighbour] = {}
         self._networks: dict[str, NetworkRow] = {}
         self._owners: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
         self._hosts: defaultdict[str, set[str]] = defaultdict(set)
+        self._by_service: defaultdict[str, set[str]] = defaultdict(set)
 
     @property
     def rows(self) -> Mapping[str, Neighbour]:
@@ -47,6 +48,10 @@ class NeighbourTable:
     def tasks_with_hostname(self, hostname: str) -> frozenset[str]:
         """Return the IDs of the tasks with this hostname."""
         return frozenset(self._hosts.get(hostname, ()))
+
+    def of_service(self, service_id: str) -> list[Neighbour]:
+        """Return a service's rows, ordered by task ID."""
+        return [self._rows[task_id] for task_id in sorted(self._by_service.get(service_id, ()))]
 
     def apply(self, update: EndpointsUpdate) -> NeighbourChanges:
         """Apply an update and return the diff. The caller has already checked its revision."""
@@ -75,6 +80,9 @@ class NeighbourTable:
 
     def _drop(self, row: Neighbour) -> None:
         del self._rows[row.task_id]
+        self._by_service[row.service_id].discard(row.task_id)
+        if not self._by_service[row.service_id]:
+            del self._by_service[row.service_id]
         for attachment in row.addresses:
             owners = self._owners[attachment.network_id, attachment.address]
             owners.discard(row.task_id)
@@ -87,6 +95,7 @@ class NeighbourTable:
 
     def _add(self, row: Neighbour) -> None:
         self._rows[row.task_id] = row
+        self._by_service[row.service_id].add(row.task_id)
         for attachment in row.addresses:
             self._owners[attachment.network_id, attachment.address].add(row.task_id)
         if row.hostname:

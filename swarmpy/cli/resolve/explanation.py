@@ -94,6 +94,8 @@ def _describe_addresses(found: DnsNameMatch, wanted: ExpectedDnsAnswer, swarm: D
         return f"The virtual IP of the {subjects}{where}: {behavior}."
     if not wanted.addresses:
         return f"The {subjects}{where} has no ready backends."
+    if wanted.kind == "tasks" and all(member.flaw for member in found.members):
+        return f"A task of the {subjects}{where}: its own name resolves even though it is not ready."
     return f"The {'nodes' if wanted.kind == 'nodes' else 'addresses'} of the ready backends of the {subjects}{where}."
 
 

@@ -25,17 +25,28 @@ class DnsQueryOrigin(NamedTuple):
 class DnsNameMatch(NamedTuple):
     """The services or containers that match a DNS name, each with the networks where it matches.
 
-    `part` selects their tasks: a slot, node or task ID, `canary`, or `tasks` for all.
+    `part` selects their tasks: a slot, node or task ID, `canary`, or `tasks` for all. `is_hostname` means that the
+    subjects are reduced to the tasks with that hostname.
     """
 
     subjects: tuple[tuple[DnsTarget, frozenset[str]], ...]
     part: str = ""
+    is_hostname: bool = False
 
     @property
     def members(self) -> tuple[DnsTargetContainer, ...]:
         found = (member for subject, _ in self.subjects for member in subject.members)
         is_all = self.part in ("", TASKS_LABEL)
         return tuple(member for member in found if self.part in member.labels or (is_all and not member.is_standby))
+
+    @property
+    def listed_on_networks(self) -> tuple[DnsTargetContainer, ...]:
+        """The members that a task's DNS server lists. A task's own name falls back to tasks that are not ready."""
+        backends = tuple(member for member in self.members if not member.flaw)
+        if not self.is_hostname and self.part in ("", TASKS_LABEL, "canary"):
+            return backends
+        ready = tuple(member for member in backends if not member.is_starting)
+        return ready or backends or tuple(member for member in self.members if member.is_named)
 
 
 class ExpectedDnsAnswer(NamedTuple):
@@ -107,7 +118,7 @@ def match_name(
     ):
         return DnsNameMatch(found)
     found = tuple(_match_hostname(full_name, subjects, networks))
-    return DnsNameMatch(found, TASKS_LABEL) if found else None
+    return DnsNameMatch(found, TASKS_LABEL, is_hostname=True) if found else None
 
 
 def _match_hostname(
@@ -163,7 +174,7 @@ def _expected_on_networks(found: DnsNameMatch, origin: DnsQueryOrigin, local: Co
     addresses: set[str] = set()
     kind = "tasks"
     for subject, matched_networks in found.subjects:
-        ready = [member for member in found.members if member in subject.members and not member.flaw]
+        ready = [member for member in found.listed_on_networks if member in subject.members]
         vips = [
             network_id
             for network_id in subject.names

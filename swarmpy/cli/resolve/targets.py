@@ -25,6 +25,8 @@ class DnsTargetContainer(NamedTuple):
         flaw: why it receives no connections; empty if it does.
         hostname: its hostname, if the service sets one.
         is_standby: it is a blue-green canary, to which only its `labels` resolve.
+        is_named: its own names resolve to it on its networks despite a `flaw`, unless a ready task has them too.
+        is_starting: it has no `flaw`, but is still waiting for a listener on a port.
     """
 
     name: str
@@ -34,6 +36,8 @@ class DnsTargetContainer(NamedTuple):
     flaw: str = ""
     hostname: str = ""
     is_standby: bool = False
+    is_named: bool = False
+    is_starting: bool = False
 
     @property
     def node_name(self) -> str:
@@ -114,6 +118,8 @@ def _task_member(service: Service, task: Task, nodes: Mapping[str, Node]) -> Dns
         flaw if task.is_discoverable else _unavailable_reason(task),
         task_hostname(service, task, node) if node is not None else "",
         is_standby,
+        is_named=task.is_wanted and task.occupies_node and not is_withheld(service, task),
+        is_starting=task.is_discoverable and not task.ready,
     )
 
 

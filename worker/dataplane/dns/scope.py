@@ -3,11 +3,14 @@
 These names resolve in addition to those in `view`, with or without the `.swarm` suffix:
 
 <alias>                                    in place of <service>; a shared alias resolves to all its services
-<host name>                                the backends with that hostname, unless a service has that name
+<host name>                                the tasks with that hostname, unless a service has that name
 <service>.<network>                        the service on that network
 <service>.<slot>.<task id>[.<network>]     one task, ready or not; the node ID replaces a missing slot
 <address>.in-addr.arpa                     PTR to one of the last two forms, for addresses on the client's networks;
                                            <name>.<network> for a standalone container
+
+A task's own names (<host name>, <slot>.<service> and <task id>.<service>) resolve to the ready tasks that have them, or
+else to those that are not ready. Members of a cluster such as etcd become ready only after they have found each other.
 
 On node-local networks a container resolves by its name and aliases, optionally followed by the network name.
 """
@@ -99,10 +102,8 @@ class NetworkScopedDnsView(DnsView):
                 network_ids = self._scope.intersection(
                     service_network.network_id for service_network in endpoint.networks
                 )
-                found += [
-                    member for member in self._reachable_backends(endpoint, network_ids) if member.task_id in task_ids
-                ]
-        return ResolvedName(addresses_of(found)) if found else None
+                found += [member for member in self._members(endpoint, network_ids) if member.task_id in task_ids]
+        return ResolvedName(addresses_of(self._most_ready(found))) if found else None
 
     def _find_local(self, name: str) -> ResolvedName | None:
         """Look up a container on node-local networks. Not cached, because the cache is invalidated only by service
@@ -135,8 +136,10 @@ class NetworkScopedDnsView(DnsView):
         return ResolvedName(addresses, tokens, service=first.name.lower(), peers=peers, backends=peers)
 
     def select_tasks(self, part: str, name: str, tokens: tuple[str, ...]) -> ResolvedName | None:
+        is_own_name = part not in ("tasks", CANARY)
+        candidates = self._members if is_own_name else self._reachable_backends
         members = {
-            service.name.lower(): self._reachable_backends(service, network_ids, part)
+            service.name.lower(): candidates(service, network_ids, part)
             for service, network_ids in self._services(name)
         }
         chosen = {
@@ -144,9 +147,27 @@ class NetworkScopedDnsView(DnsView):
         }
         if not chosen:
             return None
+        selected = [backend for backends in chosen.values() for backend in backends]
+        if is_own_name:
+            selected = self._most_ready(selected)
+            chosen = {own: kept for own, found in chosen.items() if (kept := tuple(b for b in found if b in selected))}
         own = next(iter(chosen))
-        addresses = addresses_of(b for backends in chosen.values() for b in backends)
-        return ResolvedName(addresses, tokens, service=own, peers=members[own], backends=chosen[own])
+        return ResolvedName(addresses_of(selected), tokens, service=own, peers=members[own], backends=chosen[own])
+
+    def _members(self, endpoint: ServiceEndpoint, network_ids: Scope, part: str = "") -> tuple[Backend, ...]:
+        """Return the tasks to which their own names may resolve: the backends, and the tasks that are not ready."""
+        table = self.zone.table
+        not_ready = (
+            Backend(task_id=row.task_id, service_id=row.service_id, slot=row.slot, node_id=row.node_id, address="")
+            for row in table.neighbours.of_service(endpoint.service_id)
+            if row.is_named and not table.is_backend(row.task_id)
+        )
+        return self._as_reached((*self.candidates(part, endpoint), *not_ready), endpoint, network_ids)
+
+    def _most_ready(self, members: list[Backend]) -> list[Backend]:
+        """Return the ready members, or else the starting backends, or else all."""
+        backends = [member for member in members if self.zone.table.is_backend(member.task_id)]
+        return [backend for backend in backends if not backend.starting] or backends or members
 
     def _services(self, name: str) -> list[tuple[ServiceEndpoint, Scope]]:
         """Return the services that `name` refers to, each with the client's networks on which it does.
@@ -163,11 +184,16 @@ class NetworkScopedDnsView(DnsView):
         return [pair for pair in found if pair[0].name.lower() == name] or found
 
     def _reachable_backends(self, endpoint: ServiceEndpoint, network_ids: Scope, part: str = "") -> tuple[Backend, ...]:
+        return self._as_reached(self.candidates(part, endpoint), endpoint, network_ids)
+
+    def _as_reached(
+        self, backends: Iterable[Backend], endpoint: ServiceEndpoint, network_ids: Scope
+    ) -> tuple[Backend, ...]:
         """Return a service's backends as the client reaches them: by network address and target port."""
         ports = dict.fromkeys(HostPort(target=p.target, port=p.target, transport=p.transport) for p in endpoint.ports)
         rows = self.zone.table.neighbours.rows
         members = []
-        for backend in self.candidates(part, endpoint):
+        for backend in backends:
             row = rows.get(backend.task_id)
             address = next(self._reachable_addresses(row, network_ids), "") if row else ""
             if address:

@@ -229,7 +229,13 @@ async def test_neighbor_is_published_from_assignment_until_it_stops() -> None:
             assert not plane.neighbours, "it is nowhere yet"
             await move(node_id="n", state=TaskState.ASSIGNED)
             assert plane.neighbours["t"] == Neighbour(
-                task_id="t", service_id="s", slot=1, node_id="n", node_addr="10.0.0.1", addresses=addresses
+                task_id="t",
+                service_id="s",
+                slot=1,
+                node_id="n",
+                node_addr="10.0.0.1",
+                addresses=addresses,
+                is_named=True,
             )
             assert not plane.backends
             told = plane.revision
@@ -237,6 +243,7 @@ async def test_neighbor_is_published_from_assignment_until_it_stops() -> None:
             assert plane.revision == told, "that is no news to its neighbours"
             await move(state=TaskState.RUNNING, ready=True, desired_state=TaskState.SHUTDOWN)
             assert set(plane.neighbours) == {"t"}, "it serves what it has, until it stops"
+            assert not plane.neighbours["t"].is_named
             await move(state=TaskState.SHUTDOWN)
             assert not plane.neighbours
 

@@ -13,7 +13,7 @@ from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.spec import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
 
@@ -132,6 +132,19 @@ def test_stale_dns_response_is_reported() -> None:
     assert explain_response("3.web", DnsLookupResponse("NXDOMAIN"), asker, swarm).difference == "", (
         "nobody ready has it"
     )
+
+
+def test_own_name_of_a_task_that_is_not_ready_is_expected_to_resolve() -> None:
+    container = ContainerSpec(hostname="m-{{.Task.Slot}}")
+    spec = ServiceSpec(name="m", task=TaskSpec(container=container, networks=(NetworkAttachment(target="f"),)))
+    here = (NetworkAddress(network_id="f", address="10.0.1.5"),)
+    task = Task(id="t1", service_id="s", spec_version=1, slot=1, node_id="a", state=TaskState.STARTING, networks=here)
+    swarm = DnsClusterView([service_target(Service(id="s", spec=spec), [task], NODES)], NETWORKS)
+    asker, response = DnsQueryOrigin("m.1", "a", frozenset("f")), DnsLookupResponse("NOERROR", ("10.0.1.5",))
+    for name in ("m-1", "1.m"):
+        explained = explain_response(name, response, asker, swarm)
+        assert (explained.difference, "even though it is not ready" in explained.lines[0]) == ("", True)
+    assert explain_response("tasks.m", response, asker, swarm).difference
 
 
 def test_dns_targets_are_built_from_services_and_containers() -> None:

@@ -55,7 +55,7 @@ ON_NET1 = {
     "tasks.web": ["10.1.0.11", "10.1.0.12"],
     "tasks.web.swarm": ["10.1.0.11", "10.1.0.12"],
     "1.web": ["10.1.0.11"],
-    "3.web": ["NXDOMAIN"],  # it is there, but not ready
+    "3.web": ["NXDOMAIN"],  # it is stopping
     f"{T2}.web": ["10.1.0.12"],
     "shop_db": ["10.1.0.21", "10.1.0.22"],
     "db.shop": ["10.1.0.21", "10.1.0.22"],
@@ -134,10 +134,35 @@ def test_tasks_resolve_by_hostname(world: DnsHarness) -> None:
     assert _asked_twice(world, "pg-1.swarm", "A", "net1") == ["10.1.0.11"]
     assert _asked_twice(world, "pg-1", "AAAA", "net1") == ["NODATA True"]
     assert _asked_twice(world, "pg-1", "A", "net3") == ["outside"], "that is not the asker's network"
-    assert _asked_twice(world, "pg-3", "A", "net1") == ["outside"], "it is not ready"
+    assert _asked_twice(world, "pg-3", "A", "net1") == ["outside"], "it is stopping"
     assert "10.1.0.12" not in _asked_twice(world, "db", "A", "net1"), "services go before"
     rename(T1, 1, "10.1.0.11", "other")
     assert _asked_twice(world, "pg-1", "A", "net1") == ["outside"]
+
+
+@pytest.mark.parametrize("name", ["m-3", "3.web", "3.www", "3.web.swarm"])
+def test_own_name_resolves_before_readiness_and_prefers_a_ready_task(world: DnsHarness, name: str) -> None:
+    old, new = (
+        msgspec.structs.replace(neighbour(task_id, "web", address, slot=3), hostname="m-3", is_named=True)
+        for task_id, address in ((T3, "10.1.0.13"), ("t4", "10.1.0.14"))
+    )
+    responder = world.responder("net1")
+
+    def resolve_after(update: EndpointsUpdate) -> list[str]:
+        responder.drop(world.apply(update))
+        return answer_records(responder.reply(dns_query(name)))
+
+    assert resolve_after(EndpointsUpdate(revision=2, neighbours=(old,))) == ["10.1.0.13"]
+    assert _asked_twice(world, f"{T3}.web", "A", "net1") == ["10.1.0.13"]
+    assert _asked_twice(world, "tasks.web", "A", "net1") == ["10.1.0.11", "10.1.0.12"]
+    assert "10.1.0.13" not in _asked_twice(world, name, "A", "net3")
+    ready = task(T3, "id-web", slot=3)
+    assert resolve_after(EndpointsUpdate(revision=3, backends=(ready,), neighbours=(new,))) == ["10.1.0.13"]
+    starting = msgspec.structs.replace(task("t4", "id-web", slot=3), starting=True)
+    assert resolve_after(EndpointsUpdate(revision=4, starting_backends=(starting,))) == ["10.1.0.13"]
+    stopping = msgspec.structs.replace(old, is_named=False)
+    replaced = EndpointsUpdate(revision=5, removed_backends=(T3, "t4"), neighbours=(stopping,))
+    assert resolve_after(replaced) == ["10.1.0.14"]
 
 
 def test_service_on_two_networks_resolves_to_vip_with_more_tasks(world: DnsHarness) -> None:
