@@ -53,7 +53,7 @@ class AddressPool:
         if not self.free_count(now_s):
             return None
         for _ in range(self._size):
-            if self._is_in_initial_cooldown(now_s):
+            if self.is_in_initial_cooldown(now_s):
                 break
             offset = self.cursor % self._size
             self.cursor += 1
@@ -92,15 +92,15 @@ class AddressPool:
             if cooldown_end_s > now_s:
                 break
             del self._cooldowns[offset]
-        return 0 if self._is_in_initial_cooldown(now_s) else self.size - len(self._allocated) - len(self._cooldowns)
+        return 0 if self.is_in_initial_cooldown(now_s) else self.size - len(self._allocated) - len(self._cooldowns)
 
     def next_free_s(self, now_s: float) -> float | None:
         """Return when the next cooldown ends; None if there is none."""
-        if self._is_in_initial_cooldown(now_s):
+        if self.is_in_initial_cooldown(now_s):
             return self._initial_cooldown_end_s
         return next(iter(self._cooldowns.values()), None)
 
-    def _is_in_initial_cooldown(self, now_s: float) -> bool:
+    def is_in_initial_cooldown(self, now_s: float) -> bool:
         """Return whether allocation must still wait after a leader change.
 
         Once the allocation cursor has wrapped around, it may reach addresses that were just released under an earlier

@@ -7,6 +7,7 @@ from collections import OrderedDict
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.manager.allocator.requests import container_request, is_replacement, task_request, vip_request
 from swarmpy.manager.allocator.transactions import AllocationTransactions
 from swarmpy.manager.allocator.wait_queues import AddressWaiterKind
 from swarmpy.manager.store.commit import Commit, RowChange
@@ -19,6 +20,7 @@ from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import Network
 from swarmpy.model.service import Endpoint, Service
 from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
 
 log = structlog.get_logger()
 
@@ -64,13 +66,13 @@ class Allocator:
                 addresses.add(network, now_s)
         for service in services:
             self._transactions.pools.reserve(service.endpoint)
-            addresses.reserve(service.endpoint.vips)
+            addresses.reserve(service.endpoint.vips, vip_request(service).user)
         self._without_subnet = dict.fromkeys(n.id for n in networks if not n.subnet)
         self._networks = dict(self._without_subnet)
         self._services = dict.fromkeys(s.id for s in services if not addresses.is_allocated(s))
         self._containers.clear()
         for container in view.all(ATTACHMENTS):
-            addresses.reserve(container.addresses)
+            addresses.reserve(container.addresses, container_request(container).user)
             if not container.is_allocated:
                 self._containers[container.id] = None
         self._tasks.clear()
@@ -78,7 +80,14 @@ class Allocator:
             if task.state is TaskState.NEW:
                 self._tasks[task.id] = None
             elif task.networks and not task.state.is_stopped:
-                addresses.reserve(task.networks)
+                addresses.reserve(task.networks, task_request(view.get(SERVICES, task.service_id), task).user)
+                self._track_unplaced(task)
+
+    def _track_unplaced(self, task: Task) -> None:
+        """Record whether a task's addresses can be taken back. A slot that has had a node keeps them."""
+        is_unplaced = task.state is TaskState.PENDING and task.pending_reason and task.networks
+        if is_unplaced and not is_replacement(self._store.view(), task):
+            self._transactions.unplaced.add(task)
 
     def _handle_commit(self, commit: Commit) -> None:
         for network_change in commit.changes_to(NETWORKS):
@@ -89,6 +98,10 @@ class Allocator:
             self._handle_container_change(container_change)
         for task_change in commit.changes_to(TASKS):
             before, after = task_change.before, task_change.after
+            if after is not None and after.state is TaskState.PENDING:
+                self._track_unplaced(after)
+            elif before is not None and before.state is TaskState.PENDING:
+                self._transactions.unplaced.discard(before.service_version_id, before.id)
             if after is not None and after.state is TaskState.NEW:
                 self._tasks[task_change.id] = None
                 continue
@@ -149,8 +162,8 @@ class Allocator:
             AddressWaiterKind.CONTAINER: self._containers,
         }
         for network_id in waiting.networks:
-            for row_id, kind in waiting.pop(network_id, self._transactions.addresses.free_count(network_id, now_s)):
-                rows[kind][row_id] = None
+            for request in self._transactions.pop_servable(network_id):
+                rows[request.kind][request.row_id] = None
         self._containers.update(dict.fromkeys(self._transactions.addresses.pop_ready_waiters()))
         if self._transactions.addresses.expire_subnet_cooldowns(now_s):
             self._networks.update(self._without_subnet)

@@ -12,11 +12,12 @@ from typing import Final
 
 from swarmpy import legacy_messages
 from swarmpy.manager.allocator.addresses import COOLDOWN_S, AddressPool
+from swarmpy.manager.allocator.shares import AddressUser, NetworkShares
 from swarmpy.manager.allocator.subnets import ReservedRanges
 from swarmpy.model.network import Network, NetworkAddress
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
-from swarmpy.model.spec import cluster_network_ids
+from swarmpy.model.spec import STACK_LABEL, cluster_network_ids
 from swarmpy.model.states import EndpointMode
 from swarmpy.model.subnets import enclosing_range, parse_ranges
 
@@ -43,6 +44,7 @@ class NetworkPools:
 
     def __init__(self) -> None:
         self._pools: dict[str, AddressPool] = {}
+        self._shares: dict[str, NetworkShares] = {}
         self._names: dict[str, str] = {}
         self._lans: set[str] = set()
         # Addresses of tasks whose network was removed, and the subnets of recently removed networks.
@@ -76,7 +78,8 @@ class NetworkPools:
         if network.spec.is_lan:
             self._lans.add(network.id)
         if network.id not in self._pools:
-            self._pools[network.id] = AddressPool(network, known_since_s)
+            pool = self._pools[network.id] = AddressPool(network, known_since_s)
+            self._shares[network.id] = NetworkShares(pool.size, network.spec.labels.get(STACK_LABEL, ""))
 
     def remove(self, network_id: str, now_s: float) -> None:
         """Drop a network's pool.
@@ -84,6 +87,7 @@ class NetworkPools:
         Its subnet enters a cooldown, and new subnets avoid the addresses of its remaining tasks.
         """
         pool = self._pools.pop(network_id, None)
+        self._shares.pop(network_id, None)
         self._names.pop(network_id, None)
         self._lans.discard(network_id)
         if pool is not None:
@@ -92,11 +96,12 @@ class NetworkPools:
                 (NetworkAddress(network_id=network_id, address=a), None) for a in pool.allocated
             )
 
-    def reserve(self, addresses: Addresses) -> None:
+    def reserve(self, addresses: Addresses, user: AddressUser) -> None:
         """Mark previously allocated addresses as in use."""
         for item in addresses:
             if item.network_id in self._pools:
                 self._pools[item.network_id].reserve(item.address)
+                self._shares[item.network_id].add(item.address, user)
             else:
                 self._orphaned_addresses[item] = None
 
@@ -106,8 +111,29 @@ class NetworkPools:
             self._orphaned_addresses.pop(item, None)
             if item.network_id in self._pools:
                 self._pools[item.network_id].release(item.address, now_s)
+                self._shares[item.network_id].release(item.address, now_s)
             if item in self._waiters:
                 self._ready_waiters.append(self._waiters.pop(item))
+
+    def release_unused(self, addresses: Addresses) -> None:
+        """Release addresses that no node has learned of, without a cooldown."""
+        for item in addresses:
+            self._orphaned_addresses.pop(item, None)
+            if item.network_id in self._pools:
+                self._pools[item.network_id].release_unused(item.address)
+                self._shares[item.network_id].release_unused(item.address)
+            if item in self._waiters:
+                self._ready_waiters.append(self._waiters.pop(item))
+
+    def permits(
+        self, network_id: str, user: AddressUser, now_s: float, *, is_replacement: bool, reclaimed: int = 0
+    ) -> bool:
+        """Return whether `user` may have an address now, or once `reclaimed` more are free; see `NetworkShares`."""
+        pool = self._pools.get(network_id)
+        if pool is None or pool.is_in_initial_cooldown(now_s):
+            return False
+        free = pool.free_count(now_s) + reclaimed
+        return self._shares[network_id].permits(user, free, now_s, is_replacement=is_replacement)
 
     def add_waiter(self, address: NetworkAddress, container_id: str) -> None:
         """Have `pop_ready_waiters` return the container once the address is released.
@@ -122,7 +148,13 @@ class NetworkPools:
         return served
 
     def allocate(
-        self, network_ids: Sequence[str], now_s: float, chosen: RequestedAddresses = NO_REQUESTED_ADDRESSES
+        self,
+        network_ids: Sequence[str],
+        user: AddressUser,
+        now_s: float,
+        chosen: RequestedAddresses = NO_REQUESTED_ADDRESSES,
+        *,
+        is_replacement: bool = False,
     ) -> Addresses | AddressShortage:
         """Allocate an address on each network. On failure, allocate nothing and return an `AddressShortage`."""
         taken: list[NetworkAddress] = []
@@ -130,21 +162,24 @@ class NetworkPools:
             pool = self._pools.get(network_id)
             requested_address = chosen.get(network_id, "") if pool is not None else ""
             address = None
-            if pool is not None and (not requested_address or pool.reserve(requested_address)):
-                address = requested_address or pool.allocate(now_s)
+            if pool is not None and requested_address:
+                address = requested_address if pool.reserve(requested_address) else None
+            elif pool is not None and self.permits(network_id, user, now_s, is_replacement=is_replacement):
+                address = pool.allocate(now_s)
             if address is None:
                 for item in taken:
                     self._pools[item.network_id].release_unused(item.address)
-                return AddressShortage(
-                    network_id, self._shortage_message(network_id, requested_address), requested_address
-                )
+                return self.shortage(network_id, now_s, requested_address)
             taken.append(NetworkAddress(network_id=network_id, address=address))
+        for item in taken:
+            self._shares[item.network_id].add(item.address, user)
         return tuple(taken)
 
     def reallocate(
         self,
         current: Addresses,
         network_ids: Sequence[str],
+        user: AddressUser,
         now_s: float,
         chosen: RequestedAddresses = NO_REQUESTED_ADDRESSES,
     ) -> Addresses | AddressShortage:
@@ -154,12 +189,15 @@ class NetworkPools:
         """
         fits = (item for item in current if chosen.get(item.network_id, item.address) == item.address)
         kept = {item.network_id: item for item in fits if item.network_id in network_ids}
-        new = self.allocate([n for n in network_ids if n not in kept], now_s, chosen)
+        new = self.allocate([n for n in network_ids if n not in kept], user, now_s, chosen)
         if isinstance(new, AddressShortage):
             return new
         self.release(tuple(item for item in current if item.network_id not in kept), now_s)
         kept.update((item.network_id, item) for item in new)
         return tuple(kept[network_id] for network_id in network_ids)
+
+    def shortage(self, network_id: str, now_s: float, requested: str = "") -> AddressShortage:
+        return AddressShortage(network_id, self._shortage_message(network_id, requested, now_s), requested)
 
     def cursor(self, network_id: str) -> int:
         return self._pools[network_id].cursor
@@ -204,15 +242,18 @@ class NetworkPools:
         )
         return ReservedRanges(networks, (*near, *parse_ranges(released)), parse_ranges(routed))
 
-    def _shortage_message(self, network_id: str, requested: str) -> str:
+    def _shortage_message(self, network_id: str, requested: str, now_s: float) -> str:
         pool = self._pools.get(network_id)
         if pool is None:
             return f"network {network_id} has no subnet yet: see `swarmpy network inspect {network_id}`"
         name = self._names[network_id]
         if requested:
             return f"Address already in use: {requested} on network {name} is already allocated: choose another one"
+        largest = self._shares[network_id].largest_service
+        details = [f"{pool.subnet}, {pool.size} addresses for tasks and services"]
+        details += [f"service {largest} holds the most"] if largest else []
+        details += ["the rest is kept for replacement tasks and other stacks"] if pool.free_count(now_s) else []
         return (
-            f"{legacy_messages.NO_FREE_ADDRESS} on network {name} "
-            f"({pool.subnet}, {pool.size} addresses for tasks and services): "
+            f"{legacy_messages.NO_FREE_ADDRESS} on network {name} ({'; '.join(details)}): "
             "run fewer tasks on it, or use a network with a larger subnet"
         )

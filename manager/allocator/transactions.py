@@ -14,8 +14,10 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.manager.allocator.endpoints import EndpointPools, allocate_endpoint
 from swarmpy.manager.allocator.networks import SINCE_CREATION, AddressShortage, NetworkPools
+from swarmpy.manager.allocator.requests import container_request, is_replacement, task_request, vip_request
 from swarmpy.manager.allocator.subnets import allocate_network
-from swarmpy.manager.allocator.wait_queues import AddressWaiterKind, AddressWaitQueues
+from swarmpy.manager.allocator.unplaced import UnplacedTasks
+from swarmpy.manager.allocator.wait_queues import AddressRequest, AddressWaitQueues
 from swarmpy.manager.policy.pending_reasons import PendingReason, with_pending_reason
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
@@ -23,6 +25,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster import DEFAULT_ADDR_POOL, ClusterSpec
 from swarmpy.model.network import NetworkAddress
+from swarmpy.model.service import Service
 from swarmpy.model.spec import cluster_network_ids
 from swarmpy.model.states import TaskState
 from swarmpy.model.subnets import CLOUD_PREFIX_LENGTH
@@ -41,6 +44,12 @@ class AllocationTransactions:
         self.pools = EndpointPools()
         self.addresses = NetworkPools()
         self.waiting = AddressWaitQueues()
+        self.unplaced = UnplacedTasks()
+
+    def pop_servable(self, network_id: str) -> list[AddressRequest]:
+        """Remove and return the waiters of a network that can get an address now."""
+        count = self.addresses.free_count(network_id, self._clock.monotonic()) + self.unplaced.reclaimable(network_id)
+        return self.waiting.pop(network_id, count, lambda request: self._can_serve(network_id, request))
 
     def allocate_networks(self, network_ids: Sequence[str]) -> AllocationTransaction:
         """Return a transaction that gives networks a subnet, a gateway and a VXLAN id (VNI)."""
@@ -77,13 +86,17 @@ class AllocationTransactions:
                 if service is None or self.addresses.is_allocated(service):
                     continue
                 wanted = self.addresses.vip_network_ids(service)
+                request, held = vip_request(service), {vip.network_id for vip in service.endpoint.vips}
+                blocked = self._reclaim(tx, budget, request, [one for one in wanted if one not in held])
                 if not budget.fits_or_defer(service_id, wanted):
                     continue
                 result = allocate_endpoint(service, self.pools)
-                vips = self.addresses.reallocate(service.endpoint.vips, wanted, self._clock.monotonic())
+                vips = blocked or self.addresses.reallocate(
+                    service.endpoint.vips, wanted, request.user, self._clock.monotonic()
+                )
                 problem = result.problem
                 if isinstance(vips, AddressShortage):
-                    self.waiting.add(vips.network_id, service_id, AddressWaiterKind.SERVICE)
+                    self.waiting.add(vips.network_id, request)
                     problem = problem or _shortage_message(tx, vips)
                     vips = service.endpoint.vips
                 changed = msgspec.structs.replace(
@@ -109,16 +122,20 @@ class AllocationTransactions:
                 if row is None or row.is_allocated:
                     continue
                 wanted = cluster_network_ids(row.networks)
+                requested = {attachment.target: attachment.address for attachment in row.networks if attachment.address}
+                request, settled = container_request(row), {*requested, *(one.network_id for one in row.addresses)}
+                blocked = self._reclaim(tx, budget, request, [one for one in wanted if one not in settled])
                 if not budget.fits_or_defer(container_id, wanted):
                     continue
-                requested = {attachment.target: attachment.address for attachment in row.networks if attachment.address}
-                result = self.addresses.reallocate(row.addresses, wanted, self._clock.monotonic(), requested)
+                result = blocked or self.addresses.reallocate(
+                    row.addresses, wanted, request.user, self._clock.monotonic(), requested
+                )
                 if isinstance(result, AddressShortage):
                     if result.chosen:
                         awaited = NetworkAddress(network_id=result.network_id, address=result.chosen)
                         self.addresses.add_waiter(awaited, container_id)
                     else:
-                        self.waiting.add(result.network_id, container_id, AddressWaiterKind.CONTAINER)
+                        self.waiting.add(result.network_id, request)
                     changed = msgspec.structs.replace(row, problem=_shortage_message(tx, result))
                 else:
                     changed = msgspec.structs.replace(row, addresses=result, problem="")
@@ -145,30 +162,69 @@ class AllocationTransactions:
                     if key in allocations
                     else allocations.setdefault(key, self._version_allocation(tx, task))
                 )
-                if allocation is None or not budget.fits_or_defer(task_id, allocation.networks):
-                    continue
-                shortage = allocation.problem
-                if allocation.is_open:
-                    result = (
-                        self.addresses.allocate(allocation.networks, self._clock.monotonic())
-                        if allocation.networks
-                        else ()
-                    )
-                    if not isinstance(result, AddressShortage):
-                        ready = msgspec.structs.replace(
-                            task, state=TaskState.PENDING, pending_reason="", pending_causes=(), networks=result
-                        )
-                        tx.update(TASKS, ready)
-                        budget.record_write(allocation.networks)
-                        continue
-                    self.waiting.add(result.network_id, task_id, AddressWaiterKind.TASK)
-                    shortage = self._pending_reason(_shortage_message(tx, result), (result.network_id,))
-                if task.pending_reason != shortage.message:
-                    tx.update(TASKS, with_pending_reason(tx, task, shortage))
-                    budget.record_write(())
+                if allocation is not None:
+                    self._allocate_task(tx, budget, task, allocation)
             return budget.close()
 
         return change
+
+    def _allocate_task(
+        self, tx: Transaction, budget: _TransactionSizeBudget, task: Task, allocation: _TaskAllocationInputs
+    ) -> None:
+        networks, now_s = allocation.networks if allocation.is_open else (), self._clock.monotonic()
+        request = task_request(allocation.service, task)
+        if not all(self._permits(one, request) for one in networks):  # only then is the slot's history worth reading
+            request = request._replace(is_replacement=is_replacement(tx, task))
+        blocked = self._reclaim(tx, budget, request, networks)
+        if not budget.fits_or_defer(task.id, networks):
+            return
+        shortage = allocation.problem
+        if allocation.is_open:
+            result = blocked or self.addresses.allocate(
+                networks, request.user, now_s, is_replacement=request.is_replacement
+            )
+            if not isinstance(result, AddressShortage):
+                ready = msgspec.structs.replace(
+                    task, state=TaskState.PENDING, pending_reason="", pending_causes=(), networks=result
+                )
+                tx.update(TASKS, ready)
+                budget.record_write(networks)
+                return
+            self.waiting.add(result.network_id, request)
+            shortage = self._pending_reason(_shortage_message(tx, result), (result.network_id,), request)
+        if task.pending_reason != shortage.message:
+            tx.update(TASKS, with_pending_reason(tx, task, shortage))
+            budget.record_write(())
+
+    def _permits(self, network_id: str, request: AddressRequest, reclaimed: int = 0) -> bool:
+        now_s = self._clock.monotonic()
+        return self.addresses.permits(
+            network_id, request.user, now_s, is_replacement=request.is_replacement, reclaimed=reclaimed
+        )
+
+    def _can_serve(self, network_id: str, request: AddressRequest) -> bool:
+        """Return whether a request can get an address, if necessary from tasks that have no node."""
+        may_reclaim = request.is_replacement or not self.unplaced.has_version(request.version_id)
+        return self._permits(network_id, request, self.unplaced.reclaimable(network_id) if may_reclaim else 0)
+
+    def _reclaim(
+        self, tx: Transaction, budget: _TransactionSizeBudget, request: AddressRequest, network_ids: Sequence[str]
+    ) -> AddressShortage | None:
+        """Take addresses back from tasks without a node until a request can be served, or the transaction is full.
+
+        Returns the shortage that this cannot resolve, if there is one. Nothing is taken back then.
+        """
+        for network_id in network_ids:
+            if not self._can_serve(network_id, request):
+                return self.addresses.shortage(network_id, self._clock.monotonic())
+        for network_id in network_ids:
+            while not self._permits(network_id, request) and self.unplaced.reclaimable(network_id) and budget.fits(()):
+                task = tx.get(TASKS, self.unplaced.pop(network_id))
+                if task is not None and task.state is TaskState.PENDING:
+                    self.addresses.release_unused(task.networks)
+                    tx.update(TASKS, msgspec.structs.replace(task, state=TaskState.NEW, networks=()))
+                    budget.record_write(())
+        return None
 
     def _version_allocation(self, view: StoreView, task: Task) -> _TaskAllocationInputs | None:
         service = view.get(SERVICES, task.service_id)
@@ -177,16 +233,12 @@ class AllocationTransactions:
         version = view.get(SERVICE_VERSIONS, task.service_version_id)
         networks = cluster_network_ids(version.task.networks) if version is not None else ()
         without_vip = set(self.addresses.vip_network_ids(service)) - {vip.network_id for vip in service.endpoint.vips}
-        problem = self._pending_reason(service.allocation_problem, without_vip)
-        return _TaskAllocationInputs(self.addresses.is_allocated(service), problem, networks)
+        problem = self._pending_reason(service.allocation_problem, without_vip, vip_request(service))
+        return _TaskAllocationInputs(service, self.addresses.is_allocated(service), problem, networks)
 
-    def _pending_reason(self, message: str, network_ids: Iterable[str]) -> PendingReason:
+    def _pending_reason(self, message: str, network_ids: Iterable[str], request: AddressRequest) -> PendingReason:
         """Return the reason for a failed allocation that needs an address on each of these networks."""
-        now_s = self._clock.monotonic()
-        is_full = any(
-            attachment in self.addresses and not self.addresses.free_count(attachment, now_s)
-            for attachment in network_ids
-        )
+        is_full = any(one in self.addresses and not self._permits(one, request) for one in network_ids)
         cause = Reason.NO_FREE_ADDRESS if is_full else Reason.ALLOCATION_FAILED
         return PendingReason(message, (cause,) if message else ())
 
@@ -198,6 +250,7 @@ class _TaskAllocationInputs:
     `is_open` means that the service already has its ports and VIPs, so its tasks may proceed.
     """
 
+    service: Service
     is_open: bool
     problem: PendingReason
     networks: Sequence[str]
@@ -216,10 +269,14 @@ class _TransactionSizeBudget:
         self._touched: dict[str, None] = {}
         self._deferred: list[str] = []
 
+    def fits(self, network_ids: Sequence[str]) -> bool:
+        """Return whether one more row fits that is allocated from these networks."""
+        new = sum(network_id not in self._touched for network_id in network_ids) if network_ids else 0
+        return self._written + len(self._touched) + new < MAX_CHANGES and not self._tx.is_full
+
     def fits_or_defer(self, row_id: str, network_ids: Sequence[str]) -> bool:
         """Return whether one more row fits; if not, defer it to the next transaction."""
-        new = sum(network_id not in self._touched for network_id in network_ids) if network_ids else 0
-        fits = self._written + len(self._touched) + new < MAX_CHANGES and not self._tx.is_full
+        fits = self.fits(network_ids)
         if not fits:
             self._deferred.append(row_id)
         return fits

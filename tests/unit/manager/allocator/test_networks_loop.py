@@ -164,8 +164,8 @@ async def test_tasks_wait_with_a_reason_on_an_exhausted_network() -> None:
         states = [task(store, f"web.{slot}").state for slot in range(1, 7)]
         assert states == [TaskState.PENDING] * 4 + [TaskState.NEW] * 2
         assert task(store, "web.5").pending_reason == (
-            "no address is free on network small (10.9.0.0/29, 5 addresses for tasks and services): "
-            "run fewer tasks on it, or use a network with a larger subnet"
+            "no address is free on network small (10.9.0.0/29, 5 addresses for tasks and services; service web holds "
+            "the most): run fewer tasks on it, or use a network with a larger subnet"
         )
         before = store.revision
         await clock.advance(COOLDOWN_S)
