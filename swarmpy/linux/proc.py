@@ -24,17 +24,26 @@ _EXIT_CODE_OFFSET = 60
 class Stat:
     """The fields of `/proc/<pid>/stat` that we use. `exit_status` is a wait status, valid only for zombies."""
 
-    __slots__ = ("exit_status", "group", "parent", "session", "start_time", "zombie")
+    __slots__ = ("_caught", "_ignored", "exit_status", "group", "parent", "session", "start_time", "stopped", "zombie")
 
     def __init__(self, text: str) -> None:
         # The command's name is in parentheses and may itself hold any character, parentheses included.
         fields = text[text.rindex(")") + 2 :].split()
         self.zombie = fields[0] in ("Z", "X")
+        self.stopped = fields[0] in ("T", "t")
         self.parent = int(fields[1])
         self.group = int(fields[2])
         self.session = int(fields[3])
         self.start_time = int(fields[19])
+        self._ignored, self._caught = int(fields[30]), int(fields[31])
         self.exit_status = int(fields[49])
+
+    def ignores(self, signum: int) -> bool:
+        return bool(self._ignored >> (signum - 1) & 1)
+
+    def catches(self, signum: int) -> bool:
+        """Return whether the process has a handler for a signal."""
+        return bool(self._caught >> (signum - 1) & 1)
 
 
 def read_stat(pid: int) -> Stat | None:

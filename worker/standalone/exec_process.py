@@ -9,13 +9,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.errors import SwarmError, invalid, precondition
 from swarmpy.ids import new_id
-from swarmpy.linux import proc
+from swarmpy.linux.process_tree import is_exec_process, signal_tree
 from swarmpy.model.container import Container, ContainerStatus
 from swarmpy.worker.containerd.types import ProcessExit, ProcessStatus
 from swarmpy.worker.executor.container.start_errors import translate_start_error
@@ -155,15 +154,19 @@ class ExecProcess:
 
     async def _end_when_abandoned(self) -> None:
         await self._abandoned.wait()
-        await self._signal_group(signal.SIGHUP)
-        await self._clock.sleep(HANG_UP_GRACE_S)
-        await self._signal_group(signal.SIGKILL)
+        kill_at_s = self._clock.monotonic() + HANG_UP_GRACE_S
+        await self._signal_tree(signal.SIGHUP)
+        await self._clock.sleep(max(0.0, kill_at_s - self._clock.monotonic()))
+        while not await self._signal_tree(signal.SIGKILL):
+            await self._clock.sleep(HANG_UP_GRACE_S)
 
-    async def _signal_group(self, number: int) -> None:
-        """Signal the command's process group. containerd can signal only the command, not its children."""
+    async def _signal_tree(self, number: int) -> bool:
+        """Signal the command's processes, and return whether all got it. containerd can signal only the first."""
         main = await call_with_retry(lambda: self._tasks.get(self._id))
-        if not (main is not None and _is_visible_from_host(self.pid, main.pid) and proc.kill_group(self.pid, number)):
-            await call_with_retry(lambda: self._tasks.kill(self._id, number, exec_id=self.id))
+        if main is not None and is_exec_process(self.pid, main.pid):
+            return await signal_tree(self.pid, number, HANG_UP_GRACE_S)
+        await call_with_retry(lambda: self._tasks.kill(self._id, number, exec_id=self.id))
+        return True
 
     @property
     def fifo_directory(self) -> str:
@@ -189,14 +192,6 @@ class ExecProcess:
         if self.output is not None:
             self.output.finish()
         self._files.remove_fifos(self.id)
-
-
-def _is_visible_from_host(pid: int, main_pid: int) -> bool:
-    """Return whether `pid` is the command itself. A sandboxed runtime reports its proxy or hypervisor instead."""
-    try:
-        return pid != main_pid and Path(f"/proc/{pid}/ns/pid").samefile(f"/proc/{main_pid}/ns/pid")
-    except OSError:  # one of them has exited
-        return False
 
 
 async def call_with_retry(call: Callable[[], Awaitable[T]]) -> T | None:

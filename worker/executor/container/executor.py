@@ -25,7 +25,7 @@ from swarmpy.worker.executor.container.bindings import PortReservations
 from swarmpy.worker.executor.container.exit_watcher import ContainerExitWatcher
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
-from swarmpy.worker.executor.container.probes import ExecProber, hold_probe_fifos
+from swarmpy.worker.executor.container.probes import ExecProber, hold_probe_fifos, kill_exec_tree
 from swarmpy.worker.executor.container.protocols import ContainerdClient, ContainerOutputRetainer, ImageProvider
 from swarmpy.worker.executor.container.start_errors import is_aborted_start_error
 from swarmpy.worker.executor.container.teardown import ContainerTeardown, ignore_not_found
@@ -91,9 +91,7 @@ class ContainerExecutor:
         self._data_addr = data_addr
         self._clock = clock
         self._exit_watcher = ContainerExitWatcher(client, clock, rng, process_start_time, self._describe_exit)
-        self._probes = ExecProber(
-            client.tasks, partial(proc.kill_group, signum=signal.SIGKILL), lambda: client.containers.list("id==none")
-        )
+        self._probes = ExecProber(client.tasks, kill_exec_tree, lambda: client.containers.list("id==none"))
         self._bindings = PortReservations(ports)
         self.window_sizes: dict[str, tuple[int, int]] = {}
         self._start_semaphore = ExpiringSemaphore(STARTS_PER_CORE * (os.cpu_count() or 1), PERMIT_EXPIRY_S)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.linux.process_tree import is_exec_process, signal_tree
 from swarmpy.worker.concurrency.cpu_limiter import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
@@ -53,6 +54,16 @@ def hold_probe_fifos(tasks: Path) -> Iterator[None]:
         yield
 
 
+async def kill_exec_tree(pid: int, main_pid: int) -> None:
+    """Kill a command's processes, given its PID and that of the container's main process.
+
+    Raises:
+        TimeoutError: one of them has not exited, such as on a stalled disk. Its parents must outlive it.
+    """
+    if is_exec_process(pid, main_pid) and not await signal_tree(pid, signal.SIGKILL, _KILL_TIMEOUT_S):
+        raise TimeoutError
+
+
 class ExecProber:
     """Runs health check commands in containers.
 
@@ -61,16 +72,19 @@ class ExecProber:
     """
 
     def __init__(
-        self, tasks: TasksClient, kill_group: Callable[[int], object], ping: Callable[[], Awaitable[object]]
+        self,
+        tasks: TasksClient,
+        kill_tree: Callable[[int, int], Awaitable[None]],
+        ping: Callable[[], Awaitable[object]],
     ) -> None:
         """
         Args:
-            kill_group: kills the process group led by the given PID.
+            kill_tree: such as `kill_exec_tree`.
             ping: makes a request that containerd handles itself, without a shim.
         """
         self._tasks = tasks
         self._ping = ping
-        self._kill_group = kill_group
+        self._kill_tree = kill_tree
         self._start_semaphore = ExpiringSemaphore(MAX_CONCURRENT_STARTS, PERMIT_EXPIRY_S)
 
     async def run(self, task_id: str, files: ContainerFiles, check: HealthCheckConfig) -> ProbeResult:
@@ -177,7 +191,7 @@ class ExecProber:
         try:
             process = await self._tasks.get(task_id, exec_id)
             if process.status is ProcessStatus.RUNNING and process.pid:
-                self._kill_group(process.pid)  # also kill a shell's children
+                await self._kill_tree(process.pid, (await self._tasks.get(task_id)).pid)
             return await self._tasks.kill(task_id, signal.SIGKILL, exec_id=exec_id)
         except SwarmError as error:
             if error.code is Code.FAILED_PRECONDITION:

@@ -31,12 +31,15 @@ class BusyTasks:
         self.known = refusals > 0
         self.began: list[str] = []
         self.status = ProcessStatus.STOPPED
-        self.ended_groups: list[int] = []
+        self.killed_trees: list[int] = []
 
     async def exec(self, _task: str, exec_id: str, _process: Mapping[str, object], **_paths: str) -> None:
         if self.known:
             raise SwarmError(Code.ALREADY_EXISTS, f"id {exec_id}: already exists")
         self.known = True
+
+    async def kill_tree(self, pid: int, _main_pid: int) -> None:
+        self.killed_trees.append(pid)
 
     async def greet(self) -> None:
         """It is there."""
@@ -45,7 +48,7 @@ class BusyTasks:
         self.began.append(exec_id)
         return 1
 
-    async def get(self, task: str, exec_id: str) -> Process:
+    async def get(self, task: str, exec_id: str = "") -> Process:
         return Process(task, exec_id, LEADER, self.status, "", "", "", False, None)
 
     async def wait(self, _task: str, _exec_id: str) -> ProcessExit:
@@ -72,7 +75,7 @@ def spec(place: Path) -> ContainerFiles:
 async def probed(place: Path, tasks: BusyTasks) -> ProbeResult:
     files = spec(place)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("true",), timeout_s=5.0)
-    return await ExecProber(cast(TasksClient, tasks), tasks.ended_groups.append, tasks.greet).run("one", files, check)
+    return await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet).run("one", files, check)
 
 
 class NeverStarted(BusyTasks):
@@ -95,11 +98,11 @@ async def test_check_waits_until_the_previous_exec_is_deleted(tmp_path: Path, re
     assert len(tasks.began) == 1
 
 
-async def test_process_group_of_a_check_is_killed(tmp_path: Path) -> None:
+async def test_process_tree_of_a_check_is_killed(tmp_path: Path) -> None:
     tasks = BusyTasks(0)
     tasks.status = ProcessStatus.RUNNING
     await probed(tmp_path, tasks)
-    assert tasks.ended_groups == [LEADER]
+    assert tasks.killed_trees == [LEADER]
 
 
 def test_fifos_of_an_earlier_check_are_held_open_for_the_shim(tmp_path: Path) -> None:
@@ -172,7 +175,7 @@ class DeadDatabase(BusyTasks):
 
 async def test_hung_checks_do_not_block_other_containers(tmp_path: Path) -> None:
     tasks = DeadDatabase()
-    probes = ExecProber(cast(TasksClient, tasks), tasks.ended_groups.append, tasks.greet)
+    probes = ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=60.0)
     hanging = [
         asyncio.create_task(probes.run(f"{i}", spec(tmp_path / f"{i}"), check)) for i in range(MAX_CONCURRENT_STARTS)
@@ -198,7 +201,5 @@ class PrintsThenHangs(BusyTasks):
 async def test_a_timeout_is_reported_with_the_output_so_far(tmp_path: Path) -> None:
     tasks = PrintsThenHangs(0)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=0.01)
-    result = await ExecProber(cast(TasksClient, tasks), tasks.ended_groups.append, tasks.greet).run(
-        "one", spec(tmp_path), check
-    )
+    result = await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet).run("one", spec(tmp_path), check)
     assert (result.exit_code, result.output) == (-1, "the check took longer than 0.01 s: logs")

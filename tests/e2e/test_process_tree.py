@@ -1,0 +1,120 @@
+"""Ending real process trees. A subreaper stands in for a container's PID 1, and reports the orphans that it reaps."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from contextlib import asynccontextmanager
+
+import pytest
+
+from scripts.cluster import until
+from swarmpy.linux import proc
+from swarmpy.linux.process_tree import signal_tree
+
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("root")]
+
+INIT = """
+import ctypes, os, subprocess, sys
+ctypes.CDLL(None).prctl(36, 1, 0, 0, 0)  # PR_SET_CHILD_SUBREAPER
+command = subprocess.Popen(sys.argv[1:], start_new_session=True, stdout=sys.stderr)
+print(command.pid, flush=True)
+try:
+    while True:
+        pid, status = os.wait()
+        if pid != command.pid:
+            print(status, flush=True)
+except ChildProcessError:
+    pass
+"""
+PYTHON = f"exec {sys.executable} -S -c"
+SHAPES = [
+    "sleep 771 | cat | cat; touch next",
+    "while true; do sleep 771; touch next; done",
+    "x=$(bash -c '(sleep 771; touch next) | cat'); touch next",
+    "sleep 772 & sleep 771 & wait; touch next",
+    "sleep 772 & exec sleep 771",  # a parent that never reaps
+    "(sleep 772 | cat &); sleep 771",  # children of PID 1
+    "timeout 100 setsid -w sh -c 'sleep 771; touch next'",
+    "bash -c 'set -m; sleep 771 | cat; touch next'",
+    f"{PYTHON} 'import os, threading; threading.Thread(target=os.system, args=[\"sleep 771\"]).start()'",
+]
+
+
+def descendants(pid):
+    return [found for child in proc.child_pids(pid) for found in (child, *descendants(child))]
+
+
+@asynccontextmanager
+async def command(script, directory):
+    """Yield the stand-in for PID 1 and the script's PID, once the script runs `sleep 771`."""
+    init = await asyncio.create_subprocess_exec(
+        sys.executable, "-S", "-c", INIT, "sh", "-c", script, cwd=directory, stdout=asyncio.subprocess.PIPE
+    )
+
+    async def is_sleeping():
+        return any(proc.read(pid, "cmdline") == b"sleep\x00771\x00" for pid in descendants(init.pid))
+
+    try:
+        leader = int(await init.stdout.readline())
+        await until(is_sleeping, what="the script has started")
+        yield init, leader
+    finally:
+        for pid in descendants(init.pid):
+            proc.kill(pid)
+        await init.wait()
+
+
+async def orphan_statuses(init):
+    """Wait until no process is left, and return the wait statuses that PID 1 has seen."""
+    async with asyncio.timeout(10):
+        return {int(line) for line in (await init.stdout.read()).split()}
+
+
+@pytest.mark.parametrize("signum", [signal.SIGKILL, signal.SIGHUP])
+@pytest.mark.parametrize("script", SHAPES)
+async def test_pid_1_sees_no_signalled_process_and_the_script_does_not_continue(script, signum, tmp_path):
+    async with command(script, tmp_path) as (init, leader):
+        assert await signal_tree(leader, signum, 10)
+        assert await orphan_statuses(init) <= {0}
+    assert not (tmp_path / "next").exists()
+
+
+@pytest.mark.parametrize("shell", ["sh", "bash"])
+async def test_handler_runs_and_sees_that_the_child_failed(shell, tmp_path):
+    script = f"exec {shell} -c 'trap \"touch cleaned\" HUP; sleep 771; echo $? > status'"
+    async with command(script, tmp_path) as (init, leader):
+        assert await signal_tree(leader, signal.SIGHUP, 10)
+        assert await orphan_statuses(init) == set()
+    assert (tmp_path / "cleaned").exists()
+    assert (tmp_path / "status").read_text() == "129\n"
+
+
+async def test_handler_that_exits_without_waiting_leaves_no_zombie(tmp_path):
+    program = (
+        'import os, signal as s; s.signal(1, lambda *_: os._exit(3)); os.posix_spawnp("sleep", ["sleep", "771"], {})'
+    )
+    async with command(f"{PYTHON} '{program}; s.pause()'", tmp_path) as (init, leader):
+        assert await signal_tree(leader, signal.SIGHUP, 10)
+        assert await orphan_statuses(init) == set()
+
+
+async def test_parent_outlives_a_child_that_survives_the_signal(tmp_path):
+    async with command("sh -c 'trap : HUP; while :; do sleep 771; done'; touch next", tmp_path) as (init, leader):
+        assert not await signal_tree(leader, signal.SIGHUP, 0.3)
+        assert await signal_tree(leader, signal.SIGKILL, 10)
+        assert await orphan_statuses(init) == set()
+    assert not (tmp_path / "next").exists()
+
+
+async def test_nohup_survives_a_hangup(tmp_path):
+    async with command("nohup sleep 771 & wait", tmp_path) as (init, leader):
+        (survivor,) = proc.child_pids(leader)
+        assert await signal_tree(leader, signal.SIGHUP, 10)
+
+        async def is_inherited():
+            return proc.child_pids(init.pid) == [survivor]
+
+        await until(is_inherited, what="only the nohup command is left")
+        assert not proc.read_stat(survivor).stopped
