@@ -97,6 +97,8 @@ PURE: Final = (
     "manager/allocator/pools.py",
     "manager/allocator/subnets.py",
     "manager/allocator/wait_queues.py",
+    "manager/allocator/shares.py",
+    "manager/allocator/unplaced.py",
     "manager/certificates/routes.py",
     "manager/certificates/schedule.py",
     "manager/certificates/status.py",

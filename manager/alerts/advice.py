@@ -30,7 +30,7 @@ _PENDING_FIXES: Final[Mapping[str, str]] = {
     Reason.UNMET_CONSTRAINT: "label a node (`swarmpy node update --label-add`), or change the constraints of {}",
     Reason.NODE_NOT_ACTIVE: "activate a node for {}: `swarmpy node update --availability active NODE`",
     Reason.NODE_NOT_READY: "start the nodes that are down, or add a node for {}",
-    Reason.NO_FREE_ADDRESS: "scale {} down, or move it to a network with a larger subnet",
+    Reason.NO_FREE_ADDRESS: "scale down the network's largest service, or move {} to a network with a larger subnet",
 }
 """Fixes by pending cause, most specific first. `{}` is the service's name."""
 
