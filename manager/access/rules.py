@@ -49,6 +49,8 @@ RULES: Final[Mapping[str, MethodRule]] = {
     **_each(Role.OPERATOR, "read logs", "Control", "Logs"),
     **_each(Role.OPERATOR, "resolve names in tasks", "Control", "AskNameServer"),
     **_each(Role.OPERATOR, "update services", "Control", "UpdateService RestartService RebalanceService ControlUpdate"),
+    **_each(Role.OPERATOR, "stop members while others are missing", "Control", "ProceedService"),
+    **_each(Role.OPERATOR, "acknowledge data that was left behind", "Control", "AcknowledgeData"),
     **_each(Role.OPERATOR, "roll back services", "Control", "RollbackService RollbackStack", restores=True),
     **_each(Role.DEPLOYER, "create services", "Control", "CreateService CheckSpec"),
     **_each(Role.DEPLOYER, "remove services", "Control", "RemoveService"),
@@ -68,7 +70,7 @@ RULES: Final[Mapping[str, MethodRule]] = {
     **_each(Role.ADMIN, "change the cluster's settings", "Control", "UpdateCluster"),
     **_each(Role.ADMIN, "manage join tokens", "Control", "GetJoinTokens RotateJoinToken AddJoinToken"),
     **_each(Role.ADMIN, "manage the cluster's keys", "Control", "RotateRoot GetUnlockKey RotateUnlockKey"),
-    **_each(Role.ADMIN, "change nodes", "Control", "UpdateNode RemoveNode"),
+    **_each(Role.ADMIN, "change nodes", "Control", "UpdateNode RemoveNode GetNodeImpact"),
     **_each(Role.ADMIN, "save a snapshot", "Control", "SaveSnapshot"),
 }
 

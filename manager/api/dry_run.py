@@ -9,6 +9,8 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import InvalidSpecError, Problem, invalid
 from swarmpy.manager.access.admission import confine, describe, review
 from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.visibility import FilteredView
+from swarmpy.manager.policy.data_moves import spec_warnings
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
@@ -55,6 +57,9 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
     if table is SERVICES:
         spec, needs = confine(view, caller, spec, before)
         fill(response.service, spec)
+        if not needs:
+            visible = view if caller.is_admin else FilteredView(view, caller)
+            response.warnings.extend(spec_warnings(visible, spec, None if before is None else before.spec))
     if not caller.is_admin:
         needs += review(view, caller, spec, before, is_new_data=table in (SECRETS, CONFIGS))
     for need in needs[:MAX_REFUSALS]:

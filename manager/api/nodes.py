@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
@@ -11,6 +13,7 @@ from swarmpy.manager.api.containers import delete_node_attachments
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.version_check import check_version
+from swarmpy.manager.policy.data_moves import node_warnings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES
@@ -47,6 +50,12 @@ class NodesApi:
             )
 
         return read_page(self._store.view(), NODES, page, matches)
+
+    def impact(self, ref: str, spec: NodeSpec | None) -> Sequence[str]:
+        """Return warnings about the data and services that a new spec would affect, or the removal if it is None."""
+        view = self._store.view()
+        node = find_node(view, ref)
+        return node_warnings(view, node, None if spec is None else replace(node, spec=spec))
 
     async def update(self, node_id: str, version: int, spec: NodeSpec, request_id: str) -> Node:
         """Replace a node's spec.

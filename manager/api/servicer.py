@@ -22,6 +22,7 @@ from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretAp
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
 from swarmpy.manager.api.dry_run import dry_run
 from swarmpy.manager.api.logs import LogSubscriptionBroker, read_logs
+from swarmpy.manager.api.members import override_member_wait
 from swarmpy.manager.api.networks import NetworksApi
 from swarmpy.manager.api.nodes import DemotionCheck, NodesApi
 from swarmpy.manager.api.paging import fill_page
@@ -31,7 +32,7 @@ from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.api.snapshots import save_snapshot
 from swarmpy.manager.api.tasks import TasksApi
-from swarmpy.manager.api.volume_claims import release_claims
+from swarmpy.manager.api.volume_claims import acknowledge_data, release_claims
 from swarmpy.manager.api.watch import watch
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.store.interface import ApiStore
@@ -173,6 +174,10 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         node_id = await self._nodes.remove(request.ref, checked_request_id(request), force=request.force)
         return pb.RemoveNodeResponse(node_id=node_id)
 
+    async def GetNodeImpact(self, request: pb.GetNodeImpactRequest, context: Any) -> pb.GetNodeImpactResponse:
+        spec = from_proto(request.spec, NodeSpec) if request.HasField("spec") else None
+        return pb.GetNodeImpactResponse(warnings=self._nodes.impact(request.ref, spec))
+
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> pb.CreateServiceResponse:
         spec = from_proto(request.spec, ServiceSpec)
         service, warnings = await self._services.create(
@@ -207,6 +212,15 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def ReleaseService(self, request: pb.ReleaseServiceRequest, context: Any) -> pb.ReleaseServiceResponse:
         change = partial(release_claims, request.ref, request.slot)
         return pb.ReleaseServiceResponse(slots=await self._store.update(change, request_id=checked_request_id(request)))
+
+    async def ProceedService(self, request: pb.ProceedServiceRequest, context: Any) -> pb.ProceedServiceResponse:
+        change = partial(override_member_wait, request.ref)
+        service = await self._store.update(change, request_id=checked_request_id(request))
+        return pb.ProceedServiceResponse(service=_service_to_proto(service))
+
+    async def AcknowledgeData(self, request: pb.AcknowledgeDataRequest, context: Any) -> pb.AcknowledgeDataResponse:
+        change = partial(acknowledge_data, request.ref)
+        return pb.AcknowledgeDataResponse(data=await self._store.update(change, request_id=checked_request_id(request)))
 
     async def ListServices(self, request: pb.ListServicesRequest, context: Any) -> pb.ListServicesResponse:
         found = self._services.list(request.filter, request.page)

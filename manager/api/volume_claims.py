@@ -1,4 +1,4 @@
-"""The `service release` operation: lets a task start without the volume data that it is waiting for."""
+"""API operations on volume claims: `service release` and `service acknowledge`."""
 
 from __future__ import annotations
 
@@ -7,16 +7,17 @@ import msgspec
 from swarmpy.errors import precondition
 from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.resolve import find_service
-from swarmpy.manager.policy.volume_affinity import affinity_of
+from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.tables import TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.task import Task
 
 
 def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
-    """Let a service's pending tasks start without their volume data, and return their slot numbers.
+    """Let the slots that wait for the node with their volume data start without it, and return their numbers.
 
     This releases the volume claims that tie them to a node, as many as fit in the transaction.
 
@@ -29,10 +30,12 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
     service = find_service(tx, ref)
     check_feature_level(tx, "released volume claims", features.VOLUME_AFFINITY)
     tasks = tx.find(TASKS, "service_id", service.id)
-    pending = [task for task in tasks if task.is_wanted and task.state is TaskState.PENDING and slot in (0, task.slot)]
+    pending = [task for task in tasks if slot in (0, task.slot) and _is_waiting(tx, task)]
     released: list[int] = []
     changes = 0
-    for task in sorted(pending, key=lambda task: task.slot):
+    for task in sorted(pending, key=lambda task: (task.slot, -task.created_at)):
+        if task.slot in released:
+            continue
         binding = affinity_of(tx, task).binding[:MAX_CHANGES]
         changes += len(binding)
         if tx.is_full or changes > MAX_CHANGES:
@@ -49,3 +52,26 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
             f"no task of {name} is waiting for the node with its data: see `swarmpy service ps {service.name}`"
         )
     return released
+
+
+def acknowledge_data(ref: str, tx: Transaction) -> list[str]:
+    """Record that the data which a service's tasks have left behind needs no attention, and describe that data.
+
+    This covers as many volumes and directories as fit in the transaction.
+
+    Raises:
+        SwarmError: NOT_FOUND; FAILED_PRECONDITION if there is no such data.
+    """
+    service = find_service(tx, ref)
+    claims = data_left_behind(tx, service.name)[: MAX_CHANGES // 2]  # the audit log needs rows too
+    if not claims:
+        raise precondition(f"service {service.name} has left no data behind: there is nothing to acknowledge")
+    for claim in claims:
+        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(claim, left_at=0.0))
+    return list(dict.fromkeys(claim.location for claim in claims))
+
+
+def _is_waiting(tx: Transaction, task: Task) -> bool:
+    """Return whether a task has no node yet, or stays on one that is down."""
+    node = tx.get(NODES, task.node_id)
+    return task.is_wanted and (task.state is TaskState.PENDING or (node is not None and node.state is NodeState.DOWN))

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.manager.api.routes import route_warnings
+from swarmpy.manager.policy.data_moves import spec_warnings
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.network import PREDEFINED
 from swarmpy.model.node import Node
@@ -16,7 +17,10 @@ from swarmpy.model.wishes import desired_node_ids
 
 
 def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
-    """Return a warning for each reason why no current node can run the service's tasks, or serve its routes."""
+    """Return warnings for a spec that was just stored.
+
+    They say why no current node can run the service's tasks or serve its routes, and what happens to its data.
+    """
     nodes = [n for n in view.all(NODES) if n.description.hostname]
     if not nodes:
         return []
@@ -33,6 +37,8 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
             "no node is large enough for the reservation "
             f"({reserved.nano_cpus / 1e9:g} CPUs, {reserved.memory_bytes} bytes of memory): the tasks will wait"
         )
+    before = next((service.previous_spec for service in view.find(SERVICES, "name", spec.name)), None)
+    warnings += spec_warnings(view, spec, before)
     return [*warnings, *_autoscaling_warnings(spec), *route_warnings(view, spec)]
 
 

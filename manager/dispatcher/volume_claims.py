@@ -21,11 +21,12 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.model import features
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.service import DataLeftBehind
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim, slot_key
+from swarmpy.model.volume_claim import VolumeClaim, claim_id, slot_key
 
 MAX_ORPHANS_PER_NODE: Final = 1000
 """How many claims of removed services, and on directories of deleted tasks, are kept for one node.
@@ -71,7 +72,7 @@ class VolumeClaimRecorder:
 
     async def _watch_store(self) -> None:
         while True:
-            with self._store.watch(CLUSTERS, NODES, SERVICES, TASKS) as watch:
+            with self._store.watch(CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS) as watch:
                 self._queue_all()
                 try:
                     await self._handle_commits(watch)
@@ -101,6 +102,9 @@ class VolumeClaimRecorder:
             elif task.state >= TaskState.STARTING and _has_local_mounts(view, task):
                 self._tasks.add(task.id)
         self._nodes.update(change.id for change in commit.changes_to(NODES) if change.after is None)
+        for claim_change in commit.changes_to(VOLUME_CLAIMS):
+            if claim_change.before is not None and claim_change.before.is_left_behind:
+                self._nodes.add(claim_change.before.node_id)
         for service_change in commit.changes_to(SERVICES):
             if service_change.before is not None and service_change.after is None:
                 claims = view.find(VOLUME_CLAIMS, "service", service_change.before.name.casefold())
@@ -132,12 +136,17 @@ class VolumeClaimRecorder:
         view = self._store.view()
         claims: list[VolumeClaim] = []
         moves: list[tuple[str, DataLeftBehind]] = []
+        left: list[VolumeClaim] = []
         tasks = (task for task_id in task_ids if (task := view.get(TASKS, task_id)) is not None)
         for task in sorted(tasks, key=lambda task: task.created_at):
             new = [claim for claim in implied_claims(view, task) if _is_newer(view, claim)]
             claims += map(self._with_volume_state, new)
-            if new and task.volume_warning and (move := _data_left_behind(view, task, new[0].node_name)):
-                moves.append((task.service_id, move))
+            if new and task.volume_warning and (lacking := _lacking_data(view, task, new[0].service)):
+                left += map(self._with_volume_state, lacking)
+                moves.append((task.service_id, _move(task, lacking[0], new[0].node_name)))
+        # The marks go first. Once the new claims are stored, the next leader could not tell that the task has moved.
+        if all(cluster.feature_level >= features.DATA_LEFT_BEHIND for cluster in view.all(CLUSTERS)):
+            await self._store.update_each(left, _mark_left_behind)
         await self._store.update_each(claims, _put_if_newer)
         for service_id, move in moves:  # one transaction each, so that each is an event
             _log.warning("data_left_behind", service=service_id, **msgspec.structs.asdict(move))
@@ -185,23 +194,47 @@ def _siblings(view: StoreView, claim: VolumeClaim) -> list[VolumeClaim]:
     return [other for other in claims if other.source == claim.source]
 
 
-def _data_left_behind(view: StoreView, task: Task, node_name: str) -> DataLeftBehind | None:
-    left = affinity_of(view, task, as_of=task.created_at).left_behind(task.node_id)
-    if left is None:
-        return None
+def _lacking_data(view: StoreView, task: Task, service: str) -> list[VolumeClaim]:
+    """Return claims of the task's slot, marked as left behind, on the data that the task has started without.
+
+    The data may have been inherited from a removed service or from another slot.
+    """
+    return [
+        msgspec.structs.replace(
+            claim,
+            id=claim_id(service, task.slot, claim.node_id, claim.source),
+            service=service,
+            slot=task.slot,
+            left_at=task.created_at,
+        )
+        for claim in affinity_of(view, task, as_of=task.created_at).left_behind(task.node_id)
+    ]
+
+
+def _move(task: Task, left: VolumeClaim, node_name: str) -> DataLeftBehind:
     return DataLeftBehind(
         task_id=task.id, slot=task.slot, source=left.source, old_node=left.node_name, new_node=node_name
     )
+
+
+def _mark_left_behind(tx: Transaction, claim: VolumeClaim) -> None:
+    stored = tx.get(VOLUME_CLAIMS, claim.id)
+    if stored is None:
+        tx.create(VOLUME_CLAIMS, msgspec.structs.replace(claim, version=0))
+    elif stored.used_at <= claim.used_at:
+        tx.update(VOLUME_CLAIMS, msgspec.structs.replace(claim, version=stored.version))
 
 
 def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
     """Return a node's volume claims that can be deleted.
 
     A claim on a deleted volume is kept while its task is still stored, since it would be derived from that task again.
+    One on a removed node is kept until a user has acknowledged that its data was left behind.
     """
     claims = view.find(VOLUME_CLAIMS, "node_id", node_id)
     if view.get(NODES, node_id) is None:
-        return [c for c in claims if is_orphaned(view, c) or any(o.used_at > c.used_at for o in _siblings(view, c))]
+        superseded = (c for c in claims if any(other.used_at > c.used_at for other in _siblings(view, c)))
+        return [*(c for c in claims if is_orphaned(view, c)), *(c for c in superseded if not c.is_left_behind)]
     void = [claim for claim in claims if claim.is_void and view.get(TASKS, claim.task_id) is None]
     if len(claims) <= MAX_ORPHANS_PER_NODE:
         return void

@@ -20,9 +20,10 @@ from swarmpy.model.node import Node
 from swarmpy.model.placeholders import expand, placeholder_values
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import Mount
-from swarmpy.model.states import MountType, TaskState, VolumeAffinity
+from swarmpy.model.states import MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim, slot_key
+from swarmpy.model.volume_claim import VolumeClaim, claim_id, slot_key
+from swarmpy.model.wishes import is_shutting_down
 from swarmpy.template import TemplateStepBudget
 
 _MAX_TEMPLATE_STEPS: Final = 1000
@@ -51,17 +52,20 @@ class VolumeNodeAffinity:
         """The nodes to try, best first."""
         return [self.binding[0].node_id] if self.binding else list(dict.fromkeys(c.node_id for c in self.claims))
 
-    def left_behind(self, node_id: str) -> VolumeClaim | None:
-        """Return the claim on the newest volume data that a task would lack on this node, if that
-        warrants a warning.
-        """
+    @property
+    def latest(self) -> list[VolumeClaim]:
+        """The claim on the newest data in each volume or directory, newest first."""
         latest = _latest_per_source(self.claims)
-        return next((claim for claim in self.reported if claim.node_id != node_id and claim in latest), None)
+        return [claim for claim in self.claims if claim in latest]
+
+    def left_behind(self, node_id: str) -> list[VolumeClaim]:
+        """Return the claims on the newest data that a task would lack on this node, if that warrants a warning."""
+        return [claim for claim in self.latest if claim.node_id != node_id and claim in self.reported]
 
     def warning(self, node_id: str) -> str:
         """Return what `service ps` shows for a task on this node; empty if all the slot's data is there."""
-        if claim := self.left_behind(node_id):
-            return f"its data is on node {claim.node_name} ({claim.label})"
+        if left := self.left_behind(node_id):
+            return f"its data is on node {left[0].node_name} ({left[0].label})"
         claim = next((claim for claim in self.reported if claim.node_id != node_id), None)
         return "" if claim is None else f"earlier data is on node {claim.node_name} ({claim.label})"
 
@@ -82,7 +86,14 @@ def affinity_of(view: StoreView, task: Task, *, as_of: float = float("inf")) -> 
         as_of: only tasks created before this wall-clock time count.
     """
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
-    if version is None or not task.slot or not has_affinity(version):
+    return VolumeNodeAffinity() if version is None else affinity_with(view, task, version, as_of=as_of)
+
+
+def affinity_with(
+    view: StoreView, task: Task, version: ServiceVersion, *, as_of: float = float("inf")
+) -> VolumeNodeAffinity:
+    """Return the volume affinity that a task would have with this version. Neither needs to be stored."""
+    if not task.slot or not has_affinity(version):
         return VolumeNodeAffinity()
     mounts = _relevant_claims(view, task, version, as_of)
     claims = sorted(mounts, key=lambda claim: (claim.used_at, claim.id), reverse=True)
@@ -94,7 +105,12 @@ def affinity_of(view: StoreView, task: Task, *, as_of: float = float("inf")) -> 
 
     def binds(claim: VolumeClaim) -> bool:
         is_required = setting is VolumeAffinity.REQUIRE or (not setting and is_per_slot(mounts[claim]))
-        return can_bind and is_required and claim in latest and not claim.is_released
+        return can_bind and claim in latest and not claim.is_released and (is_required or would_flip(claim))
+
+    def would_flip(claim: VolumeClaim) -> bool:
+        """After one move, outages would take the slot back and forth between copies that differ more each time."""
+        has_moved = any(other.is_left_behind and other.source == claim.source for other in claims if other != claim)
+        return has_moved and (is_single or is_per_slot(mounts[claim])) and _is_away(view.get(NODES, claim.node_id))
 
     def is_reported(claim: VolumeClaim) -> bool:
         if claim.is_directory and not setting:
@@ -115,7 +131,7 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
     service = owner_name(version.name).casefold()
     for source in _mounts_by_source(version, task, node):
         yield VolumeClaim(
-            id=f"{slot_key(service, task.slot)}/{node.id}/{source}",
+            id=claim_id(service, task.slot, node.id, source),
             service=service,
             slot=task.slot,
             source=source,
@@ -129,6 +145,16 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
 def is_orphaned(view: StoreView, claim: VolumeClaim) -> bool:
     """Return whether the claim's service was removed."""
     return not view.count(SERVICES, "name", claim.service)
+
+
+def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
+    """Return the claims on data that a service's tasks have left behind, unless that was acknowledged; oldest first."""
+    claims = view.find(VOLUME_CLAIMS, "service", service_name.casefold())
+    return sorted((claim for claim in claims if claim.is_left_behind), key=lambda claim: (claim.left_at, claim.id))
+
+
+def _is_away(node: Node | None) -> bool:
+    return node is not None and (node.state is not NodeState.READY or is_shutting_down(node))
 
 
 def _is_single_replica(view: StoreView, task: Task) -> bool:

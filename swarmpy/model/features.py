@@ -124,6 +124,12 @@ USERS: Final = 7
 JOIN_TOKEN_LIMITS: Final = 7
 """Minimum feature level for join tokens with a lifetime or a number of uses."""
 
+MEMBER_WAITS: Final = 8
+"""Minimum feature level for updates and drains that wait for a missing member, and for overriding that."""
+
+DATA_LEFT_BEHIND: Final = 8
+"""Minimum feature level for marking the volume claims whose data a task has left behind."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

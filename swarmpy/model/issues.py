@@ -24,6 +24,8 @@ class Condition(enum.StrEnum):
     PORT_CLOSED = "port_closed"
     UPDATE_FAILED = "update_failed"
     UPDATE_WAITING = "update_waiting"
+    MEMBER_AWAITED = "member_awaited"
+    DATA_LEFT_BEHIND = "data_left_behind"
     JOB_FAILED = "job_failed"
     JOB_BLOCKED = "job_blocked"
     CERTIFICATE_FAILED = "certificate_failed"

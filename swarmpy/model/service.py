@@ -60,6 +60,29 @@ class DataLeftBehind(Model, frozen=True):
     new_node: str
 
 
+class MemberWait(Model, frozen=True):
+    """An update or a drain that does not stop the slots `held` until the slots `missing` are ready.
+
+    `since` is a Unix time. See `swarmpy.model.members`.
+    """
+
+    missing: tuple[int, ...] = ()
+    held: tuple[int, ...] = ()
+    since: float = 0.0
+
+
+class MemberOverride(Model, frozen=True):
+    """The user's permission to stop members while others are missing.
+
+    It covers the rollout with this `updated_at`, and the nodes that were drained before the store revision `revision`.
+    `missing` has the slots that were missing then.
+    """
+
+    revision: int = 0
+    updated_at: float = 0.0
+    missing: tuple[int, ...] = ()
+
+
 class VersionOrigin(Model, frozen=True):
     """Who created a service's current version; empty if the managers did. A rollback sets `restored_from`."""
 
@@ -85,8 +108,8 @@ class Service(Model, frozen=True):
         `moves` (pending task moves), with the update status: the API and the leader's `rebalancer`; the orchestrator
             when they are done.
         `data_left_behind` (the latest case, which becomes an event): the dispatcher.
-        `retry_revision`, `release_request`: the API.
-        `release`: the orchestrator.
+        `retry_revision`, `release_request`, `member_override`: the API.
+        `release`, `member_wait`: the orchestrator.
         `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
         `analysis`: the leader's release analysis.
     """
@@ -114,6 +137,8 @@ class Service(Model, frozen=True):
     release_request: ReleaseRequest = ReleaseRequest()
     hook_run: HookRun | None = None
     origin: VersionOrigin | None = None
+    member_wait: MemberWait | None = None
+    member_override: MemberOverride | None = None
 
     @property
     def hook_state(self) -> HookState:

@@ -7,7 +7,7 @@ class VolumeClaim(Model, frozen=True):
     """States that a slot of a service has written to a local volume or directory on one node.
 
     A claim names its service by name, so that it outlives the service. The dispatcher writes all fields but
-    `is_released`, which the API sets.
+    `is_released`, which the API sets. The API also clears `left_at`.
 
     Attributes:
         service: the service's name, case-folded.
@@ -17,6 +17,8 @@ class VolumeClaim(Model, frozen=True):
         used_at: when that task was created, in wall seconds. It orders a slot's claims.
         is_void: the node has no local volume of this name: it was removed, or is on a file server or plugin.
         is_released: the user allows the slot's next task to start on another node.
+        left_at: when a task of the slot started on another node, without this data, in wall seconds; 0 if none did, or
+            once a user has acknowledged it.
     """
 
     id: str
@@ -30,6 +32,7 @@ class VolumeClaim(Model, frozen=True):
     is_void: bool = False
     is_released: bool = False
     version: int = 0
+    left_at: float = 0.0
 
     @property
     def is_directory(self) -> bool:
@@ -40,7 +43,21 @@ class VolumeClaim(Model, frozen=True):
         """`volume db` or `directory /srv/db`, for messages."""
         return f"{'directory' if self.is_directory else 'volume'} {self.source}"
 
+    @property
+    def location(self) -> str:
+        """`volume db on node node2`, for messages."""
+        return f"{self.label} on node {self.node_name}"
+
+    @property
+    def is_left_behind(self) -> bool:
+        """Whether the data still exists, and nobody has acknowledged that its task now runs without it."""
+        return bool(self.left_at) and not self.is_void
+
 
 def slot_key(name: str, slot: int) -> str:
     """Return the index key of a slot's claims by their service's name, or by their source."""
     return f"{name}/{slot}"
+
+
+def claim_id(service: str, slot: int, node_id: str, source: str) -> str:
+    return f"{slot_key(service, slot)}/{node_id}/{source}"

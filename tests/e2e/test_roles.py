@@ -103,6 +103,8 @@ OBJECT_CALLS = {
     "RestartService": (OPERATOR, by_ref("idle")),
     "ControlUpdate": (OPERATOR, lambda t: {"ref": t.name("idle"), "action": ReleaseAction.RESUME}),
     "RebalanceService": (OPERATOR, by_ref("idle")),
+    "ProceedService": (OPERATOR, by_ref("idle")),
+    "AcknowledgeData": (OPERATOR, by_ref("idle")),
     "RollbackService": (
         OPERATOR,
         lambda t: {"service_id": t.service.id, "version": t.service.version, "to_spec_version": 1},

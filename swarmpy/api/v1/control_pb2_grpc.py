@@ -94,6 +94,11 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeResponse.FromString,
                 _registered_method=True)
+        self.GetNodeImpact = channel.unary_unary(
+                '/swarmpy.api.v1.Control/GetNodeImpact',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.FromString,
+                _registered_method=True)
         self.CreateService = channel.unary_unary(
                 '/swarmpy.api.v1.Control/CreateService',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CreateServiceRequest.SerializeToString,
@@ -153,6 +158,16 @@ class ControlStub:
                 '/swarmpy.api.v1.Control/ReleaseService',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceResponse.FromString,
+                _registered_method=True)
+        self.ProceedService = channel.unary_unary(
+                '/swarmpy.api.v1.Control/ProceedService',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ProceedServiceRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ProceedServiceResponse.FromString,
+                _registered_method=True)
+        self.AcknowledgeData = channel.unary_unary(
+                '/swarmpy.api.v1.Control/AcknowledgeData',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataResponse.FromString,
                 _registered_method=True)
         self.ExplainService = channel.unary_unary(
                 '/swarmpy.api.v1.Control/ExplainService',
@@ -352,6 +367,13 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetNodeImpact(self, request, context):
+        """Returns which data a change or the removal of a node would leave behind, and which services it would stop.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateService(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -426,6 +448,20 @@ class ControlServicer:
 
     def ReleaseService(self, request, context):
         """Allows tasks that are waiting for the node that holds their volume to start on another node.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ProceedService(self, request, context):
+        """Lets an update or a drain that waits for a missing member stop the other members.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AcknowledgeData(self, request, context):
+        """Ends the issue about the data that a service's tasks have left on other nodes. No data is deleted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -647,6 +683,11 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNodeResponse.SerializeToString,
             ),
+            'GetNodeImpact': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetNodeImpact,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.SerializeToString,
+            ),
             'CreateService': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateService,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.CreateServiceRequest.FromString,
@@ -706,6 +747,16 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ReleaseService,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceResponse.SerializeToString,
+            ),
+            'ProceedService': grpc.unary_unary_rpc_method_handler(
+                    servicer.ProceedService,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ProceedServiceRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ProceedServiceResponse.SerializeToString,
+            ),
+            'AcknowledgeData': grpc.unary_unary_rpc_method_handler(
+                    servicer.AcknowledgeData,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataResponse.SerializeToString,
             ),
             'ExplainService': grpc.unary_unary_rpc_method_handler(
                     servicer.ExplainService,
@@ -1163,6 +1214,33 @@ class Control:
             _registered_method=True)
 
     @staticmethod
+    def GetNodeImpact(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/GetNodeImpact',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.GetNodeImpactResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def CreateService(request,
             target,
             options=(),
@@ -1476,6 +1554,60 @@ class Control:
             '/swarmpy.api.v1.Control/ReleaseService',
             swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.ReleaseServiceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ProceedService(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/ProceedService',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ProceedServiceRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.ProceedServiceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AcknowledgeData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/AcknowledgeData',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.AcknowledgeDataResponse.FromString,
             options,
             channel_credentials,
             insecure,

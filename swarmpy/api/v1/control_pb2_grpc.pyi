@@ -48,6 +48,8 @@ class ControlStub:
     GetNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetNodeRequest, _control_pb2.GetNodeResponse]
     UpdateNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeResponse]
     RemoveNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeResponse]
+    GetNodeImpact: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetNodeImpactRequest, _control_pb2.GetNodeImpactResponse]
+    """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
     CreateService: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateServiceRequest, _control_pb2.CreateServiceResponse]
     GetService: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]
     ListServices: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]
@@ -67,6 +69,10 @@ class ControlStub:
     """Moves tasks to other nodes if that improves their spread, following the service's update policy."""
     ReleaseService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ReleaseServiceRequest, _control_pb2.ReleaseServiceResponse]
     """Allows tasks that are waiting for the node that holds their volume to start on another node."""
+    ProceedService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ProceedServiceRequest, _control_pb2.ProceedServiceResponse]
+    """Lets an update or a drain that waits for a missing member stop the other members."""
+    AcknowledgeData: _grpc.UnaryUnaryMultiCallable[_control_pb2.AcknowledgeDataRequest, _control_pb2.AcknowledgeDataResponse]
+    """Ends the issue about the data that a service's tasks have left on other nodes. No data is deleted."""
     ExplainService: _grpc.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]
     """Reports why the scheduler would or would not place the next task on each node. Served by the leader."""
     CheckSpec: _grpc.UnaryUnaryMultiCallable[_control_pb2.CheckSpecRequest, _control_pb2.CheckSpecResponse]
@@ -118,6 +124,8 @@ class ControlAsyncStub(ControlStub):
     GetNode: _aio.UnaryUnaryMultiCallable[_control_pb2.GetNodeRequest, _control_pb2.GetNodeResponse]  # type: ignore[assignment]
     UpdateNode: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateNodeRequest, _control_pb2.UpdateNodeResponse]  # type: ignore[assignment]
     RemoveNode: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeResponse]  # type: ignore[assignment]
+    GetNodeImpact: _aio.UnaryUnaryMultiCallable[_control_pb2.GetNodeImpactRequest, _control_pb2.GetNodeImpactResponse]  # type: ignore[assignment]
+    """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
     CreateService: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateServiceRequest, _control_pb2.CreateServiceResponse]  # type: ignore[assignment]
     GetService: _aio.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]  # type: ignore[assignment]
     ListServices: _aio.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]  # type: ignore[assignment]
@@ -137,6 +145,10 @@ class ControlAsyncStub(ControlStub):
     """Moves tasks to other nodes if that improves their spread, following the service's update policy."""
     ReleaseService: _aio.UnaryUnaryMultiCallable[_control_pb2.ReleaseServiceRequest, _control_pb2.ReleaseServiceResponse]  # type: ignore[assignment]
     """Allows tasks that are waiting for the node that holds their volume to start on another node."""
+    ProceedService: _aio.UnaryUnaryMultiCallable[_control_pb2.ProceedServiceRequest, _control_pb2.ProceedServiceResponse]  # type: ignore[assignment]
+    """Lets an update or a drain that waits for a missing member stop the other members."""
+    AcknowledgeData: _aio.UnaryUnaryMultiCallable[_control_pb2.AcknowledgeDataRequest, _control_pb2.AcknowledgeDataResponse]  # type: ignore[assignment]
+    """Ends the issue about the data that a service's tasks have left on other nodes. No data is deleted."""
     ExplainService: _aio.UnaryUnaryMultiCallable[_control_pb2.ExplainServiceRequest, _control_pb2.ExplainServiceResponse]  # type: ignore[assignment]
     """Reports why the scheduler would or would not place the next task on each node. Served by the leader."""
     CheckSpec: _aio.UnaryUnaryMultiCallable[_control_pb2.CheckSpecRequest, _control_pb2.CheckSpecResponse]  # type: ignore[assignment]
@@ -259,6 +271,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_control_pb2.RemoveNodeResponse, _abc.Awaitable[_control_pb2.RemoveNodeResponse]]: ...
 
     @_abc_1.abstractmethod
+    def GetNodeImpact(
+        self,
+        request: _control_pb2.GetNodeImpactRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.GetNodeImpactResponse, _abc.Awaitable[_control_pb2.GetNodeImpactResponse]]:
+        """Returns which data a change or the removal of a node would leave behind, and which services it would stop."""
+
+    @_abc_1.abstractmethod
     def CreateService(
         self,
         request: _control_pb2.CreateServiceRequest,
@@ -348,6 +368,22 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ReleaseServiceResponse, _abc.Awaitable[_control_pb2.ReleaseServiceResponse]]:
         """Allows tasks that are waiting for the node that holds their volume to start on another node."""
+
+    @_abc_1.abstractmethod
+    def ProceedService(
+        self,
+        request: _control_pb2.ProceedServiceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.ProceedServiceResponse, _abc.Awaitable[_control_pb2.ProceedServiceResponse]]:
+        """Lets an update or a drain that waits for a missing member stop the other members."""
+
+    @_abc_1.abstractmethod
+    def AcknowledgeData(
+        self,
+        request: _control_pb2.AcknowledgeDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.AcknowledgeDataResponse, _abc.Awaitable[_control_pb2.AcknowledgeDataResponse]]:
+        """Ends the issue about the data that a service's tasks have left on other nodes. No data is deleted."""
 
     @_abc_1.abstractmethod
     def ExplainService(

@@ -2289,6 +2289,8 @@ class Service(_message.Message):
     AUTOSCALED_FIELD_NUMBER: _builtins.int
     HOOK_RUN_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
+    MEMBER_WAIT_FIELD_NUMBER: _builtins.int
+    MEMBER_OVERRIDE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2330,6 +2332,10 @@ class Service(_message.Message):
     def hook_run(self) -> Global___HookRun: ...
     @_builtins.property
     def origin(self) -> Global___VersionOrigin: ...
+    @_builtins.property
+    def member_wait(self) -> Global___MemberWait: ...
+    @_builtins.property
+    def member_override(self) -> Global___MemberOverride: ...
     def __init__(
         self,
         *,
@@ -2356,16 +2362,77 @@ class Service(_message.Message):
         autoscaled: Global___ScalingDecision | None = ...,
         hook_run: Global___HookRun | None = ...,
         origin: Global___VersionOrigin | None = ...,
+        member_wait: Global___MemberWait | None = ...,
+        member_override: Global___MemberOverride | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "id", b"id", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "id", b"id", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__spec_version) -> _WhichOneofReturnType__spec_version | None: ...
 
 Global___Service: _TypeAlias = Service  # noqa: Y015
+
+@_typing.final
+class MemberWait(_message.Message):
+    """An update or a drain that does not stop the slots `held` until the slots `missing` are ready."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MISSING_FIELD_NUMBER: _builtins.int
+    HELD_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    since: _builtins.float
+    @_builtins.property
+    def missing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def held(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        missing: _abc.Iterable[_builtins.int] | None = ...,
+        held: _abc.Iterable[_builtins.int] | None = ...,
+        since: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["held", b"held", "missing", b"missing", "since", b"since"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MemberWait: _TypeAlias = MemberWait  # noqa: Y015
+
+@_typing.final
+class MemberOverride(_message.Message):
+    """The user's permission to stop members while others are missing."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVISION_FIELD_NUMBER: _builtins.int
+    UPDATED_AT_FIELD_NUMBER: _builtins.int
+    MISSING_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """covers the nodes that were drained before it"""
+    updated_at: _builtins.float
+    """identifies the rollout that it covers"""
+    @_builtins.property
+    def missing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        revision: _builtins.int = ...,
+        updated_at: _builtins.float = ...,
+        missing: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing", b"missing", "revision", b"revision", "updated_at", b"updated_at"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MemberOverride: _TypeAlias = MemberOverride  # noqa: Y015
 
 @_typing.final
 class ScalingDecision(_message.Message):

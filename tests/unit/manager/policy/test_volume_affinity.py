@@ -261,7 +261,7 @@ async def test_a_release_applies_to_one_waiting_slot_once():
         await swarm.settle()
         (moved,) = swarm.running("db")
         assert (moved.slot, moved.node_id, moved.volume_warning) == (1, "c", "its data is on node a (volume db-1)")
-        assert swarm.claims() == [("db-1", "c"), ("db-2", "b")]
+        assert swarm.claims() == [("db-1", "a"), ("db-1", "c"), ("db-2", "b")]
         await swarm.set_node("b", state=NodeState.READY)
         await swarm.set_node("c", availability=Availability.DRAIN)
         assert [task.slot for task in swarm.running("db")] == [2]

@@ -1,0 +1,239 @@
+"""Predictions of which replicas a change of a service or a node would part from their data. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, affinity_with, has_affinity
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.hook import is_hook_job
+from swarmpy.model.members import has_members, member_names, missing_members
+from swarmpy.model.mounts import local_mounts
+from swarmpy.model.node import Node
+from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.spec import Placement, ServiceSpec, TaskSpec
+from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, TaskState, VolumeAffinity
+from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.wishes import explain_placement_mismatch
+
+MAX_WARNINGS: Final = 50
+_MAX_NEW_SLOTS: Final = 100
+"""How many slots without tasks or claims are searched for the data of a removed service."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaData:
+    """The newest data of one replica in one volume or directory. `waits`: its task does not start without it."""
+
+    replica: str
+    claim: VolumeClaim
+    waits: bool
+    affinity: VolumeNodeAffinity
+
+    def consequence(self) -> str:
+        """Return what happens to the replica if the node with this data cannot run it."""
+        where = f"its data ({self.claim.label}) stays on node {self.claim.node_name}"
+        if self.waits:
+            return f"{self.replica} will not run, because {where}"
+        has_older = any(c.source == self.claim.source and c != self.claim for c in self.affinity.claims)
+        copy = "an older copy or no data" if has_older else "no data"
+        return f"{self.replica} will start on another node with {copy}, because {where}"
+
+
+def replica_data(view: StoreView, spec: ServiceSpec) -> Iterator[ReplicaData]:
+    """Yield the existing data that the replicas of a spec would return to. The spec need not be stored."""
+    service = _named(view, spec.name)
+    service_id = "" if service is None else service.id
+    version = ServiceVersion(id="", service_id=service_id, number=0, name=spec.name, task=spec.task, labels=spec.labels)
+    if spec.mode.kind.is_global or not has_affinity(version):
+        return
+    for slot in _slots(view, spec, service_id):
+        affinity = affinity_with(view, Task(id="", service_id=service_id, spec_version=0, slot=slot), version)
+        for claim in affinity.latest:
+            if not claim.is_released:
+                yield ReplicaData(f"{spec.name}.{slot}", claim, claim in affinity.binding, affinity)
+
+
+def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[str]:
+    """Describe the data on nodes that the constraints of `spec` allow and those of `confined` do not."""
+
+    def is_ruled_out(node_id: str) -> bool:
+        node = view.get(NODES, node_id)
+        return node is not None and _fits(spec.task.placement, node) and not _fits(confined.task.placement, node)
+
+    if spec.task.placement == confined.task.placement:
+        return []
+    found = [data.claim.location for data in replica_data(view, spec) if is_ruled_out(data.claim.node_id)]
+    service, mounts = _named(view, spec.name), local_mounts(spec.task)
+    has_opted_out = spec.task.placement.volume_affinity is VolumeAffinity.NONE
+    if service is not None and spec.mode.kind is ModeKind.GLOBAL and mounts and not has_opted_out:
+        tasks = view.find(TASKS, "service_id", service.id)
+        nodes = (view.get(NODES, task.node_id) for task in tasks if task.is_wanted and is_ruled_out(task.node_id))
+        found += [f"{mounts[0].source} on node {node.name}" for node in nodes if node is not None]
+    return found
+
+
+def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None) -> list[str]:
+    """Return what the user should know about the service's data when `spec` replaces `before`."""
+    warnings = list(_shared_volume_warnings(spec))
+    if before is None or before.task != spec.task or before.mode != spec.mode:
+        warnings += _placement_warnings(view, spec, before)
+    if before is not None and before.task != spec.task:
+        warnings += _mount_warnings(view, spec, before)
+        if (service := _named(view, spec.name)) is not None and (missing := _missing_members(view, service)):
+            warnings.append(f"the update stops no other member until {member_names(spec.name, missing)} is ready")
+    return _bounded(warnings)
+
+
+def node_warnings(view: StoreView, node: Node, changed: Node | None) -> list[str]:
+    """Return which data a change of a node leaves behind, and which services it stops. None removes the node."""
+    warnings: list[str] = []
+    running = {task.service_id for task in view.find(TASKS, "node_id", node.id) if task.is_wanted}
+    claimed = {claim.service for claim in view.find(VOLUME_CLAIMS, "node_id", node.id)}
+    for service in sorted(view.all(SERVICES), key=lambda service: service.name):
+        if is_hook_job(service.name) or (service.id not in running and service.name.casefold() not in claimed):
+            continue
+        placement = service.spec.task.placement
+        if changed is not None and (_keeps_tasks(placement, changed) or not _keeps_tasks(placement, node)):
+            continue
+        here = [data for data in replica_data(view, service.spec) if data.claim.node_id == node.id]
+        is_drain = changed is not None and _fits(placement, changed)
+        if service.id in running and not any(data.waits for data in here) and _has_no_other_node(view, service, node):
+            kept = f"; its data ({here[0].claim.label}) stays there" if here else ""
+            warnings.append(f"{service.name} will not run, because no node but {node.name} can take it{kept}")
+        else:
+            warnings += (data.consequence() for data in here)
+        if is_drain and service.id in running:
+            warnings += _drain_wait_warnings(view, service, node)
+    return _bounded(warnings)
+
+
+def _drain_wait_warnings(view: StoreView, service: Service, node: Node) -> Iterator[str]:
+    tasks = view.find(TASKS, "service_id", service.id)
+    here = sorted({task.slot for task in tasks if task.node_id == node.id and task.is_endpoint})
+    if not here or node.state is NodeState.DOWN or not has_members(service.spec):
+        return
+    missing = _missing_members(view, service)
+    if held := here if missing else here[1:]:
+        yield (
+            f"{member_names(service.name, held)} will keep running on node {node.name} while another member "
+            f"({member_names(service.name, missing or here[:1])}) is not ready; to stop it anyway, run "
+            f"`swarmpy service proceed {service.name}`"
+        )
+
+
+def _placement_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None) -> Iterator[str]:
+    service = _named(view, spec.name)
+    tasks = () if service is None or before is None or before.task != spec.task else _tasks(view, service)
+    undisturbed = {(task.slot, task.node_id) for task in tasks if task.is_wanted}
+    slots_by_node: dict[str, set[str]] = {}
+    for data in replica_data(view, spec):
+        replicas = slots_by_node.setdefault(data.claim.node_id, set())
+        replicas.add(data.replica)
+        if (data.claim.slot, data.claim.node_id) in undisturbed or data.claim not in data.affinity.reported:
+            continue
+        if obstacle := _obstacle(spec.task, view.get(NODES, data.claim.node_id), len(replicas)):
+            yield f"{data.consequence()}: {obstacle}"
+
+
+def _obstacle(task: TaskSpec, node: Node | None, replicas: int) -> str:
+    """Return why a node cannot run this many replicas, whatever else runs there; empty if it can."""
+    if node is None:
+        return "the node was removed"
+    if node.state is NodeState.DOWN:
+        return "the node is down"
+    if node.spec.availability is not Availability.ACTIVE:
+        return "the node is drained" if node.spec.availability is Availability.DRAIN else "the node is paused"
+    if 0 < task.placement.max_replicas < replicas:
+        return "the node has its maximum of replicas"
+    have, need = node.description.resources, task.reservations
+    if 0 < have.memory_bytes < need.memory_bytes * replicas or 0 < have.nano_cpus < need.nano_cpus * replicas:
+        return "the node is too small for the reservation"
+    return explain_placement_mismatch(task.placement, node) or ""
+
+
+def _mount_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> Iterator[str]:
+    """Warn about volumes that the replicas have written to, and to which the new spec no longer ties them."""
+    mounted = {mount.source for mount in spec.task.container.mounts}
+    is_untied = spec.task.placement.volume_affinity is VolumeAffinity.NONE
+    if not is_untied and all(mount.source in mounted for mount in local_mounts(before.task)):
+        return
+    kept = mounted | {data.claim.source for data in replica_data(view, spec)}
+    for data in replica_data(view, before):
+        where = data.claim.location
+        if data.claim not in data.affinity.reported:
+            continue
+        if is_untied:
+            yield f"with volume affinity none, {data.replica} may start on any node, without its data ({where})"
+        elif data.claim.source not in kept:
+            yield f"{data.replica} will no longer mount {where}, which has its data"
+
+
+def _shared_volume_warnings(spec: ServiceSpec) -> Iterator[str]:
+    replicas = spec.autoscaling.max_replicas if spec.autoscaling and spec.follows_load else spec.mode.replicas
+    has_opted_out = spec.task.placement.volume_affinity is VolumeAffinity.NONE
+    if spec.mode.kind is not ModeKind.REPLICATED or replicas < 2 or has_opted_out:
+        return
+    for mount in local_mounts(spec.task):
+        if mount.type is MountType.VOLUME and "{{" not in mount.source:
+            yield (
+                f"several replicas write to the local volume {mount.source}: each node has its own copy, so replicas "
+                "on different nodes see different files; use a volume on a file server, or one for each replica "
+                f"({mount.source}-{{{{.Task.Slot}}}}), or volume affinity none if the copies may differ"
+            )
+
+
+def _slots(view: StoreView, spec: ServiceSpec, service_id: str) -> list[int]:
+    """Return the slots that a service with this spec would use, as far as they can have data."""
+    tasks = view.find(TASKS, "service_id", service_id)
+    count = spec.mode.total_completions if spec.mode.kind.is_job else spec.mode.replicas
+    used = sorted({task.slot for task in tasks if task.desired_state is not TaskState.REMOVE})
+    if len(used) >= count:
+        return used if spec.autoscaling is not None else used[:count]
+    unused = sorted(set(range(1, min(count, len(used) + _MAX_NEW_SLOTS) + 1)).difference(used))
+    return [*used, *unused[: count - len(used)]]
+
+
+def _missing_members(view: StoreView, service: Service) -> list[int]:
+    """Return the missing members of a service whose other members are serving."""
+
+    def is_serving(task: Task) -> bool:
+        node = view.get(NODES, task.node_id)
+        return task.is_endpoint and node is not None and node.state is not NodeState.DOWN
+
+    tasks = _tasks(view, service) if has_members(service.spec) else ()
+    return sorted(missing_members(service, tasks, is_serving)) if any(map(is_serving, tasks)) else []
+
+
+def _has_no_other_node(view: StoreView, service: Service, node: Node) -> bool:
+    placement = service.spec.task.placement
+    return not service.spec.mode.kind.is_global and not any(
+        other.id != node.id and other.state is NodeState.READY and _keeps_tasks(placement, other)
+        for other in view.all(NODES)
+        if other.spec.availability is Availability.ACTIVE
+    )
+
+
+def _keeps_tasks(placement: Placement, node: Node) -> bool:
+    return node.spec.availability is not Availability.DRAIN and _fits(placement, node)
+
+
+def _fits(placement: Placement, node: Node) -> bool:
+    return explain_placement_mismatch(placement, node) is None
+
+
+def _named(view: StoreView, name: str) -> Service | None:
+    return next(iter(view.find(SERVICES, "name", name)), None)
+
+
+def _tasks(view: StoreView, service: Service) -> Sequence[Task]:
+    return list(view.find(TASKS, "service_id", service.id))
+
+
+def _bounded(warnings: list[str]) -> list[str]:
+    hidden = len(warnings) - MAX_WARNINGS
+    return [*warnings[:MAX_WARNINGS], f"and {hidden} more such warnings"] if hidden > 0 else warnings
