@@ -15,6 +15,7 @@ from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.certificates.orders import EdgeNodes
 from swarmpy.manager.certificates.routes import edge_settings
 from swarmpy.manager.certificates.status import route_statuses
+from swarmpy.manager.policy.route_tasks import with_ready_tasks
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ISSUER_KEYS, SERVICES
 from swarmpy.model.certificate import INTERNAL_ROOT
@@ -36,7 +37,8 @@ class RoutesServicer(edge_pb2_grpc.RoutesServicer):
         if not current_caller().is_admin:  # a node's problems may name the routes of any stack
             nodes = [msgspec.structs.replace(node, problems=node.problems and _HIDDEN_PROBLEMS) for node in nodes]
         statuses = route_statuses(unfiltered(view), self._clock.now())
-        routes = tuple(route for route in statuses if view.get(SERVICES, route.service_id))
+        visible = (route for route in statuses if view.get(SERVICES, route.service_id))
+        routes = tuple(with_ready_tasks(unfiltered(view), visible))
         listing = RouteListing(routes=routes, nodes=tuple(nodes), settings=edge_settings(view))
         return pb.ListRoutesResponse(listing=pack(listing))
 

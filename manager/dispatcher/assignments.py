@@ -6,14 +6,16 @@ one message, they are sent first along with their tasks, and the complete set th
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import islice
+from types import MappingProxyType
 from typing import Final, cast
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.dispatcher.templates import TaskTemplateCache
-from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, TASKS
+from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
+from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.network import to_network_row
@@ -170,7 +172,9 @@ class AssignmentTracker:
         _fill_assignment(assigned, task, endpoints_revision if stops else 0, self._networks)
         version = view.get(SERVICE_VERSIONS, task.service_version_id) if task.is_wanted else None
         if version is not None and version.ports:
-            history = port_history(task, view.find(TASKS, "place", task.place_key))
+            slot_tasks, service = view.find(TASKS, "place", task.place_key), view.get(SERVICES, task.service_id)
+            aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}
+            history = port_history(task, slot_tasks, aliases)
             assigned.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
 
     def _all_templates(self, view: StoreView, tasks: Iterable[Task]) -> list[types_pb2.ServiceVersion] | None:
@@ -188,10 +192,13 @@ class AssignmentTracker:
         return found
 
 
-def port_history(task: Task, slot_tasks: Iterable[Task]) -> PortHistory:
+def port_history(
+    task: Task, slot_tasks: Iterable[Task], aliases: Mapping[int, PortAliases] = MappingProxyType({})
+) -> PortHistory:
     """Return the ports that the task's predecessor did and did not listen on.
 
-    The predecessor is the newest other task in the same slot that became ready.
+    The predecessor is the newest other task in the same slot that became ready. A port that it served counts under its
+    `aliases` (by version) too, so that a task waits as long for a port that has moved as for one that has not.
     """
     others = (other for other in slot_tasks if other.id != task.id and other.ready_since)
     predecessor = max(others, key=lambda other: other.created_at, default=None)
@@ -199,7 +206,9 @@ def port_history(task: Task, slot_tasks: Iterable[Task]) -> PortHistory:
         return PortHistory()
     unused = frozenset(predecessor.closed_ports)
     ports = dict.fromkeys(port.target_port for port in predecessor.host_ports)
-    return PortHistory(served=tuple(port for port in ports if port not in unused), unused=predecessor.closed_ports)
+    served = [port for port in ports if port not in unused]
+    served += [target for target, own in aliases.get(predecessor.spec_version, {}).items() if own in served]
+    return PortHistory(served=tuple(served), unused=predecessor.closed_ports)
 
 
 def _version_without_template(task: Task) -> types_pb2.ServiceVersion:

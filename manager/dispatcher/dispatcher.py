@@ -287,7 +287,8 @@ class Dispatcher:
             c.id for c in commit.changes_to(NODES) if c.before and c.after and c.before.data_addr != c.after.data_addr
         ]
         tasks = [task for node_id in moved for task in self._store.view().find(TASKS, "node_id", node_id)]
-        tasks += (task for key in changed_releases(commit) for task in self.view.find(TASKS, "service_id", key))
+        service_ids = {*changed_releases(commit), *self.endpoints.update_port_aliases(self.view, commit)}
+        tasks += (task for key in service_ids for task in self.view.find(TASKS, "service_id", key))
         self.endpoints.apply(commit, tasks)
         if self.endpoints.has_pending:
             self._publish_due.set()

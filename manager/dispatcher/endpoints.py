@@ -12,6 +12,7 @@ import msgspec
 
 from swarmpy.manager.dispatcher.containers import container_backend, container_neighbor, container_service
 from swarmpy.manager.dispatcher.tracked_rows import EndpointRowChangeTracker
+from swarmpy.manager.policy.port_moves import aliases_by_version, with_aliases
 from swarmpy.manager.policy.release_traffic import is_under_analysis, release_backend, traffic_settings
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS
@@ -149,6 +150,7 @@ class EndpointSet:
         self._releasing = {s.id: s for s in view.all(SERVICES) if traffic_settings(s) is not None}
         self._analyzed = {s.id for s in self._releasing.values() if is_under_analysis(s)}
         self._autoscaled = {s.id for s in view.all(SERVICES) if s.spec.follows_load}
+        self._port_aliases = {s.id: found for s in view.all(SERVICES) if (found := aliases_by_version(view, s))}
         backends: dict[str, Backend] = {}
         neighbours: dict[str, Neighbour] = {}
         for task in view.all(TASKS):
@@ -186,11 +188,25 @@ class EndpointSet:
         """The latest revision that has been published to sessions."""
         return self._published_revision
 
+    def update_port_aliases(self, view: StoreView, commit: Commit) -> list[str]:
+        """Follow the routes and ports that a commit moves; return the IDs of the services whose backends change."""
+        changed = []
+        for change in commit.changes_to(SERVICES):
+            if change.before and change.after and change.before.spec_revision == change.after.spec_revision:
+                continue
+            aliases = aliases_by_version(view, change.after) if change.after else {}
+            if self._port_aliases.pop(change.id, {}) != aliases:
+                changed.append(change.id)
+            if aliases:
+                self._port_aliases[change.id] = aliases
+        return changed
+
     def apply(self, commit: Commit, moved_tasks: Iterable[Task] = ()) -> None:
         """Apply one commit.
 
         Args:
-            moved_tasks: the tasks on nodes whose data address changed in it, and those of its `changed_releases`.
+            moved_tasks: the tasks on nodes whose data address changed in it, and those of the services that
+                `changed_releases` and `update_port_aliases` return for it.
         """
         changed = False
         for node_change in commit.changes_to(NODES):
@@ -331,6 +347,8 @@ class EndpointSet:
         if node is None:
             return None
         backend = task_backend(task, node, autoscaled=task.service_id in self._autoscaled)
+        if aliases := self._port_aliases.get(task.service_id):
+            backend = with_aliases(backend, aliases.get(task.spec_version, {}))
         service = self._releasing.get(task.service_id)
         return backend if service is None else release_backend(service, task, backend)
 

@@ -38,13 +38,18 @@ class CertificateStatus(Model, frozen=True):
 
 
 class RouteStatus(Model, frozen=True):
-    """A route with its service. `certificates` is for its host, then its `redirect_from` names; empty without TLS."""
+    """A route with its service. `certificates` is for its host, then its `redirect_from` names; empty without TLS.
+
+    `ready_tasks` counts the tasks that answer its requests. `former_ports` has the port of each of them that belongs to
+    a version in which the route had another port.
+    """
 
     service_id: str
     service_name: str
     spec: RouteSpec
     ready_tasks: int = 0
     certificates: tuple[CertificateStatus, ...] = ()
+    former_ports: tuple[int, ...] = ()
 
     @property
     def worst_certificate(self) -> CertificateStatus | None:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
+from swarmpy.model.release_progress import is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import ModeKind, NodeState, TaskState
 from swarmpy.model.task import Task
@@ -26,7 +27,10 @@ def count_tasks(
     get_node: Callable[[str], Node | None],
     all_nodes: Callable[[], Iterable[Node]],
 ) -> TaskCounts:
-    """Count a service's tasks; for a job, only those of its latest run."""
+    """Count a service's tasks; for a job, only those of its latest run.
+
+    `ready` counts the tasks that get traffic, so not the set of a blue-green release that is on standby.
+    """
     running = ready = 0
     pinned: set[str] = set()
     completed: set[SlotId] = set()
@@ -38,7 +42,7 @@ def count_tasks(
             node = get_node(task.node_id)
             if node is None or node.state is not NodeState.DOWN:  # tasks on a down node keep a stale RUNNING state
                 running += 1
-                ready += task.ready
+                ready += task.ready and not is_withheld(service, task)
         if task.pinned_to and task.is_wanted:
             pinned.add(task.pinned_to)
         if task.iteration and task.state is TaskState.COMPLETE:

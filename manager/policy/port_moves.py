@@ -1,0 +1,100 @@
+"""Routes and published ports that an update moves to another target port. Pure.
+
+Such an *entry point* changes with the spec, at once, but tasks are replaced one by one, or not at all if the update
+fails. So each task keeps getting an entry point's traffic on the port that its own version had for it. Say that
+version 2 moves a route from port 8000 to 9000. Load balancers then look for port 9000 in each backend, and a task of
+version 1 lists its port 8000 a second time, as 9000. That *alias* is all that nodes need to know.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from swarmpy.manager.policy.history import earlier_versions
+from swarmpy.manager.store.tables import SERVICE_VERSIONS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.endpoints import Backend, PublishMode, TargetPort
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.template import target_ports, task_template
+
+PortAliases: TypeAlias = Mapping[TargetPort, TargetPort]
+"""For a target port that load balancers look for, the task's own port that stands in for it."""
+
+
+def entry_points(spec: ServiceSpec) -> set[tuple[str, TargetPort]]:
+    """Return each route and fixed ingress port, named as in messages, with its target port."""
+    found = {(f"route {route.address}", TargetPort(route.port)) for route in spec.routes}
+    for port in spec.endpoint.ports:
+        if port.publish and port.published and port.mode is PublishMode.INGRESS:
+            name = f"published port {TargetPort(port.published, port.transport)}"
+            found.add((name, TargetPort(port.target, port.transport)))
+    return found
+
+
+def task_ports(spec: ServiceSpec) -> set[TargetPort]:
+    return {TargetPort(port.target, port.transport) for port in target_ports(spec)}
+
+
+def port_aliases(own: ServiceSpec, served: ServiceSpec) -> dict[TargetPort, TargetPort]:
+    """Return the aliases with which tasks of the spec `own` serve the entry points of `served`.
+
+    A target that merges the entry points of several ports has no alias: either choice would send some clients to a
+    port that was not meant for them, and may be a restricted one.
+    """
+    own_targets: defaultdict[str, set[TargetPort]] = defaultdict(set)
+    for name, target in entry_points(own):
+        own_targets[name].add(target)
+    choices: defaultdict[TargetPort, set[TargetPort]] = defaultdict(set)
+    for name, target in entry_points(served):
+        choices[target] |= own_targets[name]
+    moved = [target for target, ports in choices.items() if len(ports) == 1 and target not in ports]
+    return {target: choices[target].pop() for target in sorted(moved, key=str)}
+
+
+def aliases_by_version(view: StoreView, service: Service) -> dict[int, PortAliases]:
+    """Return the aliases of each version of a service that has any."""
+    if service.spec_version == 1 or not (current := entry_points(service.spec)):
+        return {}
+    specs = [service.spec, *(entry.spec for entry in earlier_versions(view, service.id))]
+    if service.previous_spec is not None:  # the stable spec outlasts its history entry if many updates fail
+        specs.append(service.previous_spec)
+    if all(entry_points(spec) <= current for spec in specs):
+        return {}
+    templates = [task_template(spec.task, target_ports(spec)) for spec in specs]
+    found: dict[int, PortAliases] = {}
+    for version in view.find(SERVICE_VERSIONS, "service_id", service.id):
+        template = task_template(version.task, version.ports)
+        if template in templates and (aliases := _all_aliases(specs[templates.index(template)], specs)):
+            found[version.number] = aliases
+    return found
+
+
+def _all_aliases(own: ServiceSpec, specs: Sequence[ServiceSpec]) -> PortAliases:
+    """Return the aliases for the first spec, and for the targets that only the others have.
+
+    A keep-alive connection to a published port stays with the target that it was accepted for, and nodes learn of a
+    route's new port separately from the backends. So former targets must lead somewhere too.
+    """
+    current, *earlier = specs
+    aliases, in_use = port_aliases(own, current), task_ports(current) | task_ports(own)
+    for spec in earlier:
+        aliases = {target: port for target, port in port_aliases(own, spec).items() if target not in in_use} | aliases
+    return aliases
+
+
+def with_aliases(backend: Backend, aliases: PortAliases) -> Backend:
+    """Return a backend that lists its ports under their aliases too."""
+    if not aliases:
+        return backend
+    ports = [port for port in backend.ports if port.target_port not in aliases]
+    closed = [port for port in backend.closed_ports if port not in aliases]
+    for target, own in aliases.items():
+        ports += (replace(port, target=target.port) for port in backend.ports if port.target_port == own)
+        if own in backend.closed_ports:
+            closed.append(target)
+    return replace(backend, ports=tuple(ports), closed_ports=tuple(closed))

@@ -1,0 +1,42 @@
+"""The tasks that a route's requests reach. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
+
+from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.release_progress import is_withheld
+from swarmpy.model.route_status import RouteStatus
+from swarmpy.model.states import NodeState
+from swarmpy.model.task import Task
+
+
+def with_ready_tasks(view: StoreView, routes: Iterable[RouteStatus]) -> Iterator[RouteStatus]:
+    """Yield each route with the tasks that get its requests and listen on their port for it."""
+    serving: dict[str, list[tuple[Task, PortAliases]]] = {}
+    for route in routes:
+        if route.service_id not in serving:
+            serving[route.service_id] = list(_serving_tasks(view, route.service_id))
+        target = TargetPort(route.spec.port)
+        chosen = ((task, aliases.get(target, target)) for task, aliases in serving[route.service_id])
+        ports = [port.port for task, port in chosen if _listens_on(task, port)]
+        yield replace(route, ready_tasks=len(ports), former_ports=tuple(sorted(p for p in ports if p != target.port)))
+
+
+def _serving_tasks(view: StoreView, service_id: str) -> Iterator[tuple[Task, PortAliases]]:
+    service = view.get(SERVICES, service_id)
+    assert service is not None, "a route belongs to a service"
+    aliases = aliases_by_version(view, service)
+    for task in view.find(TASKS, "service_id", service_id):
+        node = view.get(NODES, task.node_id) if task.is_discoverable else None
+        if node is not None and node.state is not NodeState.DOWN and not is_withheld(service, task):
+            yield task, aliases.get(task.spec_version, {})
+
+
+def _listens_on(task: Task, port: TargetPort) -> bool:
+    return port not in task.closed_ports and any(one.target_port == port for one in task.host_ports)
