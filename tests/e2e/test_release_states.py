@@ -14,6 +14,7 @@ from scripts.keep_state import LOCAL, NODE, ROWS, local_objects, read_unlock_key
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.model.config import ConfigSpec
+from swarmpy.model.hook import is_hook_job
 from tests.support.managers import wait_for_tasks
 from tests.support.release_states import STATES, missing_fields, unpack_at_original_path
 
@@ -33,7 +34,8 @@ async def test_node_resumes_from_state_of_an_earlier_release(archive: Path) -> N
             if unlock_key := read_unlock_key(root):
                 await node.cli("swarm", "unlock", stdin=unlock_key.encode())
             cluster.managers.append(node)
-            await _goes_on(cluster, node, {row["spec"]["name"] for row in stored["services"].values()})
+            names = (row["spec"]["name"] for row in stored["services"].values())
+            await _goes_on(cluster, node, {name for name in names if not is_hook_job(name)})
             if (root / LOCAL).exists():
                 await _has_its_data(cluster, node, json.loads((root / LOCAL).read_text()))
             else:

@@ -28,6 +28,8 @@ OLDER = {features.LEVEL_ENV_VAR: "1"}
 RELEASES: Final = {5: "a12943c", 6: "89fe6634", 7: "e1900070"}
 """The commit of each release, by its feature level."""
 LAST_LEVEL: Final = max(RELEASES)
+TUNNELS_LEVEL: Final = 7
+"""The first release whose nodes serve `--node`."""
 
 
 SPEC = ConfigSpec(name="site", data=b"x")
@@ -110,7 +112,8 @@ async def test_tasks_keep_running_while_their_nodes_are_upgraded(
             tasks = after
             if replicas == 5 and node is cluster.manager:
                 await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
-                await until(partial(_is_reported_as_too_old, cluster, cluster[1]), what="--node explains the failure")
+                if level < TUNNELS_LEVEL:
+                    await until(partial(_is_reported_as_too_old, cluster, cluster[1]), what="--node explains why")
                 await cluster.manager.cli("swarm", "ca", "--rotate", "--detach")
                 if level < features.ROOT_ROTATION:  # the rotation waits until the other node is upgraded
                     assert (await cluster.client.cluster.get()).cluster.root_ca.next is not None
@@ -152,7 +155,7 @@ async def test_upgraded_follower_rejects_features_its_leader_lacks(release: Path
             assert "upgrade all managers first" in output.err, command
         await follower.cli("swarm", "update", "--task-history-limit", "3")
         output = await follower.cli("ps", "--node", follower.name, check=False)
-        assert "the leader runs an older release" in output.err
+        assert output.status == 0 if level >= TUNNELS_LEVEL else "the leader runs an older release" in output.err
 
 
 async def _is_reported_as_too_old(cluster: Cluster, node: Node) -> bool:
