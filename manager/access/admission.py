@@ -34,6 +34,7 @@ from swarmpy.model.allowlist.stack_access import CONSTRAINTS_PATH, StackAccess
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.payloads import mounted_files, split_payload_id
+from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.secret import Secret, SecretSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, ServiceSpec
@@ -256,7 +257,7 @@ def _is_rollback(
         elif change.table is DEPLOY_RECORDS and change.id == service.id:
             records.append(change.before)
     earlier = (service.previous_spec, *(one.spec for one in history), *(one.before for one in records if one))
-    restorable = (access.restored(one, service.spec) for one in earlier if one is not None)
+    restorable = (access.restored(keep_restrictions(service.spec, one), service.spec) for one in earlier if one)
     return any(differs_only_in(one, spec, _KEPT_BY_ROLLBACK) for one in restorable)
 
 

@@ -18,6 +18,8 @@ from swarmpy.model.access import Role
 from swarmpy.model.allowlist.changes import is_scaling
 from swarmpy.model.allowlist.stack_access import keep_off_managers
 from swarmpy.model.dashboard import is_dashboard
+from swarmpy.model.history import DeployRecord
+from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.service import Service, ServiceVersion
 
 
@@ -67,7 +69,10 @@ def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], cha
     rule = rule_for(caller.method)
     role, action = Role.OPERATOR if table in SERVICE_ID_OF else Role.DEPLOYER, rule.action
     if table is tables.DEPLOY_RECORDS:  # a new deploy replaces what `stack rollback` would restore
-        role, action = (Role.OPERATOR, action) if rule.restores else (Role.DEPLOYER, f"deploy stack {stack}")
+        if not rule.restores and not _is_amendment(before, after):
+            role, action = Role.DEPLOYER, f"deploy stack {stack}"
+        else:
+            role = Role.OPERATOR
     elif table is tables.SERVICE_VERSIONS and after and not _has_known_credentials(view, change, changes):
         role, action = Role.DEPLOYER, f"change the registry credentials of service {after.name}"
     if not caller.may(role, stack):
@@ -89,7 +94,15 @@ def _has_known_credentials(
     return any(row.pull_auth == version.pull_auth for row in rows)
 
 
+def _is_amendment(before: DeployRecord | None, after: DeployRecord | None) -> bool:
+    """Return whether a deploy's record only follows a change of live settings, which is checked on the service."""
+    if before is None or after is None:
+        return False
+    return replace(after, before=before.before, digest=before.digest, version=before.version) == before
+
+
 def _is_operation(before: Service, after: Service) -> bool:
     """Return whether a change is one that operators may make: at most scaling, a restart, and a rollback."""
-    previous = before.previous_spec and keep_off_managers(before.previous_spec, before.spec)
+    previous = before.previous_spec and keep_restrictions(before.spec, before.previous_spec)
+    previous = previous and keep_off_managers(previous, before.spec)
     return any(spec and is_scaling(spec, after.spec) for spec in (before.spec, previous))

@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from swarmpy.manager.access.visibility import may_see
-from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.hook import is_hook_job
@@ -53,8 +52,7 @@ def _may_roll_back_to(service: Service, version: ServiceVersion) -> bool:
         return True
     # An update that the orchestrator has not seen yet has state NONE.
     is_in_progress = service.update_status.state in (UpdateState.NONE, UpdateState.UPDATING)
-    before = service.previous_spec
-    is_before = before is not None and find_matching_version(before, (version,)) is not None
+    is_before = service.previous_spec is not None and service.previous_spec.task == version.task
     return is_before and is_in_progress and service.spec.update.failure_action is FailureAction.ROLLBACK
 
 

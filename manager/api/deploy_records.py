@@ -9,11 +9,12 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.errors import invalid
-from swarmpy.manager.policy.history import keeps_history, spec_size_bytes
+from swarmpy.manager.policy.history import keeps_history, spec_size_bytes, unscaled
 from swarmpy.manager.store.tables import DEPLOY_RECORDS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.history import MAX_KEPT_SPEC_BYTES, DeployChange, DeployRecord
+from swarmpy.model.live_settings import apply_live_change
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 
@@ -65,11 +66,27 @@ def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Ser
         revision=revision,
         started_at=started_at,
         change=change,
-        before=before if before is not None and spec_size_bytes(before) <= MAX_KEPT_SPEC_BYTES else None,
+        before=_unless_too_large(before),
         digest=spec_digest(service.spec),
         replicas=service.spec.mode.replicas,
     )
     tx.create(DEPLOY_RECORDS, record)
+
+
+def amend_deploy_record(tx: Transaction, service: Service, spec: ServiceSpec) -> None:
+    """Apply a later command's change of live settings to the latest deploy's record, so that its undo keeps it."""
+    record = tx.get(DEPLOY_RECORDS, service.id)
+    if record is None or record.before is None or service.spec.task != spec.task:
+        return
+    before = apply_live_change(unscaled(service.spec, spec), spec, record.before)
+    digest = spec_digest(spec) if record.digest == spec_digest(service.spec) else record.digest
+    amended = replace(record, before=_unless_too_large(before), digest=digest)
+    if amended != record:
+        tx.update(DEPLOY_RECORDS, amended)
+
+
+def _unless_too_large(spec: ServiceSpec | None) -> ServiceSpec | None:
+    return spec if spec is not None and spec_size_bytes(spec) <= MAX_KEPT_SPEC_BYTES else None
 
 
 def forget_service(tx: Transaction, service: Service) -> None:

@@ -1,19 +1,21 @@
-"""Whether the secrets, configs and networks of an earlier spec still exist and are current."""
+"""Checks that an earlier spec can be restored: the objects that it uses exist, and it changes something."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from swarmpy.errors import precondition
-from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS
+from swarmpy.manager.policy.restored_policy import newest_payload
+from swarmpy.manager.store.tables import NETWORKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.payloads import split_payload_id
-from swarmpy.model.spec import FileReference, ServiceSpec, cluster_network_ids
+from swarmpy.model.payloads import file_references
+from swarmpy.model.restrictions import keep_restrictions
+from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec, cluster_network_ids
 
 
 def check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> None:
     """Reject a spec that refers to a removed object. History does not prevent the removal, as Docker would not."""
-    missing = [f"{noun} {reference.source}" for noun, reference in _files(spec) if not _newest_payload(view, reference)]
+    files = file_references(spec.task.container)
+    missing = [f"{noun} {reference.source}" for noun, reference in files if not newest_payload(view, reference)]
     missing += [f"network {one}" for one in cluster_network_ids(spec.task.networks) if view.get(NETWORKS, one) is None]
     if missing:
         raise precondition(
@@ -22,21 +24,14 @@ def check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> No
         )
 
 
-def outdated_data_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Yield a warning for each secret or config whose earlier data a restored spec uses, such as a revoked password."""
-    for noun, reference in _files(spec):
-        if reference.payload != _newest_payload(view, reference):
-            number = split_payload_id(reference.payload)[1]
-            yield f"the tasks get version {number} of {noun} {reference.source}, which is not its latest"
-
-
-def _files(spec: ServiceSpec) -> list[tuple[str, FileReference]]:
-    container = spec.task.container
-    return [*(("secret", one) for one in container.secrets), *(("config", one) for one in container.configs)]
-
-
-def _newest_payload(view: StoreView, reference: FileReference) -> str:
-    """Return the latest data version of a referenced secret or config; empty if it was removed."""
-    object_id = split_payload_id(reference.payload)[0]
-    row = view.get(SECRETS, object_id) or view.get(CONFIGS, object_id)
-    return "" if row is None else row.payload
+def check_undo_has_effect(service: Service, spec: ServiceSpec, description: str) -> None:
+    """Reject a rollback that would change nothing."""
+    if keep_restrictions(service.spec, spec) != service.spec:
+        return
+    advice = f"choose a version from `swarmpy service history {service.name}` and give it with --to"
+    if spec == service.spec:
+        raise precondition(f"service {service.name} already has {description}: {advice}")
+    raise precondition(
+        f"service {service.name} differs from {description} only in restrictions of its routes, which a rollback "
+        f"keeps: lift them with `swarmpy service update --route-add`, or {advice}"
+    )

@@ -18,12 +18,12 @@ from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy, spec_digest
 from swarmpy.manager.api.release_checks import rollback_warnings
 from swarmpy.manager.api.resolve import find_service
-from swarmpy.manager.api.restorable import check_restorable, outdated_data_warnings
+from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.services import restore_spec
 from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.api.warnings import service_warnings
 from swarmpy.manager.policy.history import current_entry, earlier_versions
-from swarmpy.manager.policy.restored_policy import keep_safeguards
+from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
@@ -31,6 +31,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
 from swarmpy.model.access import Role
 from swarmpy.model.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome
+from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.validate import validate_service
@@ -73,8 +74,7 @@ class RollbacksApi:
             check_feature_level(tx, "service history", features.RELEASES)
             entry = _find_entry(tx, service, number)
             spec = _with_current_scale(entry.spec, service)
-            if spec == service.spec:
-                raise precondition(f"service {service.name} already has the spec of version {number}")
+            check_undo_has_effect(service, spec, f"the spec of version {number}")
             description = f"version {number} of service {service.name}"
             check_restorable(tx, spec, description)
             if spec.autoscaling != entry.spec.autoscaling and (problems := validate_service(spec)):
@@ -83,7 +83,7 @@ class RollbacksApi:
                 )
             if entry.outcome is not VersionOutcome.COMPLETED:
                 warnings.append(f"version {number} never completed its rollout: {entry.message or 'it was superseded'}")
-            warnings.extend((*outdated_data_warnings(tx, spec), *rollback_warnings(service, spec)))
+            warnings.extend((*undo_warnings(tx, service.spec, spec), *rollback_warnings(service, spec)))
             return restore_spec(tx, service, spec, now_s, restored_from=number)
 
         service = await self._store.update(change, request_id=request_id)
@@ -210,7 +210,8 @@ def _undo(tx: Transaction, record: DeployRecord, now_s: float) -> StackRollbackS
     assert service is not None and record.before is not None
     spec = _spec_to_restore(record, record.before, service)
     restore_spec(tx, service, spec, now_s)
-    return StackRollbackStep(service_id=record.id, name=record.name, warnings=tuple(outdated_data_warnings(tx, spec)))
+    warnings = tuple(undo_warnings(tx, service.spec, spec))
+    return StackRollbackStep(service_id=record.id, name=record.name, warnings=warnings)
 
 
 def _spec_to_restore(record: DeployRecord, before: ServiceSpec, service: Service) -> ServiceSpec:
@@ -234,4 +235,6 @@ def _reason_to_skip(record: DeployRecord, service: Service | None) -> str:
         spec, _ = keep_safeguards(spec, service.spec.release)
     if spec == service.spec:
         return "it already has its earlier spec"
+    if keep_restrictions(service.spec, spec) == service.spec:
+        return "only restrictions of its routes changed, which a rollback keeps; deploy the earlier Compose file"
     return ""

@@ -16,7 +16,7 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.attachments import check_feature_level, resolve_networks
 from swarmpy.manager.api.cluster import get_cluster, require_spec_features
 from swarmpy.manager.api.credentials import check_credentials, inherited_credentials, update_credentials
-from swarmpy.manager.api.deploy_records import forget_service, record_deploy
+from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, record_deploy
 from swarmpy.manager.api.jobs import update_job_runs
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
@@ -29,14 +29,16 @@ from swarmpy.manager.api.release_checks import (
 )
 from swarmpy.manager.api.releases import control_update
 from swarmpy.manager.api.resolve import find_service
+from swarmpy.manager.api.restorable import check_undo_has_effect
 from swarmpy.manager.api.retries import resume_update
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.status import service_status
 from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.api.warnings import service_warnings
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
-from swarmpy.manager.policy.history import archive_version, earlier_versions, version_origin
+from swarmpy.manager.policy.history import amend_history, archive_version, earlier_versions, version_origin
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
+from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.interface import ApiStore
@@ -44,6 +46,7 @@ from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
 from swarmpy.model.hook import HookState, hook_job_name, is_hook_job, owner_name
+from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, UpdateStatus, version_id
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import UpdateState
@@ -127,8 +130,11 @@ class ServicesApi:
             service = find_service(tx, service_id)
             check_version(f"service {service.name}", version, service.spec_revision)
             if spec is None:
-                warnings[:] = rollback_warnings(service, _previous_spec(service))
-                return restore_spec(tx, service, _previous_spec(service), now_s, auth=auth)
+                previous = _previous_spec(service)
+                warnings[:] = [*undo_warnings(tx, service.spec, previous), *rollback_warnings(service, previous)]
+                restored = restore_spec(tx, service, previous, now_s, auth=auth)
+                amend_deploy_record(tx, service, restored.spec)
+                return restored
             # A job may have been left out of a rotation.
             wanted = unpin_payloads(spec) if spec.mode.kind.is_job else spec
             check_spec(tx, wanted, service)
@@ -139,7 +145,10 @@ class ServicesApi:
             check_canary_endpoints(service, resolved)
             warnings[:] = update_warnings(service, resolved)
             replaced = _replace_spec(tx, service, resolved, auth, now_s)
-            record_deploy(tx, deploy_id, service, replaced, now_s)
+            if deploy_id:
+                record_deploy(tx, deploy_id, service, replaced, now_s)
+            else:
+                amend_deploy_record(tx, service, replaced.spec)
             if wanted.mode.kind.is_job:
                 return replaced
             return tx.update(SERVICES, resume_update(tx, replaced, service.spec))
@@ -250,11 +259,12 @@ def restore_spec(
     auth: RegistryAuth | None = None,
     restored_from: int = 0,
 ) -> Service:
-    """Roll a service back to a spec that it had before. Nothing is written if this raises.
+    """Roll a service back to a spec that it had before, but keep its restrictions. Nothing is written if this raises.
 
     Args:
         restored_from: the version that had the spec; 0 to find it.
     """
+    spec = keep_restrictions(service.spec, spec)
     check_spec(tx, spec, service)
     check_credentials(tx, spec, auth)
     require_spec_features(get_cluster(tx), spec)
@@ -286,8 +296,9 @@ def _check_name(tx: Transaction, spec: ServiceSpec) -> None:
 
 
 def _previous_spec(service: Service) -> ServiceSpec:
-    if service.previous_spec is not None:
-        return service.previous_spec
+    if (previous := service.previous_spec) is not None:
+        check_undo_has_effect(service, previous, "its previous spec")
+        return previous
     if service.spec_version == 1:
         raise precondition(f"service {service.name} has no previous spec: there is nothing to roll back to")
     raise precondition(
@@ -311,14 +322,17 @@ def _replace_spec(
         raise invalid(f"the mode of service {service.name} cannot be changed: create a new service instead")
     check_ports(tx, spec, service.id)
     check_routes(tx, spec, service.id, now_s)
-    before = confine_rollback_target(tx, rollback_target(service, spec), service, spec)
+    # A hook runs only once per version, so retrying a failed one takes a new version. Scaling is not a retry.
+    is_retry = service.hook_state is HookState.FAILED and spec.mode == service.spec.mode
+    before = service.previous_spec
+    if is_retry or spec != service.spec:  # a repeated deploy, even with new credentials, leaves the way back alone
+        before = confine_rollback_target(tx, rollback_target(service, spec), service, spec)
+        amend_history(tx, service, spec)
     changed = msgspec.structs.replace(
         service, spec=spec, previous_spec=before, updated_at=now_s, spec_revision=tx.revision
     )
     if auth is not None:
         update_credentials(tx, service.id, auth)
-    # A hook runs only once per version, so retrying a failed one takes a new version. Scaling is not a retry.
-    is_retry = service.hook_state is HookState.FAILED and spec.mode == service.spec.mode
     if is_retry or task_template(spec) != task_template(service.spec):
         changed = msgspec.structs.replace(changed, origin=version_origin(tx, current_caller().user, restored_from))
         number = service.spec_version + 1

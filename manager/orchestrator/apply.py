@@ -14,8 +14,8 @@ from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import archive_version, version_origin
 from swarmpy.manager.policy.network_requirements import awaits_allocation
-from swarmpy.manager.policy.restored_policy import keep_safeguards
-from swarmpy.manager.policy.task_template import find_matching_version
+from swarmpy.manager.policy.restored_policy import automatic_rollback_spec
+from swarmpy.manager.policy.task_template import find_rollback_version
 from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
@@ -24,10 +24,10 @@ from swarmpy.model.history import MAX_VERSIONS
 from swarmpy.model.job import Run
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
-from swarmpy.model.route_claims import claims_of_others, without_conflicting_routes
 from swarmpy.model.service import Service, UpdateStatus, version_id
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
+from swarmpy.model.template import target_ports
 
 _MAX_SERVICE_ROWS: Final = 2 + MAX_VERSIONS
 """Maximum rows written by a status change: the service and, for a rollback, the restored version and the history."""
@@ -128,32 +128,29 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
     """Return the service rolled back to its previous spec, and store a copy of that template as a new version.
 
     `previous_spec` is cleared, so that a manual rollback on top does not restore the failed spec. If a later change has
-    overwritten the previous spec, the update is paused instead. A route that another service has claimed in the
-    meantime is not restored, and the status says so. For the release policy, see `keep_safeguards`.
+    overwritten the previous spec, the update is paused instead. The status says where the result differs from that
+    spec; see `automatic_rollback_spec`.
     """
-    before = service.previous_spec
-    versions = tx.find(SERVICE_VERSIONS, "service_id", service.id)
-    previous = find_matching_version(before, versions) if before is not None else None
-    if before is None or previous is None or previous.number == service.spec_version:
+    previous = find_rollback_version(service, tx.find(SERVICE_VERSIONS, "service_id", service.id))
+    if service.previous_spec is None or previous is None or previous.number == service.spec_version:
         message = f"update paused because there is no previous spec to roll back to: {service.update_status.message}"
         paused = UpdateStatus(state=UpdateState.PAUSED, started_at=service.updated_at, message=message)
         return msgspec.structs.replace(service, update_status=paused)
     number = service.spec_version + 1
+    before, notes = automatic_rollback_spec(tx, service, service.previous_spec)
     copy = msgspec.structs.replace(
-        previous, id=version_id(service.id, number), number=number, labels=before.labels, created_at=now
+        previous,
+        id=version_id(service.id, number),
+        number=number,
+        labels=before.labels,
+        ports=target_ports(before),
+        created_at=now,
     )
     reason = service.release.rollback_reason if service.release.spec_version == service.spec_version else ""
     archive_version(tx, service, rollback_reason=reason or service.update_status.message)
     tx.create(SERVICE_VERSIONS, copy)
     at = next_updated_at(service, now)
     status = msgspec.structs.replace(service.update_status, started_at=at)
-    before, note = keep_safeguards(before, service.spec.release)
-    notes = [note] if note else []
-    if routes := before.routes:
-        before = without_conflicting_routes(before, claims_of_others(tx.all(SERVICES), service.id))
-        if omitted := sorted(route.address for route in set(routes) - set(before.routes)):
-            more = f" and {len(omitted) - 1} more" if len(omitted) > 1 else ""
-            notes.append(f"route {omitted[0]}{more} not restored: another service now uses the host")
     restored = msgspec.structs.replace(
         service,
         spec=before,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
-from swarmpy.manager.policy.task_template import find_matching_version
+from swarmpy.manager.policy.task_template import find_rollback_version
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import stable_version
@@ -76,8 +76,7 @@ def unused_versions(
     if service is not None:
         older = [version.number for version in ordered if version.number < service.spec_version]
         kept.update([*older[-1:], stable_version(service)])
-        before = service.previous_spec
-        if before is not None and (version := find_matching_version(before, ordered)) is not None:
+        if (version := find_rollback_version(service, ordered)) is not None:
             kept.add(version.number)
         kept.update(v.number for v in ordered if v.number >= service.spec_version)
         kept.update(run.spec_version for run in service.runs if run.is_active)

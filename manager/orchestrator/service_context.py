@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 
 from swarmpy.clock import JUMP_THRESHOLD_S
-from swarmpy.manager.policy.task_template import find_matching_version, template_key
+from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.mounts import writable_mounts
@@ -101,11 +101,9 @@ class ServiceContext:
         service = self.service
         if service.previous_spec is None:
             return 0
-        for number in range(service.spec_version, 0, -1):
-            version = self._version(number)
-            if version is not None and find_matching_version(service.previous_spec, (version,)) is not None:
-                return 0 if number == service.spec_version else number
-        return 0
+        versions = [version for number in range(1, service.spec_version + 1) if (version := self._version(number))]
+        found = find_rollback_version(service, versions)
+        return 0 if found is None or found.number == service.spec_version else found.number
 
     def stage_end(self, duration_s: float) -> float:
         """Return the wall-clock time at which the release's stage has lasted this long, under whichever leaders."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -12,8 +13,10 @@ from swarmpy.manager.store.tables import CLUSTERS, DEPLOY_RECORDS, SERVICE_HISTO
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
+from swarmpy.model.allowlist.changes import with_fields
 from swarmpy.model.history import MAX_HISTORY_BYTES, MAX_KEPT_SPEC_BYTES, MAX_VERSIONS, HistoryEntry, VersionOutcome
 from swarmpy.model.hook import HookState
+from swarmpy.model.live_settings import apply_live_change
 from swarmpy.model.release_progress import describe_release, is_rolling_out
 from swarmpy.model.service import Service, VersionOrigin, version_id
 from swarmpy.model.spec import ServiceSpec
@@ -83,11 +86,30 @@ def archive_version(tx: Transaction, service: Service, rollback_reason: str | No
     elif entry.outcome is VersionOutcome.IN_PROGRESS:
         entry = msgspec.structs.replace(entry, outcome=VersionOutcome.SUPERSEDED, message="")
     tx.create(SERVICE_HISTORY, entry)
+    _rewrite_history(tx, service.id, lambda spec: spec)
+
+
+def amend_history(tx: Transaction, service: Service, spec: ServiceSpec) -> None:
+    """Apply a change of a service's live settings to its earlier versions, so that a rollback keeps it."""
+    if service.spec.task == spec.task:
+        _rewrite_history(tx, service.id, partial(apply_live_change, unscaled(service.spec, spec), spec))
+
+
+def unscaled(old: ServiceSpec, new: ServiceSpec) -> ServiceSpec:
+    """Return `old` with the replicas of `new`. Scaling is frequent, and rollbacks keep it without a copy."""
+    return with_fields(old, new, ("mode.replicas",))
+
+
+def _rewrite_history(tx: Transaction, service_id: str, change: Callable[[ServiceSpec], ServiceSpec]) -> None:
+    """Change the specs of a service's earlier versions, and delete the versions beyond the limits."""
     size_bytes = 0
-    for count, kept in enumerate(earlier_versions(tx, service.id), 1):
-        size_bytes += spec_size_bytes(kept.spec)
+    for count, kept in enumerate(earlier_versions(tx, service_id), 1):
+        spec = change(kept.spec)
+        size_bytes += spec_size_bytes(spec)
         if count >= MAX_VERSIONS or size_bytes > MAX_HISTORY_BYTES:
             tx.delete(SERVICE_HISTORY, kept.id)
+        elif spec != kept.spec:
+            tx.update(SERVICE_HISTORY, msgspec.structs.replace(kept, spec=spec))
 
 
 def version_origin(view: StoreView, user: str = "", restored_from: int = 0) -> VersionOrigin | None:

@@ -1,12 +1,51 @@
-"""The release policy that a service keeps when the managers roll an update back. Pure."""
+"""The spec that an undo restores, and the warnings about it. Pure."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from msgspec.structs import replace
 
+from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.payloads import file_references, split_payload_id
 from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.restrictions import describe_undo, keep_restrictions
+from swarmpy.model.route_claims import claims_of_others, without_conflicting_routes
+from swarmpy.model.service import Service
+from swarmpy.model.spec import FileReference, ServiceSpec
 from swarmpy.model.validate.release import check_release
+
+
+def automatic_rollback_spec(view: StoreView, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, list[str]]:
+    """Return the spec that an abort or an automatic rollback restores, and notes for the user.
+
+    This cannot fail, so it leaves out a route that another service has claimed in the meantime.
+    """
+    before, note = keep_safeguards(before, service.spec.release)
+    notes = [note] if note else []
+    if routes := before.routes:
+        before = without_conflicting_routes(before, claims_of_others(view.all(SERVICES), service.id))
+        if omitted := sorted(route.address for route in set(routes) - set(before.routes)):
+            more = f" and {len(omitted) - 1} more" if len(omitted) > 1 else ""
+            notes.append(f"route {omitted[0]}{more} not restored: another service now uses the host")
+    return keep_restrictions(service.spec, before), [*notes, *undo_warnings(view, service.spec, before)]
+
+
+def undo_warnings(view: StoreView, present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
+    """Yield what restoring a spec changes for clients, and each earlier secret or config that it brings back."""
+    yield from describe_undo(present, earlier)
+    for noun, reference in file_references(earlier.task.container):
+        if newest_payload(view, reference) not in ("", reference.payload):  # it may be a revoked password
+            number = split_payload_id(reference.payload)[1]
+            yield f"the tasks get version {number} of {noun} {reference.source}, which is not its latest"
+
+
+def newest_payload(view: StoreView, reference: FileReference) -> str:
+    """Return the latest data version of a referenced secret or config; empty if it was removed."""
+    object_id = split_payload_id(reference.payload)[0]
+    row = view.get(SECRETS, object_id) or view.get(CONFIGS, object_id)
+    return "" if row is None else row.payload
 
 
 def keep_safeguards(before: ServiceSpec, failed: ReleasePolicy) -> tuple[ServiceSpec, str]:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from hashlib import sha256
 from typing import Final
 
 import msgspec
 
-from swarmpy.model.service import ServiceVersion
+from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.template import target_ports, task_template
 
@@ -20,6 +20,22 @@ def find_matching_version(spec: ServiceSpec, versions: Iterable[ServiceVersion])
     wanted = (spec.task, target_ports(spec))
     found = (version for version in versions if (version.task, version.ports) == wanted)
     return max(found, key=lambda version: version.number, default=None)
+
+
+def find_rollback_version(service: Service, versions: Collection[ServiceVersion]) -> ServiceVersion | None:
+    """Return the version that `previous_spec` stands for.
+
+    Other commands may have added or removed target ports in that spec since. It is then the earlier version with the
+    same task and the most similar ports.
+    """
+    spec = service.previous_spec
+    if spec is None:
+        return None
+    ports = set(target_ports(spec))
+    earlier = (version for version in versions if version.task == spec.task and version.number < service.spec_version)
+    return find_matching_version(spec, versions) or min(
+        earlier, key=lambda version: (len(ports.symmetric_difference(version.ports)), -version.number), default=None
+    )
 
 
 def template_key(version: ServiceVersion) -> bytes:

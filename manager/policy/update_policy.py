@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
+from swarmpy.model.live_settings import apply_live_change
 from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
@@ -47,15 +46,16 @@ def rollback_target(service: Service, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec that a rollback should restore after `spec` replaces the current one.
 
     If the current template's update has not finished, the new spec may be a fix for it, so the older rollback target is
-    kept, unless blue-green has already switched all traffic. If the template stays the same, a change of the replica
-    count or of autoscaling is applied to the target too.
+    kept, unless blue-green has already switched all traffic. A change of live settings alone is applied to the target
+    too.
     """
     before = service.previous_spec
     if before is None or spec == before or service.spec.mode.kind.is_job or is_rollback_target(service):
         return service.spec
-    if (spec.task, target_ports(spec)) == (service.spec.task, target_ports(service.spec)):
-        return msgspec.structs.replace(before, mode=spec.mode, autoscaling=spec.autoscaling)
-    return service.spec if service.release.min_serving_version == service.spec_version else before
+    is_new_version = (spec.task, target_ports(spec)) != (service.spec.task, target_ports(service.spec))
+    if is_new_version and service.release.min_serving_version == service.spec_version:
+        return service.spec
+    return apply_live_change(service.spec, spec, before)
 
 
 def progress_deadline_s(service: Service) -> float:

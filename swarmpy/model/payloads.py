@@ -41,6 +41,11 @@ def target_path(reference: FileReference, directory: str) -> str:
     return "/" + posixpath.normpath(posixpath.join(directory, reference.target or reference.source)).lstrip("/")
 
 
+def file_references(container: ContainerSpec) -> list[tuple[str, FileReference]]:
+    """Return all secrets and configs of a task, each with the noun for its kind."""
+    return [*(("secret", one) for one in container.secrets), *(("config", one) for one in container.configs)]
+
+
 def mounted_files(container: ContainerSpec) -> tuple[tuple[str, FileReference], ...]:
     """Return all secrets and configs of a task, each with its absolute path there."""
     sources = ((SECRETS_DIR, container.secrets), (CONFIGS_DIR, container.configs))

@@ -61,6 +61,10 @@ class RouteSpec(Model, frozen=True):
     def secret_names(self) -> tuple[str, ...]:
         return tuple(name for name in (self.tls_secret, self.basic_auth) if name)
 
+    def covers(self, path: str) -> bool:
+        """Return whether a request's path is the route's path or below it."""
+        return f"{path}/".startswith(f"{self.path.removesuffix('/')}/")
+
 
 class EdgeSpec(Model, frozen=True):
     """Cluster-wide settings for routes.

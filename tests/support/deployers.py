@@ -58,8 +58,8 @@ def service_spec(name="shop_web", stack="shop", **fields):
 class GuardedApis:
     """The write APIs, on a store that applies the allow-list to the current caller."""
 
-    def __init__(self, store):
-        self.store, self.guarded = store, GuardedStore(store, checks=(check_changes,))
+    def __init__(self, store, *checks):
+        self.store, self.guarded = store, GuardedStore(store, checks=(*checks, check_changes))
         parts = (self.guarded, FakeClock(), random_source())
         self.services, self.networks = ServicesApi(*parts), NetworksApi(*parts)
         self.secrets, self.configs = ConfigOrSecretApi(SECRET, *parts), ConfigOrSecretApi(CONFIG, *parts)
@@ -83,13 +83,13 @@ class GuardedApis:
 
 
 @asynccontextmanager
-async def two_stacks():
+async def two_stacks(*checks):
     """Yield a swarm with a manager and a worker. `shop` and `bank` each have a network, a secret and a config."""
     async with api() as harness:
         await set_feature_level(harness, features.LEVEL)
         manager = Node(id="manager", spec=NodeSpec(role=NodeRole.MANAGER))
         await put(harness.store, NODES, manager, Node(id="worker", spec=NodeSpec(role=NodeRole.WORKER)))
-        apis = GuardedApis(harness.store)
+        apis = GuardedApis(harness.store, *checks)
         for stack in ("shop", "bank"):
             await apis.networks.create(NetworkSpec(name=f"{stack}_net", labels=in_stack(stack)), "")
             await apis.secrets.create(SecretSpec(name=f"{stack}_key", labels=in_stack(stack), data=b"a:$6$x"), "")

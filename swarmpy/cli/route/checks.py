@@ -45,7 +45,7 @@ def find_routes(routes: Sequence[RouteStatus], host: str, path: str) -> list[Rou
         raise not_found(f"no route has the host {host}: add one with `swarmpy service update --route-add {host}:PORT`")
     if path == "/" or host in found[0].spec.redirect_from:
         return found
-    matching = [route for route in found if f"{path}/".startswith(f"{route.spec.path.removesuffix('/')}/")]
+    matching = [route for route in found if route.spec.covers(path)]
     if not matching:
         paths = ", ".join(route.spec.path for route in found)
         raise not_found(f"no route of {host} matches {path}, so it gets a 404: the routes have the paths {paths}")

@@ -14,6 +14,7 @@ from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError, b
 from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import Badge, service_badge, stack_badge, update_badge, update_controls
 from swarmpy.model.release_progress import failed_hook, is_retired, promotion_time
+from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import TaskState
@@ -125,6 +126,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
         key=lambda t: (-t.iteration, t.place, is_retired(service, t), -t.created_at, -t.version),
     )
     selected = next((task for task in tasks if task.id == view.parameter("task")), None)
+    previous = service.previous_spec
     values = {
         "service": service,
         "section": "jobs" if is_job else "services",
@@ -137,7 +139,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
         "promote_at": promotion_time(service),
         "failed_hook": failed_hook(service),
         "updated": sum(task.is_endpoint and task.spec_version == service.spec_version for task in tasks),
-        "rollback": spec_changes(service.spec, service.previous_spec) if service.previous_spec else None,
+        "rollback": previous and spec_changes(service.spec, keep_restrictions(service.spec, previous)),
         "tabs": tabs,
         "tab": tab,
         "selected": selected,

@@ -1,0 +1,161 @@
+"""The split of a service's spec into its version and its live settings, and the merge of live changes.
+
+An undo restores an earlier spec, but must not take back what other commands did in the meantime. So a command that
+changes only live settings is also applied to the earlier specs, like a commit that is cherry-picked onto other
+branches:
+
+    command                                  current spec         earlier spec, which an abort restores
+    create --image 1 --route shop            1, shop
+    update --image 2 --label-add v=2         2, shop, v=2         1, shop
+    update --route-add shop,allow=office     2, shop office, v=2  1, shop office
+
+The label came with the image, so the abort takes it back. The allow-list came on its own, and stays.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import Any, Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.model.allowlist.changes import differs_only_in, with_fields
+from swarmpy.model.route import RouteSpec
+from swarmpy.model.spec import PortSpec, ServiceSpec
+from swarmpy.model.template import target_ports
+from swarmpy.model.validate import validate_service
+
+T = TypeVar("T")
+Entry = TypeVar("Entry", RouteSpec, PortSpec)
+
+
+class FieldKind(enum.Enum):
+    VERSION = enum.auto()
+    """Defines what runs. An undo always restores it."""
+
+    LIVE = enum.auto()
+    """Takes effect at once. An undo restores it only if it changed together with the version."""
+
+
+SPEC_FIELDS: Final[Mapping[str, FieldKind]] = {
+    "name": FieldKind.VERSION,
+    "task": FieldKind.VERSION,
+    "release.before_update": FieldKind.VERSION,  # it runs in the version's image, with its privileges
+    "labels": FieldKind.LIVE,
+    "mode": FieldKind.LIVE,
+    "autoscaling": FieldKind.LIVE,
+    "update": FieldKind.LIVE,
+    "rollback": FieldKind.LIVE,
+    "endpoint": FieldKind.LIVE,
+    "routes": FieldKind.LIVE,
+    "release.deadline_s": FieldKind.LIVE,
+    "release.canary_tasks": FieldKind.LIVE,
+    "release.canary_ratio": FieldKind.LIVE,
+    "release.canary_weight": FieldKind.LIVE,
+    "release.promote_after_s": FieldKind.LIVE,
+    "release.max_error_ratio": FieldKind.LIVE,
+    "release.max_latency_s": FieldKind.LIVE,
+}
+"""Every field of a spec by its dotted path. An entry covers the fields below it."""
+
+_LIVE_FIELDS: Final = tuple(path for path, kind in SPEC_FIELDS.items() if kind is FieldKind.LIVE)
+
+
+def apply_live_change(old: ServiceSpec, new: ServiceSpec, earlier: ServiceSpec) -> ServiceSpec:
+    """Return an earlier spec with the live settings that a command changed from `old` to `new`.
+
+    A command that also changes the task is part of that version, and nothing of it is applied. Neither is a setting
+    that would make the earlier spec invalid, such as a canary for a version with a host-mode port.
+    """
+    if old.task != new.task or old == new:
+        return earlier
+    ports = _PortMapping(old, earlier)
+    merged = replace(
+        _merge(replace(old, routes=()), replace(new, routes=()), earlier),
+        routes=ports.merge(old.routes, new.routes, earlier.routes, "port", _route_key),
+        endpoint=replace(
+            earlier.endpoint,
+            mode=_merge(old.endpoint.mode, new.endpoint.mode, earlier.endpoint.mode),
+            ports=ports.merge(old.endpoint.ports, new.endpoint.ports, earlier.endpoint.ports, "target", _port_key),
+        ),
+    )
+    merged = with_fields(earlier, merged, _LIVE_FIELDS)
+    if differs_only_in(earlier, merged, ("mode.replicas",)) or not validate_service(merged):
+        return merged
+    result, known = earlier, len(validate_service(earlier))
+    for path in _LIVE_FIELDS:
+        candidate = with_fields(result, merged, (path,))
+        if candidate != result and len(validate_service(candidate)) <= known:
+            result = candidate
+    return result
+
+
+def _merge(old: T, new: T, earlier: T) -> T:
+    """Return `earlier` with the change from `old` to `new`: field by field in structs, and key by key in dicts."""
+    if old == new:
+        return earlier
+    merged: Any = new
+    if isinstance(earlier, msgspec.Struct) and old is not None and new is not None:
+        names = earlier.__struct_fields__
+        merged = replace(earlier, **{n: _merge(getattr(old, n), getattr(new, n), getattr(earlier, n)) for n in names})
+    elif isinstance(old, dict) and isinstance(new, dict) and isinstance(earlier, dict):
+        kept = {key: value for key, value in earlier.items() if key in new or key not in old}
+        merged = kept | {key: value for key, value in new.items() if old.get(key) != value}
+    result: T = merged
+    return result
+
+
+class _PortMapping:
+    """Relates the target ports of a spec to those of an earlier one, whose image may listen elsewhere."""
+
+    def __init__(self, current: ServiceSpec, earlier: ServiceSpec) -> None:
+        self._current = {port.target for port in target_ports(current)}
+        self._earlier = {port.target for port in target_ports(earlier)}
+        then = _entry_targets(earlier)
+        self._moved = {target: then[key] for key, target in _entry_targets(current).items() if key in then}
+
+    def merge(
+        self,
+        old: Iterable[Entry],
+        new: Iterable[Entry],
+        earlier: Iterable[Entry],
+        port_field: str,
+        key_of: Callable[[Entry], Hashable],
+    ) -> tuple[Entry, ...]:
+        """Merge a change of routes or published ports into the earlier ones, on the earlier version's ports."""
+        if old == new:
+            return tuple(earlier)
+        before, after = {key_of(one): one for one in old}, {key_of(one): one for one in new}
+        result = {key: one for one in earlier if (key := key_of(one)) in after or key not in before}
+        for key, entry in after.items():
+            if before.get(key) == entry:
+                continue
+            existing = result.get(key)
+            if existing is not None and key in before:
+                entry = _merge(before[key], entry, existing)
+            port = getattr(entry, port_field)
+            if port not in self._earlier:
+                port = self._translate(port) if existing is None else getattr(existing, port_field)
+            if port:
+                result[key] = replace(entry, **{port_field: port})
+        return tuple(result.values())
+
+    def _translate(self, port: int) -> int:
+        """Return the earlier port for a new route or published port; 0 if only a later version has that port."""
+        return self._moved.get(port, 0) if port in self._current else port
+
+
+def _entry_targets(spec: ServiceSpec) -> dict[Hashable, int]:
+    routes = {_route_key(route): route.port for route in spec.routes}
+    return routes | {_port_key(port): port.target for port in spec.endpoint.ports}
+
+
+def _route_key(route: RouteSpec) -> Hashable:
+    return route.address
+
+
+def _port_key(port: PortSpec) -> Hashable:
+    """Identify a port by what its clients connect to or, if its number is not fixed, by its target."""
+    return port.transport, port.address, port.published or (port.target, port.publish, port.mode)

@@ -1,0 +1,111 @@
+"""The restrictions of routes, which no abort or rollback lifts, and what an undo changes for a service's clients."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from ipaddress import ip_network
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.model.route import RouteSpec, TlsMode
+from swarmpy.model.spec import PortSpec, ServiceSpec
+from swarmpy.model.states import enum_name
+
+_MAX_NAMED: Final = 3
+
+
+def _admits_more(present: RouteSpec, restored: RouteSpec) -> bool:
+    if not present.allow or present.allow == restored.allow:
+        return False
+    ranges = [(one.version, int(one[0]), int(one[-1])) for one in map(ip_network, present.allow)]
+    return not restored.allow or not all(
+        any(one.version == version and first <= int(one[0]) and int(one[-1]) <= last for version, first, last in ranges)
+        for one in map(ip_network, restored.allow)
+    )
+
+
+RESTRICTIONS: Final[Mapping[str, Callable[[RouteSpec, RouteSpec], bool]]] = {
+    "allow": _admits_more,
+    "basic_auth": lambda present, restored: present.basic_auth not in ("", restored.basic_auth),
+    "maintenance": lambda present, restored: present.maintenance and not restored.maintenance,
+    "hsts_s": lambda present, restored: bool(present.hsts_s) and not restored.hsts_s,
+}
+"""The options of a route that restrict requests, each with whether restoring a route would lift it."""
+
+
+def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
+    """Return the spec to restore, changed so that it serves no request that the present one refuses.
+
+    Routes are compared by the requests that they get, not by address. If `/admin` has a password and the restored spec
+    has only `/`, dropping that route would open `/admin`, so it stays.
+    """
+    if present.routes == restored.routes:
+        return restored
+    now, then = _by_host(present.routes), _by_host(restored.routes)
+    routes = {route.address: route for route in restored.routes}
+    for host in then | now:
+        wildcard = f"*.{host.partition('.')[2]}"
+        strict, serving = (hosts.get(host) or hosts.get(wildcard, []) for hosts in (now, then))
+        if strict and (restricted := list(_restrict(serving, strict))) != serving:
+            # A host's own routes hide all of a wildcard's, so it gets a copy of each.
+            own = (one if one.host == host else replace(one, host=host) for one in restricted)
+            routes |= {route.address: route for route in own}
+    return replace(restored, routes=tuple(routes.values()))
+
+
+def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
+    """Yield a warning for each restriction that stays when `earlier` is restored, and each change of addresses."""
+    restored = keep_restrictions(present, earlier)
+    if kept := sorted(route.address for route in set(restored.routes) - set(earlier.routes)):
+        yield f"{_listed('route', kept)} kept its restrictions: lift them with `swarmpy service update --route-add`"
+    now, then = ({route.address for route in spec.routes} for spec in (present, restored))
+    if now - then:
+        yield f"{_listed('route', sorted(now - then))} was removed: the restored version does not have it"
+    if then - now:
+        yield f"{_listed('route', sorted(then - now))} is served again"
+    if opened := sorted(_published(restored) - _published(present)):
+        yield f"{_listed('port', opened)} is published again"
+
+
+def _by_host(routes: Sequence[RouteSpec]) -> dict[str, list[RouteSpec]]:
+    hosts: dict[str, list[RouteSpec]] = {}
+    for route in routes:
+        hosts.setdefault(route.host, []).append(route)
+    return hosts
+
+
+def _restrict(restored: Sequence[RouteSpec], present: Sequence[RouteSpec]) -> Iterator[RouteSpec]:
+    """Yield the routes to restore for one host, with the restrictions that their requests meet now."""
+    for path in dict.fromkeys(route.path for route in (*restored, *present)):
+        route, strict = _route_for(restored, path), _route_for(present, path)
+        if route is None:
+            continue
+        if route.tls is TlsMode.OFF:  # a host has one TLS setting for all its paths
+            route = replace(route, tls=present[0].tls, tls_secret=present[0].tls_secret)
+        kept = {name: getattr(strict, name) for name, lifts in RESTRICTIONS.items() if strict and lifts(strict, route)}
+        if route.path == path:
+            yield replace(route, **kept)
+        elif strict and kept:
+            yield replace(route, path=path, strip_prefix=strict.strip_prefix, redirect_from=(), **kept)
+
+
+def _route_for(routes: Sequence[RouteSpec], path: str) -> RouteSpec | None:
+    return max((route for route in routes if route.covers(path)), key=lambda route: len(route.path), default=None)
+
+
+def _published(spec: ServiceSpec) -> set[str]:
+    return {_port_name(port) for port in spec.endpoint.ports if port.publish}
+
+
+def _port_name(port: PortSpec) -> str:
+    name = f"{port.published or port.target}/{enum_name(port.transport)}"
+    return f"{name} on {port.address}" if port.address else name
+
+
+def _listed(noun: str, names: Sequence[str]) -> str:
+    """Name the first few objects so that a verb in the singular can follow."""
+    if len(names) == 1:
+        return f"{noun} {names[0]}"
+    more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""
+    return f"each of the {noun}s {', '.join(names[:_MAX_NAMED])}{more}"
