@@ -45,7 +45,7 @@ COMMAND_LINES = (
     --restart-max-attempts 3 --restart-window 1m --constraint node.role==worker --replicas-max-per-node 2
     --placement-pref spread=node.labels.zone --placement-strategy binpack --volume-affinity require
     --route a.example/api:81,strip-prefix,redirect-from=b.example,allow=10.0.0.0/8,basic-auth=key,hsts,timeout=5s
-    --route c.example:81,maintenance --tls secret:key
+    --route c.example:81,maintenance,sticky,scheme=https,http2=false,keep-redirects --tls secret:key
     --log-driver local --log-opt max-size=1m web:1 --verbose
     """,
     """
@@ -80,7 +80,8 @@ services:
      x-swarmpy: {
        readiness: *check, drain_timeout: 2s, placement_strategy: binpack, volume_affinity: require,
        routes: [{host: a.example, path: /api, port: 81, tls: "secret:key", strip_prefix: true, redirect_from: b.example,
-                 allow: [10.0.0.0/8], basic_auth: key, hsts: true, timeout: 5s, maintenance: true}]},
+                 allow: [10.0.0.0/8], basic_auth: key, hsts: true, timeout: 5s, maintenance: true,
+                 sticky: true, scheme: https, http2: false, keep_redirects: true}]},
      deploy: {
        replicas: 3, labels: {a: b}, update_config: *rollout, rollback_config: *rollout,
        restart_policy: {condition: on-failure, delay: 2s, max_attempts: 3, window: 1m},

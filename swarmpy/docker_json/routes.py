@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document, to_nanoseconds
 from swarmpy.model.route import RouteSpec
-from swarmpy.parsing.routes import normalize_host, normalize_network, normalize_path, parse_tls
+from swarmpy.parsing.routes import normalize_host, normalize_network, normalize_path, parse_scheme, parse_tls
 from swarmpy.template.optional_fields import OmitEmptyDocument
 
 
@@ -19,6 +19,10 @@ def route_document(route: RouteSpec) -> Document:
         HSTS=to_nanoseconds(route.hsts_s),
         Timeout=to_nanoseconds(route.timeout_s),
         Maintenance=route.maintenance,
+        Sticky=route.sticky,
+        Scheme="https" if route.backend_tls else "",
+        DisableHTTP2=not route.http2,
+        KeepRedirects=route.keep_redirects,
     )
 
 
@@ -35,4 +39,8 @@ def parse_route_document(row: JsonObject) -> RouteSpec:
         hsts_s=row.get_seconds("HSTS"),
         timeout_s=row.get_seconds("Timeout"),
         maintenance=row.get_bool("Maintenance"),
+        sticky=row.get_bool("Sticky"),
+        **parse_scheme(row.get_str("Scheme") or "http"),
+        http2=not row.get_bool("DisableHTTP2"),
+        keep_redirects=row.get_bool("KeepRedirects"),
     )

@@ -130,6 +130,9 @@ MEMBER_WAITS: Final = 8
 DATA_LEFT_BEHIND: Final = 8
 """Minimum feature level for marking the volume claims whose data a task has left behind."""
 
+ROUTE_OPTIONS: Final = 8
+"""Minimum feature level for routes with `sticky`, `scheme=https`, `http2=false` or `keep-redirects`."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -75,6 +75,8 @@ def _service_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
         yield f"services in {enum_name(spec.mode.kind)} mode", features.MODES
     if spec.routes:
         yield "services with routes", features.ROUTES
+    for option in sorted({option for route in spec.routes for option in route.level_8_options}):
+        yield f"routes with {option}", features.ROUTE_OPTIONS
     if spec.release != DEFAULT_RELEASE:
         yield "services with a canary, error limits, an update deadline or a hook", features.RELEASES
     if spec.autoscaling is not None:

@@ -27,6 +27,9 @@ class RouteSpec(Model, frozen=True):
     `tls_secret` names a secret with a PEM certificate chain and its key, and `basic_auth` one with htpasswd lines. If
     `allow` has networks (CIDR), only their clients are served. `hsts_s` 0 sends no HSTS header, and `timeout_s` 0 is
     the default response timeout. With `maintenance`, every request gets a 503 page.
+
+    With `sticky`, a cookie keeps each client on one task. With `backend_tls`, the tasks speak HTTPS. If any route of a
+    host has `http2` off, its clients use HTTP/1.1. With `keep_redirects`, `strip_prefix` changes only requests.
     """
 
     host: str
@@ -41,6 +44,10 @@ class RouteSpec(Model, frozen=True):
     hsts_s: float = 0.0
     timeout_s: float = 0.0
     maintenance: bool = False
+    sticky: bool = False
+    backend_tls: bool = False
+    http2: bool = True
+    keep_redirects: bool = False
 
     @property
     def address(self) -> str:
@@ -56,6 +63,17 @@ class RouteSpec(Model, frozen=True):
     def tls_setting(self) -> str:
         """The TLS setting as users write it: `acme`, `internal`, `secret:NAME` or `off`."""
         return f"secret:{self.tls_secret}" if self.tls is TlsMode.SECRET else self.tls.name.lower()
+
+    @property
+    def level_8_options(self) -> tuple[str, ...]:
+        """The options in use that nodes of release 0.3.0 do not know, as users write them."""
+        options = {
+            "sticky": self.sticky,
+            "scheme=https": self.backend_tls,
+            "http2=false": not self.http2,
+            "keep-redirects": self.keep_redirects,
+        }
+        return tuple(text for text, is_set in options.items() if is_set)
 
     @property
     def secret_names(self) -> tuple[str, ...]:

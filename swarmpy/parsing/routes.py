@@ -72,6 +72,13 @@ def _parse_hsts(text: str) -> float:
     return {"true": DEFAULT_HSTS_S, "false": 0.0}[text] if text in ("true", "false") else units.parse_duration_s(text)
 
 
+def parse_scheme(text: str) -> RouteFields:
+    """Parse the protocol that a route's tasks speak: `http` or `https`."""
+    if text not in ("http", "https"):
+        raise invalid(f'"{text}" is not a scheme: use http or https, whichever the tasks speak')
+    return {"backend_tls": text == "https"}
+
+
 _OPTIONS: Final[Mapping[str, Callable[[Sequence[str]], RouteFields]]] = {
     "tls": lambda texts: parse_tls(texts[0]),
     "strip-prefix": lambda texts: {"strip_prefix": parse_bool(texts[0])},
@@ -81,9 +88,13 @@ _OPTIONS: Final[Mapping[str, Callable[[Sequence[str]], RouteFields]]] = {
     "hsts": lambda texts: {"hsts_s": _parse_hsts(texts[0])},
     "timeout": lambda texts: {"timeout_s": units.parse_duration_s(texts[0])},
     "maintenance": lambda texts: {"maintenance": parse_bool(texts[0])},
+    "sticky": lambda texts: {"sticky": parse_bool(texts[0])},
+    "scheme": lambda texts: parse_scheme(texts[0]),
+    "http2": lambda texts: {"http2": parse_bool(texts[0])},
+    "keep-redirects": lambda texts: {"keep_redirects": parse_bool(texts[0])},
 }
 OPTION_NAMES: Final = tuple(_OPTIONS)
-_SWITCHES: Final = ("strip-prefix", "hsts", "maintenance")
+_SWITCHES: Final = ("strip-prefix", "hsts", "maintenance", "sticky", "http2", "keep-redirects")
 """The options that need no value."""
 
 
@@ -144,6 +155,7 @@ def format_options(route: RouteSpec) -> list[str]:
         route.hsts_s and f"hsts={units.format_duration(route.hsts_s)}",
         route.timeout_s and f"timeout={units.format_duration(route.timeout_s)}",
         route.maintenance and "maintenance",
+        *route.level_8_options,
     )
     return [str(option) for option in options if option]
 

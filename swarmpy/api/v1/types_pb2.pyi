@@ -1631,6 +1631,10 @@ class RouteSpec(_message.Message):
     HSTS_S_FIELD_NUMBER: _builtins.int
     TIMEOUT_S_FIELD_NUMBER: _builtins.int
     MAINTENANCE_FIELD_NUMBER: _builtins.int
+    STICKY_FIELD_NUMBER: _builtins.int
+    BACKEND_TLS_FIELD_NUMBER: _builtins.int
+    HTTP2_FIELD_NUMBER: _builtins.int
+    KEEP_REDIRECTS_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     port: _builtins.int
     path: _builtins.str
@@ -1641,6 +1645,10 @@ class RouteSpec(_message.Message):
     hsts_s: _builtins.float
     timeout_s: _builtins.float
     maintenance: _builtins.bool
+    sticky: _builtins.bool
+    backend_tls: _builtins.bool
+    http2: _builtins.bool
+    keep_redirects: _builtins.bool
     @_builtins.property
     def redirect_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1660,13 +1668,22 @@ class RouteSpec(_message.Message):
         hsts_s: _builtins.float = ...,
         timeout_s: _builtins.float = ...,
         maintenance: _builtins.bool = ...,
+        sticky: _builtins.bool = ...,
+        backend_tls: _builtins.bool = ...,
+        http2: _builtins.bool | None = ...,
+        keep_redirects: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_path", b"_path", "path", b"path"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_http2", b"_http2", "_path", b"_path", "http2", b"http2", "path", b"path"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_path", b"_path", "allow", b"allow", "basic_auth", b"basic_auth", "host", b"host", "hsts_s", b"hsts_s", "maintenance", b"maintenance", "path", b"path", "port", b"port", "redirect_from", b"redirect_from", "strip_prefix", b"strip_prefix", "timeout_s", b"timeout_s", "tls", b"tls", "tls_secret", b"tls_secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_http2", b"_http2", "_path", b"_path", "allow", b"allow", "backend_tls", b"backend_tls", "basic_auth", b"basic_auth", "host", b"host", "hsts_s", b"hsts_s", "http2", b"http2", "keep_redirects", b"keep_redirects", "maintenance", b"maintenance", "path", b"path", "port", b"port", "redirect_from", b"redirect_from", "sticky", b"sticky", "strip_prefix", b"strip_prefix", "timeout_s", b"timeout_s", "tls", b"tls", "tls_secret", b"tls_secret"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__http2: _TypeAlias = _typing.Literal["http2"]  # noqa: Y015
+    _WhichOneofArgType__http2: _TypeAlias = _typing.Literal["_http2", b"_http2"]  # noqa: Y015
     _WhichOneofReturnType__path: _TypeAlias = _typing.Literal["path"]  # noqa: Y015
     _WhichOneofArgType__path: _TypeAlias = _typing.Literal["_path", b"_path"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__http2) -> _WhichOneofReturnType__http2 | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__path) -> _WhichOneofReturnType__path | None: ...
 
 Global___RouteSpec: _TypeAlias = RouteSpec  # noqa: Y015

@@ -176,7 +176,8 @@ LIST_FLAGS: Final = (
         "route",
         "ROUTE",
         "HTTPS route: HOST[/PATH]:PORT[,OPTION...], with the options tls=MODE, strip-prefix, redirect-from=HOST, "
-        "allow=CIDR, basic-auth=SECRET, hsts[=DURATION], timeout=DURATION and maintenance",
+        "allow=CIDR, basic-auth=SECRET, hsts[=DURATION], timeout=DURATION, maintenance, sticky, scheme=https, "
+        "http2=false and keep-redirects",
         many=True,
     ),
     Flag("ulimit", "NAME=SOFT[:HARD]", "Ulimit for the task's processes", many=True),

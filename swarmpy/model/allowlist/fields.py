@@ -114,7 +114,7 @@ SPEC_FIELDS: Final[AllowList] = {
         needs=node_access.port_needs,
     ),
     RouteSpec: Fields(
-        "port path tls strip_prefix allow hsts_s timeout_s maintenance",
+        "port path tls strip_prefix allow hsts_s timeout_s maintenance sticky backend_tls http2 keep_redirects",
         checked="host redirect_from tls_secret basic_auth",
         needs=node_access.route_needs,
     ),

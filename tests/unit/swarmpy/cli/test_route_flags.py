@@ -45,6 +45,7 @@ def edge_from(line, edge=DEFAULT_EDGE):
         ("*.bücher.example:80,tls=secret:wild", "*.xn--bcher-kva.example:80,tls=secret:wild"),
         ("a.test:80,allow=192.0.2.7,allow=FD00::/8", "a.test:80,tls=acme,allow=192.0.2.7/32,allow=fd00::/8"),
         ("a.test:80,hsts,strip-prefix,tls=internal", "a.test:80,tls=internal,strip-prefix,hsts=8760h0m0s"),
+        ("a.test:80,http2=0,scheme=https,sticky", "a.test:80,tls=acme,sticky,scheme=https,http2=false"),
     ],
 )
 def test_routes_are_normalized(text, stored):
@@ -58,6 +59,7 @@ def test_routes_are_normalized(text, stored):
     [
         (["--route-add a:1,basic-auth=x", "--route-add a:2,maintenance"], "a:2,tls=acme,basic-auth=x,maintenance"),
         (["--route-add a:1,basic-auth=x,allow=::1", "--route-add a:1,basic-auth=,allow="], "a:1,tls=acme"),
+        (["--route-add a:1,sticky,scheme=https", "--route-add a:1,scheme=http"], "a:1,tls=acme,sticky"),
         (["--route-add a:1,hsts", "--route-rm a --route-add a:1"], "a:1,tls=acme"),
         (["--route-add a:1 --route-add a/b:1", "--route-rm A/b:1"], "a:1,tls=acme"),
         (["--route-add a:1 --route-add b:1", "--tls off"], "a:1,tls=off b:1,tls=off"),
