@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal, current_caller
 from swarmpy.manager.access.stacks import stack_of
+from swarmpy.manager.policy.data_moves import data_ruled_out
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import (
     CONFIGS,
@@ -134,7 +135,7 @@ def confine_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> 
     """Return the spec to store for the current caller; see `confine`.
 
     Raises:
-        SwarmError: PERMISSION_DENIED if its tasks would have no node.
+        SwarmError: PERMISSION_DENIED if its tasks would have no node, or be parted from their data.
     """
     caller = current_caller()
     confined, needs = confine(view, caller, spec, before)
@@ -144,9 +145,16 @@ def confine_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> 
 
 
 def confine_rollback(view: StoreView, spec: ServiceSpec, service: Service) -> ServiceSpec:
-    """Return the spec to store when the current caller restores an earlier one: it does not return to managers."""
+    """Return the spec to store when the current caller restores an earlier one: it does not return to managers.
+
+    Raises:
+        SwarmError: PERMISSION_DENIED if that would part a task from its data.
+    """
     caller = current_caller()
-    return spec if caller.is_admin else _access(view, caller, service.stack).restored(spec, service.spec)
+    restored = spec if caller.is_admin else _access(view, caller, service.stack).restored(spec, service.spec)
+    if needs := _data_needs(view, spec, restored):
+        raise _denied(caller, f"roll back service {service.name}", needs)
+    return restored
 
 
 def confine_rollback_target(view: StoreView, target: ServiceSpec, service: Service, spec: ServiceSpec) -> ServiceSpec:
@@ -173,7 +181,7 @@ def check_abort(view: StoreView, service: Service) -> None:
 def confine(
     view: StoreView, caller: Principal, spec: ServiceSpec, before: Service | None
 ) -> tuple[ServiceSpec, list[Need]]:
-    """Return a deployer's spec with its tasks kept off managers, and a need if that leaves them no node.
+    """Return a deployer's spec with its tasks kept off managers, and a need if that costs them their node or data.
 
     Scaling and restarting change nothing else, so they never move the tasks of a service that an admin deployed.
     """
@@ -187,7 +195,17 @@ def confine(
     if is_moved and not any(node.spec.role is NodeRole.WORKER for node in view.all(NODES)):
         hint = "join a worker: the swarm has none"
         return confined, [Need(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS, hint=hint)]
-    return confined, []
+    return confined, _data_needs(view, spec, confined)
+
+
+def _data_needs(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[Need]:
+    """Return a need if only the constraint that keeps a spec off managers would part its tasks from their data."""
+    data = data_ruled_out(view, spec, confined)
+    if not data:
+        return []
+    what = f"keeping {spec.name} with its data ({data[0]}, a manager)"
+    hint = "have an admin move the data and the service to a worker"
+    return [Need(CONSTRAINTS_PATH, what, ExceptionKind.MANAGERS, hint=hint)]
 
 
 def check_exec(view: StoreView, caller: Principal, task: Task) -> None:
@@ -280,7 +298,8 @@ def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator
         if row.id in _mounted_ids(service.spec) or (isinstance(row, Secret) and row.name.casefold() in in_routes):
             # Other services are confined when they get the new data, but a job gets it with any restart.
             is_job = service.spec.mode.kind.is_job
-            for need in _except_name(access.refusals(service.spec)) if is_job else _excess(access, service.spec):
+            needs = _except_name(access.refusals(service.spec)) if is_job else _excess(access, service.spec)
+            for need in needs or _data_needs(view, service.spec, access.confine(service.spec)):
                 yield need._replace(path="", what=f"service {service.name} uses it, and {need.what}", hint="")
 
 

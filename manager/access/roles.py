@@ -21,6 +21,7 @@ from swarmpy.model.dashboard import is_dashboard
 from swarmpy.model.history import DeployRecord
 from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.volume_claim import VolumeClaim
 
 
 def check_roles(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
@@ -73,6 +74,8 @@ def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], cha
             role, action = Role.DEPLOYER, f"deploy stack {stack}"
         else:
             role = Role.OPERATOR
+    elif table is tables.VOLUME_CLAIMS and _is_acknowledgment(before, after):
+        role = Role.OPERATOR
     elif table is tables.SERVICE_VERSIONS and after and not _has_known_credentials(view, change, changes):
         role, action = Role.DEPLOYER, f"change the registry credentials of service {after.name}"
     if not caller.may(role, stack):
@@ -99,6 +102,10 @@ def _is_amendment(before: DeployRecord | None, after: DeployRecord | None) -> bo
     if before is None or after is None:
         return False
     return replace(after, before=before.before, digest=before.digest, version=before.version) == before
+
+
+def _is_acknowledgment(before: VolumeClaim | None, after: VolumeClaim | None) -> bool:
+    return before is not None and after is not None and after == replace(before, left_at=0.0, version=after.version)
 
 
 def _is_operation(before: Service, after: Service) -> bool:

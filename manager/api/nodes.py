@@ -13,15 +13,19 @@ from swarmpy.manager.api.containers import delete_node_attachments
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.version_check import check_version
-from swarmpy.manager.policy.data_moves import node_warnings
+from swarmpy.manager.policy.data_moves import node_warnings, replica_data
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.access import LOCAL_USER
+from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
 from swarmpy.model.node import Node, NodeSpec, with_spec
-from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.model.service import Service
+from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.model.validate import validate_node_spec
+from swarmpy.model.volume import OWNER_LABEL
 
 DemotionCheck = Callable[[Node, StoreView], SwarmError | None]
 """Returns why the cluster cannot lose a node's manager, given the current state; None if it can."""
@@ -62,7 +66,7 @@ class NodesApi:
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`; FAILED_PRECONDITION if demoting it would
-                leave too few managers.
+                leave too few managers, or promoting it would part a deployer's service from its data.
         """
         problems = validate_node_spec(spec)
         if problems:
@@ -76,6 +80,8 @@ class NodesApi:
                 error = self._demotion_blocker(node, tx)
                 if error is not None:
                     raise error
+            if spec.role is NodeRole.MANAGER and node.spec.role is NodeRole.WORKER:
+                _check_promotion(tx, node)
             return tx.update(NODES, with_spec(node, spec, revision=tx.revision, now_s=now_s))
 
         return await self._store.update(change, request_id=request_id)
@@ -103,3 +109,29 @@ class NodesApi:
         while await self._store.update(lambda tx: delete_node_attachments(tx, removed)):
             pass
         return removed
+
+
+def _check_promotion(view: StoreView, node: Node) -> None:
+    """Refuse to promote a node with data of a service that we keep off managers. A drained node's tasks have left."""
+    if node.spec.availability is Availability.DRAIN:
+        return
+    for service in filter(_is_confined, view.all(SERVICES)):
+        claims = (data.claim for data in replica_data(view, service.spec) if data.claim.node_id == node.id)
+        if claim := next(claims, None):
+            raise precondition(
+                f"node {node.name} cannot be promoted: it has the data of service {service.name} ({claim.label}), "
+                "which is kept off managers for its deployer. Promote another node, or give the deployer the exception "
+                f"`--allow managers` and run `swarmpy service update --constraint-rm {WORKERS_ONLY} {service.name}`. "
+                "To leave the data behind, drain the node first"
+            )
+
+
+def _is_confined(service: Service) -> bool:
+    """Return whether a service has the constraint that is added for deployers, and a user has deployed it.
+
+    The spec does not record who wrote a constraint. Its volumes' owner label outlasts an update by an admin.
+    """
+    task = service.spec.task
+    by_user = service.origin is not None and service.origin.user not in ("", LOCAL_USER)
+    has_owner = any(OWNER_LABEL in mount.labels for mount in task.container.mounts)
+    return WORKERS_ONLY in task.placement.constraints and (by_user or has_owner)

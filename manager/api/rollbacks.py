@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_found, precondition
+from swarmpy.manager.access.admission import confine_rollback
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.attachments import check_feature_level
 from swarmpy.manager.api.dependents import format_names
@@ -22,6 +23,7 @@ from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effe
 from swarmpy.manager.api.services import restore_spec
 from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.api.warnings import service_warnings
+from swarmpy.manager.policy.data_moves import spec_warnings
 from swarmpy.manager.policy.history import current_entry, earlier_versions
 from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings
 from swarmpy.manager.store.interface import ApiStore
@@ -179,6 +181,7 @@ def _check_all(view: StoreView, records: Sequence[DeployRecord], *, force: bool)
         if service is None or record.before is None or _reason_to_skip(record, service):
             continue
         check_restorable(view, record.before, f"service {record.name}")
+        confine_rollback(view, record.before, service)
         if spec_digest(service.spec) != record.digest:
             changed.append(record.name)
     if changed and not force:
@@ -209,8 +212,8 @@ def _undo(tx: Transaction, record: DeployRecord, now_s: float) -> StackRollbackS
         return StackRollbackStep(service_id=record.id, name=record.name, skip_reason=reason)
     assert service is not None and record.before is not None
     spec = _spec_to_restore(record, record.before, service)
-    restore_spec(tx, service, spec, now_s)
-    warnings = tuple(undo_warnings(tx, service.spec, spec))
+    restored = restore_spec(tx, service, spec, now_s)
+    warnings = (*undo_warnings(tx, service.spec, spec), *spec_warnings(tx, restored.spec, service.spec))
     return StackRollbackStep(service_id=record.id, name=record.name, warnings=warnings)
 
 
