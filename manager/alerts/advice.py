@@ -9,13 +9,15 @@ from typing import Final, NamedTuple
 from swarmpy.manager.alerts.replicas import StuckSlot
 from swarmpy.model.hook import hook_job_name
 from swarmpy.model.job import Run
+from swarmpy.model.members import member_names
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import failed_hook
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.route_status import CertificateStatus
-from swarmpy.model.service import Service
-from swarmpy.model.states import TaskState, UpdateState, enum_name
+from swarmpy.model.service import MemberWait, Service
+from swarmpy.model.states import Availability, NodeState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.security.server_certificates import format_time
 
@@ -23,7 +25,7 @@ MAX_QUOTE_LENGTH: Final = 400
 """The maximum length of a status text that a cause quotes, in characters."""
 
 _PENDING_FIXES: Final[Mapping[str, str]] = {
-    Reason.WAITING_FOR_VOLUME: "bring back the node with the data, or start without it: `swarmpy service release {}`",
+    Reason.WAITING_FOR_VOLUME: "wait for the tasks that still use the data of {} to stop",
     Reason.INSUFFICIENT_RESOURCES: "add a node, or lower the reservations of {}",
     Reason.HOST_PORT_IN_USE: "add a node, or publish another port for {}",
     Reason.MAX_REPLICAS: "add a node, or raise the limit: `swarmpy service update --replicas-max-per-node N {}`",
@@ -42,11 +44,13 @@ class IssueAdvice(NamedTuple):
     fix: str
 
 
-def for_down_node(node: Node) -> IssueAdvice:
+def for_down_node(node: Node, *, has_data: bool = False) -> IssueAdvice:
     name = _node_argument(node)
     remove = f"`swarmpy node rm {name}`"
     if node.manager is not None:
         remove = f"`swarmpy node demote {name}` and {remove}"
+    if has_data:
+        remove = f"{remove}, which gives up the data that services have in its volumes"
     return IssueAdvice(
         _quote(node.message) or "it is not connected to the leader",
         f"check the machine, its network and `systemctl status swarmpyd`; if it is gone for good, run {remove}",
@@ -133,7 +137,7 @@ def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> Iss
     cause = f"task {_task_name(service, task)} is {state}"
     if task.not_ready_reason:
         cause = f"{cause}: {_quote(task.not_ready_reason)}"
-    if task.state is TaskState.RUNNING:
+    if task.state in (TaskState.STARTING, TaskState.RUNNING):
         return IssueAdvice(cause, f"read `swarmpy service logs {name}`, and check the service's health check and ports")
     return IssueAdvice(cause, f"run `swarmpy service ps {name}`; check that the node can pull the image")
 
@@ -145,6 +149,53 @@ def for_pending_task(service: Service, task: Task) -> IssueAdvice:
     return IssueAdvice(
         f"task {_task_name(service, task)} cannot be scheduled: {reason}",
         f"{fix.format(service.name)}; {explain}" if fix else explain,
+    )
+
+
+def for_task_without_data(
+    service: Service, task: Task, found: IssueAdvice, claim: VolumeClaim, node: Node | None, *, waits: bool
+) -> IssueAdvice:
+    """Replace the fix for a task that cannot run where its data is, since the usual ones would start it elsewhere.
+
+    Args:
+        node: the node with the data; None if it was removed.
+        waits: the task does not start without the data.
+    """
+    if node is None:
+        fix = f"node {claim.node_name} was removed: restore {claim.label} on another node, and constrain the service"
+        fix = f"{fix} to that node"
+    elif node.state is NodeState.DOWN:
+        fix = f"bring back node {node.name}, which has its data ({claim.label})"
+    elif node.spec.availability is not Availability.ACTIVE:
+        activate = f"`swarmpy node update --availability active {_node_argument(node)}`"
+        fix = f"have an admin activate the node with its data ({claim.label}): {activate}"
+    elif task.pending_causes == (Reason.WAITING_FOR_VOLUME,):
+        return found
+    else:
+        explain = f"`swarmpy service explain {service.name}`"
+        fix = f"let node {node.name}, which has its data ({claim.label}), run it: {explain} shows what prevents that"
+    if not waits:
+        return IssueAdvice(found.cause, f"{fix}; on any other node it starts without that data")
+    release = f"`swarmpy service release {_task_name(service, task)}`"
+    return IssueAdvice(found.cause, f"{fix}; to start it without that data instead, a deployer can run {release}")
+
+
+def for_awaited_member(service: Service, wait: MemberWait) -> IssueAdvice:
+    name = service.name
+    return IssueAdvice(
+        f"{member_names(name, wait.held)} will not be stopped until {member_names(name, wait.missing)} is ready",
+        f"see what is wrong with `swarmpy service ps {name}`; to continue anyway, which can cost a quorum, an "
+        f"operator can run `swarmpy service proceed {name}`",
+    )
+
+
+def for_data_left_behind(service: Service, claims: Sequence[VolumeClaim]) -> IssueAdvice:
+    name = service.name
+    return IssueAdvice(
+        _quote("; ".join(f"{name}.{claim.slot} was started without its {claim.location}" for claim in claims)),
+        "if that data is needed, have an admin merge it into the volume that is now in use, which has the later "
+        f"writes; then, or if it is not needed, an operator can run `swarmpy service acknowledge {name}`, which "
+        "deletes nothing",
     )
 
 

@@ -10,7 +10,8 @@ from swarmpy.manager.alerts import advice
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.certificates.routes import edge_settings, serves_routes
 from swarmpy.manager.certificates.status import certificate_statuses
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.policy.volume_affinity import affinity_of, data_left_behind
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
@@ -19,7 +20,8 @@ from swarmpy.model.release_progress import awaited_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
 from swarmpy.model.route_status import CertificateState
 from swarmpy.model.service import Service
-from swarmpy.model.states import Availability, NodeState, RunState, UpdateState
+from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState
+from swarmpy.model.task import Task
 
 DISK_WARNING: Final = 0.85
 DISK_CRITICAL: Final = 0.95
@@ -79,7 +81,7 @@ def find_issues(
     findings = DetectedIssues()
     down = {node.id: node for node in view.all(NODES) if node.state is NodeState.DOWN}
     for node in view.all(NODES):
-        _record(findings, "node", node, _check_node(node, disk_usage.get(node.id), now))
+        _record(findings, "node", node, _check_node(view, node, disk_usage.get(node.id), now))
         if silent_nodes and node.id in silent_nodes and node.id not in down:
             _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
     settings = edge_settings(view)
@@ -91,6 +93,7 @@ def find_issues(
     for service in view.all(SERVICES):
         if is_hook_job(service.name):  # its failure is that of its service's update
             continue
+        _record(findings, "service", service, _check_data(view, service))
         if service.spec.routes:
             _record(findings, "service", service, _check_routes(view, service, has_edge, now))
         if service.spec.mode.kind.is_job:
@@ -122,13 +125,15 @@ def _record(findings: DetectedIssues, kind: str, row: Node | Service, results: _
         findings.issues.append(issue)
 
 
-def _check_node(node: Node, disk_usage: float | None, now: float) -> _Checks:
+def _check_node(view: StoreView, node: Node, disk_usage: float | None, now: float) -> _Checks:
     if node.state is NodeState.DOWN:
         yield from (Condition.MANAGER_UNREACHABLE, Condition.DISK_USAGE)
         if node.boot_id or not 0 <= now - node.created_at < JOIN_GRACE_S:
             is_spare = node.spec.availability is Availability.DRAIN and node.manager is None
             severity = Severity.WARNING if is_spare else Severity.CRITICAL
-            yield _IssueDetails(Condition.NODE_DOWN, severity, "is down", advice.for_down_node(node), node.updated_at)
+            has_data = any(not claim.is_void for claim in view.find(VOLUME_CLAIMS, "node_id", node.id))
+            found = advice.for_down_node(node, has_data=has_data)
+            yield _IssueDetails(Condition.NODE_DOWN, severity, "is down", found, node.updated_at)
         return
     if node.manager is not None and not node.manager.reachable and not node.manager.learner:
         summary = "is unreachable as a manager"
@@ -173,13 +178,36 @@ def _check_replicas(view: StoreView, service: Service, down: Mapping[str, Node],
         summary = f"has {count.ready} of {count.desired} replicas ready"
         if count.ready >= count.desired:
             summary = "has tasks that keep failing"
-        found = advice.for_slot(service, count.stuck, down)
+        found = _mind_data(view, service, count.stuck.task, advice.for_slot(service, count.stuck, down))
         yield _IssueDetails(Condition.REPLICAS_MISSING, severity, summary, found, count.stuck.since)
     elif count.ready < count.desired:
         yield Condition.REPLICAS_MISSING
     if warned := next((task for task in tasks if task.closed_ports and task.is_endpoint), None):
         summary = "does not listen on a published port"
         yield _IssueDetails(Condition.PORT_CLOSED, Severity.WARNING, summary, advice.for_closed_ports(service, warned))
+
+
+def _mind_data(view: StoreView, service: Service, task: Task, found: advice.IssueAdvice) -> advice.IssueAdvice:
+    """Return the advice for a stuck task, changed if following it could start the task without its data."""
+    own = view.get(NODES, task.node_id)
+    is_placed = own is not None and own.state is not NodeState.DOWN and (task.is_wanted or not task.desired_reason)
+    if is_placed or (task.state is TaskState.NEW and task.is_wanted):
+        return found
+    affinity = affinity_of(view, task)
+    claim = next((one for one in (*affinity.binding, *affinity.latest) if one in affinity.reported), None)
+    if claim is None or claim.is_released:
+        return found
+    node, waits = view.get(NODES, claim.node_id), claim in affinity.binding and task.is_wanted
+    return advice.for_task_without_data(service, task, found, claim, node, waits=waits)
+
+
+def _check_data(view: StoreView, service: Service) -> _Checks:
+    if (wait := service.member_wait) is not None:
+        summary, found = "has an update or a drain that waits for a member", advice.for_awaited_member(service, wait)
+        yield _IssueDetails(Condition.MEMBER_AWAITED, Severity.WARNING, summary, found, wait.since)
+    if claims := data_left_behind(view, service.name):
+        summary, found = "has left data behind on another node", advice.for_data_left_behind(service, claims)
+        yield _IssueDetails(Condition.DATA_LEFT_BEHIND, Severity.WARNING, summary, found, claims[0].left_at)
 
 
 def _check_routes(view: StoreView, service: Service, has_edge: bool, now: float) -> _Checks:
@@ -247,5 +275,5 @@ def _check_job(view: StoreView, service: Service) -> _Checks:
         )
     tasks = view.find(TASKS, "service_id", service.id)
     if blocked := next((task for task in tasks if task.pending_reason and not task.node_id and task.is_wanted), None):
-        found = advice.for_pending_task(service, blocked)
+        found = _mind_data(view, service, blocked, advice.for_pending_task(service, blocked))
         yield _IssueDetails(Condition.JOB_BLOCKED, Severity.WARNING, "cannot start a task", found, blocked.created_at)

@@ -17,6 +17,8 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.REPLICAS_MISSING: 120.0,
     Condition.UPDATE_FAILED: 0.0,
     Condition.UPDATE_WAITING: 0.0,
+    Condition.MEMBER_AWAITED: 120.0,
+    Condition.DATA_LEFT_BEHIND: 0.0,
     Condition.JOB_FAILED: 0.0,
     Condition.JOB_BLOCKED: 120.0,
     Condition.CERTIFICATE_FAILED: 60.0,

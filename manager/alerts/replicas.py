@@ -10,6 +10,7 @@ from typing import Final
 from swarmpy.model.service import Service
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
 
 STARTUP_GRACE_S: Final = 30.0
 """How long a task may take to become ready before its slot counts as stuck."""
@@ -91,11 +92,26 @@ def _check_slot(task: Task, history: Sequence[Task], now: float) -> StuckSlot | 
         stopped = (one for one in reversed(history) if one.state.is_stopped and not one.desired_reason)
         crashed = next((one for one in stopped if one.place == task.place), None)
         return StuckSlot(task, crashed, task.attempts_since if task.attempts == task.restarts else 0.0)
+    if task.restarts and not task.ready and (unhealthy := _unhealthy_predecessor(task, history)):
+        return StuckSlot(task, unhealthy, task.attempts_since)
     if task.ready_since and not task.state.is_stopped:  # it was ready, and the row does not show when that ended
         return StuckSlot(task, None, 0.0)
     if is_overdue or (task.pending_reason and not task.node_id):
         return StuckSlot(task, None, task.created_at)
     return None
+
+
+def _unhealthy_predecessor(task: Task, history: Sequence[Task]) -> Task | None:
+    """Return the task that `task` replaces, if it failed without ever being ready, or is one of two unhealthy ones.
+
+    A task that takes over a minute to fail resets the count of restarts, so that count does not show such a loop.
+    """
+    earlier = [one for one in history if one.place == task.place and one.created_at < task.created_at][-2:]
+    if not earlier or earlier[-1].state is not TaskState.FAILED or earlier[-1].spec_version != task.spec_version:
+        return None
+    last = earlier[-1]
+    was_stuck = not last.ready_since and task.created_at - last.created_at >= STARTUP_GRACE_S
+    return last if was_stuck or [one.status_reason for one in earlier] == [Reason.UNHEALTHY] * 2 else None
 
 
 def _was_abandoned(task: Task) -> bool:

@@ -8,12 +8,14 @@ from collections.abc import AsyncIterator, Iterable
 from functools import partial
 from typing import Final, TypeVar
 
+import msgspec
 import structlog
 
 from swarmpy.clock import Clock, ClockJumpDetector, next_poll_time_s
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.orchestrator.actions import Action, SlotActions
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
+from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import desired_state
 from swarmpy.manager.orchestrator.planner import SlotReconcileResult, reconcile_slot, reconcile_slots, vacate_slot
 from swarmpy.manager.orchestrator.progress import NO_STEP, ServiceProgressTracker, ServiceReconcileStep, tracker_for
@@ -21,15 +23,20 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot_tasks import creation_order, tasks_in_slot
 from swarmpy.manager.orchestrator.work_queue import WHOLE_SERVICE, WorkQueue, affects_tasks, may_accept_tasks
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
+from swarmpy.manager.policy.volume_affinity import affinity_with
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
 from swarmpy.manager.yielding import Throttle, no_throttle
+from swarmpy.model import features
+from swarmpy.model.members import has_members
 from swarmpy.model.place import SlotId
-from swarmpy.model.service import Service, version_id
+from swarmpy.model.service import MemberWait, Service, version_id
 from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
+from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.model.wishes import DesiredSlot, DesiredSlotState
 
 T = TypeVar("T")
@@ -61,7 +68,7 @@ class Orchestrator:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
         while True:
             try:
-                with self._store.watch(SERVICES, TASKS, NODES) as watch:
+                with self._store.watch(SERVICES, TASKS, NODES, VOLUME_CLAIMS) as watch:
                     await self._reconcile_loop(watch)
             except CompactedError as error:
                 _log.info("orchestrator_restarted", revision=error.revision)
@@ -115,6 +122,8 @@ class Orchestrator:
                     self._queue_node_tasks(node_change.id)
                 capacity_added |= may_accept_tasks(node_change.before, node_change.after)
                 queue.node_changed(node_change)
+            # A claim that was released or acknowledged no longer keeps a task on a node that is down.
+            capacity_added |= any(map(_may_untie_task, commit.changes_to(VOLUME_CLAIMS)))
         if capacity_added:
             for node in self._store.view().all(NODES):
                 if node.state is NodeState.DOWN:
@@ -133,26 +142,47 @@ class Orchestrator:
             return
         context = self._context(service)
         progress = self._progress.get(service_id)
-        if slot_ids is None:
+        members = self._member_guard(context)
+        if slot_ids is None or service.member_wait is not None:  # only a full pass finds all slots that are held
             progress = tracker_for(service, progress)
-            results = reconcile_slots(context, await self._tasks_by_slot(service_id), progress)
+            results = reconcile_slots(context, await self._tasks_by_slot(service_id), progress, members)
         else:
-            results = (self._reconcile_slot(context, progress, slot) for slot in sorted(slot_ids))
+            results = (self._reconcile_slot(context, progress, slot, members) for slot in sorted(slot_ids))
         groups: list[SlotActions] = []
         async for result in _iter_yielding(results):
             groups += result.groups
             self._queue.set_waiting((service_id, result.place), result.waits, result.wake_at)
-        step = NO_STEP if progress is None else self._next_step(context, progress)
+        step = NO_STEP if progress is None else self._next_step(context, progress, members)
+        await self._record_member_wait(service, members, step.wake_at)
         groups += [group async for group in _iter_yielding(step.groups)]
         decision = ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.release)
         if groups or decision.changes_service:
             await self._write(decision, watch)
 
+    def _member_guard(self, context: ServiceContext) -> MemberGuard | None:
+        """Return the guard for a service with members. Until all managers can override a wait, there is none."""
+        service, view = context.service, self._store.view()
+        if not has_members(service.spec) or any(c.feature_level < features.MEMBER_WAITS for c in view.all(CLUSTERS)):
+            return None
+        return MemberGuard(context, lambda: list(self._store.view().find(TASKS, "service_id", service.id)))
+
+    async def _record_member_wait(self, service: Service, members: MemberGuard | None, wake_at: float | None) -> None:
+        """Store what the service waits for. `wake_at` is when its update is due to be checked anyway."""
+        wait = None if members is None else members.wait
+        if members is not None and members.wake_at is not None:
+            self._queue.timers.set((service.id, WHOLE_SERVICE), min(members.wake_at, wake_at or members.wake_at))
+        if wait != service.member_wait:
+            await self._store.update(partial(_set_member_wait, service.id, wait))
+
     def _reconcile_slot(
-        self, context: ServiceContext, progress: ServiceProgressTracker | None, slot: SlotId
+        self,
+        context: ServiceContext,
+        progress: ServiceProgressTracker | None,
+        slot: SlotId,
+        members: MemberGuard | None,
     ) -> SlotReconcileResult:
         tasks = self._tasks(context.service.id, slot)
-        return reconcile_slot(context, progress, slot, tasks, desired_state(context, slot, tasks))
+        return reconcile_slot(context, progress, slot, tasks, desired_state(context, slot, tasks), members)
 
     def _plan_removal(self, service_id: str) -> ServiceChangePlan:
         self._queue.forget(service_id)
@@ -163,10 +193,12 @@ class Orchestrator:
             None, tuple(group for task in tasks for group in vacate_slot(task.place, [task], gone))
         )
 
-    def _next_step(self, context: ServiceContext, progress: ServiceProgressTracker) -> ServiceReconcileStep:
+    def _next_step(
+        self, context: ServiceContext, progress: ServiceProgressTracker, members: MemberGuard | None
+    ) -> ServiceReconcileStep:
         """Plan the next step of the service's update or job, and keep its progress tracker until that finishes."""
         service_id = context.service.id
-        step = progress.next_step(context, partial(self._tasks, service_id))
+        step = progress.next_step(context, partial(self._tasks, service_id), members)
         self._queue.timers.set((service_id, WHOLE_SERVICE), step.wake_at)
         if step.is_over:
             self._progress.pop(service_id, None)
@@ -204,6 +236,7 @@ class Orchestrator:
             since=self._since,
             nodes=lambda: self._store.view().all(NODES),
             network_needs=lambda: required_capabilities_by_network(self._store.view()),
+            affinity=lambda task, version: affinity_with(self._store.view(), task, version),
         )
 
     def _tasks(self, service_id: str, slot: SlotId) -> list[Task]:
@@ -232,6 +265,17 @@ async def _iter_yielding(items: Iterable[T]) -> AsyncIterator[T]:
         yield item
         if count % _YIELD_EVERY == 0:
             await asyncio.sleep(0)
+
+
+def _may_untie_task(change: RowChange[VolumeClaim]) -> bool:
+    before, after = change.before, change.after
+    return (after is not None and after.is_released) or (before is not None and before.is_left_behind)
+
+
+def _set_member_wait(service_id: str, wait: MemberWait | None, tx: Transaction) -> None:
+    service = tx.get(SERVICES, service_id)
+    if service is not None:
+        tx.update(SERVICES, msgspec.structs.replace(service, member_wait=wait))
 
 
 def _action_name(action: Action) -> str:

@@ -80,7 +80,8 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     if not before and not (context.monitors_new_slots and _belongs_to_update(context, head)):
         return STEADY
     had_node = any(task.node_id for task in before)
-    if len(wanted_tasks) == 1 and not head.node_id and not _released_node(context, tasks):
+    is_alone = bool(wanted_tasks) and all(map(context.waits_with_its_data, wanted_tasks[:-1]))
+    if is_alone and not head.node_id and not _released_node(context, tasks):
         return SlotUpdateStatus(SlotUpdatePhase.WAITING, head.id, context.created_at(head), head.pending_reason)
     if head.is_endpoint:
         if len(wanted_tasks) == 1:

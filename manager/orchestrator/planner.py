@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from swarmpy.manager.orchestrator.actions import SlotActions, StopTask
 from swarmpy.manager.orchestrator.lanes import SlotLanes, plan_canary_lane, split_slot, stop_retired
+from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import Slots, desired_states
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker
 from swarmpy.manager.orchestrator.service_context import ServiceContext
@@ -33,11 +34,11 @@ class SlotReconcileResult:
 
 
 def reconcile_slots(
-    context: ServiceContext, slots: Slots, progress: ServiceProgressTracker
+    context: ServiceContext, slots: Slots, progress: ServiceProgressTracker, members: MemberGuard | None = None
 ) -> Iterator[SlotReconcileResult]:
     """Yield a plan for each existing or desired slot of a service."""
     for slot, desired in desired_states(context, slots).items():
-        yield reconcile_slot(context, progress, slot, slots.get(slot, ()), desired)
+        yield reconcile_slot(context, progress, slot, slots.get(slot, ()), desired, members)
 
 
 def reconcile_slot(
@@ -46,8 +47,12 @@ def reconcile_slot(
     slot: SlotId,
     tasks: Sequence[Task],
     desired: DesiredSlot,
+    members: MemberGuard | None = None,
 ) -> SlotReconcileResult:
-    """Plan one slot, given its tasks oldest first, and report its state to `progress`."""
+    """Plan one slot, given its tasks oldest first, and report its state to `progress`.
+
+    `members` is set for a service whose replicas are members.
+    """
     is_held = desired.want is DesiredSlotState.HELD
     if context.awaits_release_start:
         if progress is not None:
@@ -65,6 +70,8 @@ def reconcile_slot(
     is_new = is_free(lanes.main)
     if not is_new:
         plan = plan_slot(context, lanes.main)
+        if members is not None:
+            plan = members.guard(slot, lanes.main, plan)
     elif context.desired_version(slot.iteration):
         plan = plan_first_task(context, slot, lanes.main)
     else:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Final, Protocol
 
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
 from swarmpy.manager.orchestrator.canaries import CanarySlots
 from swarmpy.manager.orchestrator.lanes import split_slot
+from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import is_replaced, open_runs
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase, SlotUpdateStatus, slot_update_status
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
@@ -54,7 +55,9 @@ class ServiceProgressTracker(Protocol):
     def record(self, context: ServiceContext, place: SlotId, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
         """Record a slot and its plan; `plan` is None if the slot should have no task."""
 
-    def next_step(self, context: ServiceContext, get_tasks: SlotTasksLookup) -> ServiceReconcileStep: ...
+    def next_step(
+        self, context: ServiceContext, get_tasks: SlotTasksLookup, members: MemberGuard | None = None
+    ) -> ServiceReconcileStep: ...
 
 
 def tracker_for(service: Service, previous: ServiceProgressTracker | None) -> ServiceProgressTracker:
@@ -90,15 +93,30 @@ class UpdateProgressTracker:
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
         self.rollout.put(place, status, context.now)
 
-    def next_step(self, context: ServiceContext, get_tasks: SlotTasksLookup) -> ServiceReconcileStep:
+    def next_step(
+        self, context: ServiceContext, get_tasks: SlotTasksLookup, members: MemberGuard | None = None
+    ) -> ServiceReconcileStep:
         if context.awaits_release_start:
             plan = plan_start(context, [get_tasks(slot) for slot in self._held])
+        elif members is not None and not context.stage.is_gated:
+            plan = self._plan_members(context, members)
         else:
             plan = plan_release(context, self.rollout, self._canaries)
         groups = chain(self._switch(context, plan.switch, get_tasks), self._resize_canaries(context, plan, get_tasks))
         return ServiceReconcileStep(
             groups, plan.status, wake_at=plan.wake_at, is_over=plan.is_over, follows=True, release=plan.release
         )
+
+    def _plan_members(self, context: ServiceContext, members: MemberGuard) -> UpdatePlan:
+        """Plan the update of a service with members. Neither a wait for one nor its accepted absence is a failure."""
+        rollout = self.rollout
+        for slot in (*rollout.slots(SlotUpdatePhase.SWITCHING), *rollout.slots(SlotUpdatePhase.FAILED)):
+            if members.is_given_up(slot):
+                rollout.put(slot, SlotUpdateStatus(SlotUpdatePhase.WAITING), context.now)
+            elif members.is_or_was_held(slot):
+                rollout.mark_waiting(slot, context.now)
+        plan = plan_release(context, rollout, self._canaries)
+        return plan if plan.is_over else replace(plan, switch=tuple(members.select(plan.switch, rollout)))
 
     def _switch(
         self, context: ServiceContext, slots: Sequence[SlotId], get_tasks: SlotTasksLookup
@@ -147,7 +165,9 @@ class JobProgressTracker:
         )
         self.counts.put(place, JobSlotStage.STOPPING if may_run else None)
 
-    def next_step(self, context: ServiceContext, get_tasks: SlotTasksLookup) -> ServiceReconcileStep:
+    def next_step(
+        self, context: ServiceContext, get_tasks: SlotTasksLookup, members: MemberGuard | None = None
+    ) -> ServiceReconcileStep:
         """Start as many tasks as concurrency allows, unless tasks of a replaced run may still be running."""
         mode = context.service.spec.mode
         starts: list[SlotId] = []

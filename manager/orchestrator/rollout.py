@@ -30,6 +30,7 @@ class RollingUpdateSlots:
         self._slots: dict[SlotUpdatePhase, set[SlotId]] = {phase: set() for phase in SlotUpdatePhase}
         self.settled_at: dict[SlotId, float] = {}
         self._started_at = math.inf
+        self._waited_until: dict[SlotId, float] = {}
 
     def slots(self, phase: SlotUpdatePhase) -> Set[SlotId]:
         return self._slots[phase]
@@ -45,9 +46,14 @@ class RollingUpdateSlots:
     def since(self, place: SlotId) -> float:
         """Return when a slot entered its phase, but no earlier than when this leader began tracking the update.
 
-        Earlier time may have been an outage, during which no progress was possible.
+        Earlier time may have been an outage, during which no progress was possible. Nor does time count that the slot
+        has spent waiting for a node or for another member.
         """
-        return max(self._statuses[place].since, self._started_at)
+        return max(self._statuses[place].since, self._started_at, self._waited_until.get(place, 0.0))
+
+    def mark_waiting(self, place: SlotId, now: float) -> None:
+        """Record that a slot could make no progress until now."""
+        self._waited_until[place] = now
 
     def put(self, place: SlotId, status: SlotUpdateStatus | None, now: float) -> None:
         """Record a slot's current phase; None removes the slot."""
@@ -55,7 +61,10 @@ class RollingUpdateSlots:
         before = self._statuses.pop(place, None)
         if before is not None:
             self._slots[before.phase].discard(place)
+            if before.phase is SlotUpdatePhase.WAITING:
+                self.mark_waiting(place, now)
         if status is None:
+            self._waited_until.pop(place, None)
             self.settled_at.pop(place, None)
             return
         self._statuses[place] = status

@@ -9,6 +9,7 @@ from functools import cached_property
 from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, PAUSED, active_policy
+from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
@@ -43,6 +44,7 @@ class ServiceContext:
         since: float = 0.0,
         nodes: Callable[[], Iterable[Node]] = tuple,
         network_needs: Callable[[], Mapping[str, str]] = dict,
+        affinity: Callable[[Task, ServiceVersion], VolumeNodeAffinity] = lambda *_: VolumeNodeAffinity(),
     ) -> None:
         """
         Args:
@@ -52,6 +54,7 @@ class ServiceContext:
             nodes: returns all nodes.
             network_needs: returns the node capability each network requires
                 (`swarmpy.model.required_capabilities.network_capability`), by id.
+            affinity: returns the volume affinity that a task's slot has with a version.
         """
         self.service = service
         self.stage = release_stage(service)
@@ -62,6 +65,8 @@ class ServiceContext:
         self.nodes = nodes
         self._network_needs = network_needs
         self._version = version
+        self._affinity = affinity
+        self._lost: dict[str, bool] = {}
         self._differs: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
 
@@ -114,9 +119,26 @@ class ServiceContext:
         if not task.node_id:
             return NodeEffectOnTask.STAYS
         node = self.node(task.node_id)
-        if node is None or (node.state is NodeState.DOWN and self._has_eligible_node):
+        if node is None or (node.state is NodeState.DOWN and self._is_replaceable(task)):
             return NodeEffectOnTask.LOST
         return NodeEffectOnTask.LEAVING if node.spec.availability is Availability.DRAIN else NodeEffectOnTask.STAYS
+
+    def _is_replaceable(self, task: Task) -> bool:
+        """Return whether to give up a task on a node that is down. One whose successor would need that node stays."""
+        if task.id not in self._lost:
+            claims = self._successor_affinity(task).claims
+            is_released = any(claim.is_released and claim.task_id == task.id for claim in claims)
+            self._lost[task.id] = is_released or (self._has_eligible_node and not self.waits_with_its_data(task))
+        return self._lost[task.id]
+
+    def waits_with_its_data(self, task: Task) -> bool:
+        """Return whether a task is on a node that is down, and its slot waits for the data on that node."""
+        binding = self._successor_affinity(task).binding if self.is_on_down_node(task) else ()
+        return bool(binding) and binding[0].node_id == task.node_id
+
+    def _successor_affinity(self, task: Task) -> VolumeNodeAffinity:
+        version = self._version(self.replacement_version(task))
+        return VolumeNodeAffinity() if version is None else self._affinity(task, version)
 
     @cached_property
     def _has_eligible_node(self) -> bool:

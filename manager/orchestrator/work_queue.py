@@ -24,7 +24,8 @@ class WorkQueue:
 
     Every task change is relevant in `waiting` (slots with a handover in progress) and `updating` (services being
     updated). `global_services` holds the global services and `global_jobs` the global jobs. Services in `rebalancing`
-    are being rebalanced and are reconciled in full whenever a node changes.
+    are being rebalanced and are reconciled in full whenever a node changes. Those in `awaiting_members` are reconciled
+    on every change of their tasks, since any member may be the one that they wait for.
     """
 
     def __init__(self) -> None:
@@ -35,6 +36,7 @@ class WorkQueue:
         self.global_services: set[str] = set()
         self.global_jobs: set[str] = set()
         self.rebalancing: set[str] = set()
+        self.awaiting_members: set[str] = set()
         self.timers = ReconcileTimers()
 
     def __bool__(self) -> bool:
@@ -57,6 +59,10 @@ class WorkQueue:
             self.rebalancing.add(change.id)
         else:
             self.rebalancing.discard(change.id)
+        if after is not None and after.member_wait is not None:
+            self.awaiting_members.add(change.id)
+        else:
+            self.awaiting_members.discard(change.id)
         if after is None:
             self.global_services.discard(change.id)
             self.global_jobs.discard(change.id)
@@ -82,7 +88,7 @@ class WorkQueue:
         assert task is not None, "a change has a row before or after"
         service_id = task.service_id
         awaited = service_id in self.updating or (service_id in self.waiting and task.place in self.waiting[service_id])
-        if awaited or _vacates_slot(before, after):
+        if awaited or service_id in self.awaiting_members or _vacates_slot(before, after):
             self.slots[service_id].add(task.place)
 
     def task_on_changed_node(self, task: Task) -> None:
@@ -128,7 +134,8 @@ def _vacates_slot(before: Task | None, after: Task | None) -> bool:
 def _service_inputs(service: Service) -> object:
     """Return the fields of a service whose change requires reconciling it."""
     release = (service.release, service.release_request, service.analysis_verdict, service.hook_state)
-    return service.spec, service.updated_at, service.runs, service.desired_replicas, release
+    members = (service.member_wait, service.member_override)
+    return service.spec, service.updated_at, service.runs, service.desired_replicas, release, members
 
 
 def _node_inputs(node: Node) -> object:

@@ -2,108 +2,20 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.volume_claims import release_claims
 from swarmpy.manager.dispatcher import volume_claims
-from swarmpy.manager.dispatcher.volume_claims import VolumeClaimRecorder
-from swarmpy.manager.orchestrator.loop import Orchestrator
-from swarmpy.manager.orchestrator.reaper import TaskReaper
-from swarmpy.manager.scheduler.loop import Scheduler
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, VOLUME_CLAIMS
-from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, ClusterSpec
+from swarmpy.manager.store.tables import VOLUME_CLAIMS
 from swarmpy.model.required_levels import required_levels
-from swarmpy.model.spec import Mount, Placement, Resources, UpdateConfig
-from swarmpy.model.states import Availability, MountType, NodeState, TaskState, UpdateOrder, VolumeAffinity
+from swarmpy.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState, VolumeAffinity
 from swarmpy.model.volume_claim import VolumeClaim
-from tests.support.clock import FakeClock
-from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec
-from tests.support.store import put, running_store
-
-PER_SLOT = "db-{{.Task.Slot}}"
-NFS = {"type": "nfs", "device": ":/export"}
-
-
-def database(source="db", *, name="db", image="db:1", replicas=1, order=UpdateOrder.STOP_FIRST, **fields):
-    """Return a service that writes to `source`; `fields` are those of its placement, `options` or `memory`."""
-    kind = MountType.BIND if source.startswith("/") else MountType.VOLUME
-    mount = Mount(type=kind, source=source, target="/data", driver_options=fields.pop("options", {}))
-    reserved = Resources(memory_bytes=fields.pop("memory", 0))
-    spec = service_spec(name, image=image, replicas=replicas, update=UpdateConfig(order=order, monitor_s=0))
-    container = replace(spec.task.container, mounts=(mount,))
-    task = replace(spec.task, container=container, placement=Placement(**fields), reservations=reserved)
-    return replace(spec, task=task)
-
-
-class Swarm(FakeCluster):
-    """Three nodes with 100 bytes of memory each."""
-
-    def __init__(self, store):
-        super().__init__(store, FakeClock(), with_scheduler=False)
-        self.recorder = VolumeClaimRecorder(store)
-
-    async def deploy(self, spec, service_id=""):
-        await self.clock.advance(1)
-        if self.store.view().count(SERVICES, "name", spec.name):
-            await self.update_service(service_id or spec.name, spec)
-        else:
-            await self.create_service(spec, service_id)
-        await self.settle()
-
-    async def set_node(self, name, **fields):
-        await self.change_node(name, **fields)
-        await self.settle()
-
-    async def remove(self, service_id):
-        await self.remove_service(service_id)
-        await self.settle()
-
-    async def report_volumes(self, node, *names):
-        self.recorder.set_volumes(node, names)
-        await self.settle()
-
-    async def set_level(self, level):
-        cluster = self.store.view().get(CLUSTERS, "cluster")
-        await self.store.update(lambda tx: tx.update(CLUSTERS, replace(cluster, feature_level=level)))
-        await self.settle()
-
-    def nodes(self, service_id="db"):
-        return [task.node_id for task in self.running(service_id)]
-
-    def newest(self, service_id="db"):
-        return self.tasks(service_id)[-1]
-
-    def claims(self):
-        return sorted((claim.source, claim.node_id) for claim in self.store.view().all(VOLUME_CLAIMS))
-
-
-@asynccontextmanager
-async def three_nodes(level=features.LEVEL):
-    async with running_store() as store:
-        swarm = Swarm(store)
-        await put(store, CLUSTERS, Cluster(id="cluster", feature_level=level, spec=ClusterSpec(task_history_limit=2)))
-        await swarm.add_nodes("a", "b", "c")
-        for node in list(store.view().all(NODES)):
-            description = replace(node.description, hostname=node.id, resources=Resources(memory_bytes=100))
-            await put(store, NODES, replace(node, description=description))
-        orchestrator = Orchestrator(store, clock=swarm.clock, random_bytes=random_source())
-        async with run_control_loops(orchestrator, Scheduler(store, swarm.clock), TaskReaper(store), swarm.recorder):
-            yield swarm
-
-
-async def start_on_c(swarm, spec):
-    """Deploy on the node that the scheduler would otherwise choose last."""
-    for name in "ab":
-        await swarm.set_node(name, availability=Availability.PAUSE)
-    await swarm.deploy(spec)
-    for name in "ab":
-        await swarm.set_node(name, availability=Availability.ACTIVE)
+from tests.support.cluster import TaskBehavior
+from tests.support.store import put
+from tests.support.volume_swarm import NFS, PER_SLOT, database, start_on_c, three_nodes
 
 
 @pytest.mark.parametrize("order", UpdateOrder)
@@ -224,30 +136,52 @@ async def test_a_bind_mount_is_reported_only_if_the_service_asks_for_affinity():
         assert swarm.newest().volume_warning == "its data is on node b (directory /srv/1)"
 
 
-@pytest.mark.parametrize(
-    ("fields", "obstacle"),
-    [({"availability": Availability.DRAIN}, "the node is drained"), ({"state": NodeState.DOWN}, "the node is down")],
-)
-@pytest.mark.parametrize("spec", [database(PER_SLOT), database("db-1", volume_affinity=VolumeAffinity.REQUIRE)])
-async def test_require_waits_for_the_node(spec, fields, obstacle):
+BOUND = [database(PER_SLOT), database("db-1", volume_affinity=VolumeAffinity.REQUIRE)]
+
+
+@pytest.mark.parametrize("spec", BOUND)
+async def test_require_waits_for_a_drained_node(spec):
     async with three_nodes() as swarm:
         await swarm.deploy(spec)
-        await swarm.set_node("a", **fields)
+        await swarm.set_node("a", availability=Availability.DRAIN)
         assert swarm.nodes() == []
         assert swarm.newest().pending_reason == (
-            f"waits for node a, which has its data (volume db-1): {obstacle}; "
+            "waits for node a, which has its data (volume db-1): the node is drained; "
             "to start without that data, run `swarmpy service release db.1`"
         )
-        await swarm.set_node("a", availability=Availability.ACTIVE, state=NodeState.READY)
+        await swarm.set_node("a", availability=Availability.ACTIVE)
         assert swarm.nodes() == ["a"]
 
 
-async def test_waiting_slot_does_not_block_the_update_of_the_others():
+@pytest.mark.parametrize("spec", BOUND)
+async def test_require_keeps_a_task_across_a_network_cut(spec):
     async with three_nodes() as swarm:
-        await swarm.deploy(database(PER_SLOT, replicas=3))
+        await swarm.deploy(spec)
+        before = swarm.tasks("db")
         await swarm.set_node("a", state=NodeState.DOWN)
-        await swarm.deploy(database(PER_SLOT, replicas=3, image="db:2"))
-        assert [(task.node_id, task.spec_version) for task in swarm.running("db")] == [("b", 2), ("c", 2)]
+        await swarm.set_node("a", state=NodeState.READY)
+        assert swarm.tasks("db") == before
+
+
+@pytest.mark.parametrize("affinity", [VolumeAffinity.PREFER, VolumeAffinity.NONE])
+async def test_a_weaker_affinity_gives_up_the_task_on_a_down_node(affinity):
+    async with three_nodes() as swarm:
+        await swarm.deploy(database(PER_SLOT))
+        await swarm.set_node("a", state=NodeState.DOWN)
+        await swarm.deploy(database(PER_SLOT, volume_affinity=affinity))
+        assert swarm.nodes() == ["b"]
+
+
+async def test_an_update_waits_for_the_node_with_the_data_without_failing():
+    async with three_nodes() as swarm:
+        await swarm.deploy(database(PER_SLOT))
+        await swarm.set_node("a", state=NodeState.DOWN)
+        await swarm.deploy(database(PER_SLOT, image="db:2"))
+        assert swarm.newest().pending_reason.startswith("waits for node a, which has its data (volume db-1)")
+        await swarm.clock.advance(3600)
+        await swarm.set_node("a", state=NodeState.READY)
+        assert [(task.node_id, task.spec_version) for task in swarm.running("db")] == [("a", 2)]
+        assert swarm.service("db").update_status.state is UpdateState.COMPLETED
 
 
 async def test_a_release_applies_to_one_waiting_slot_once():
@@ -259,7 +193,7 @@ async def test_a_release_applies_to_one_waiting_slot_once():
         await swarm.set_node("b", state=NodeState.DOWN)
         assert await swarm.store.update(partial(release_claims, "db", 1)) == [1]
         await swarm.settle()
-        (moved,) = swarm.running("db")
+        moved, _ = swarm.running("db")
         assert (moved.slot, moved.node_id, moved.volume_warning) == (1, "c", "its data is on node a (volume db-1)")
         assert swarm.claims() == [("db-1", "a"), ("db-1", "c"), ("db-2", "b")]
         await swarm.set_node("b", state=NodeState.READY)
@@ -326,10 +260,10 @@ async def test_a_renamed_service_waits_for_the_old_task_on_its_volume():
 async def test_a_node_that_returns_gets_the_successor_only_after_its_old_task_has_stopped():
     async with three_nodes() as swarm:
         await swarm.deploy(database(PER_SLOT))
-        await swarm.set_node("a", state=NodeState.DOWN)
+        await swarm.set_node("a", state=NodeState.DOWN, availability=Availability.DRAIN)
         swarm.workers.script = lambda task: TaskBehavior.HANG_ON_STOP
-        await swarm.set_node("a", state=NodeState.READY)
-        assert swarm.newest().state is TaskState.PENDING
+        await swarm.set_node("a", state=NodeState.READY, availability=Availability.ACTIVE)
+        assert swarm.newest().state < TaskState.STARTING
         swarm.workers.script = lambda task: TaskBehavior.SERVE
         await swarm.settle()
         assert swarm.nodes() == ["a"]
