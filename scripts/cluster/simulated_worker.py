@@ -65,7 +65,8 @@ class FakeExecutor:
 
     async def signal(self, task_id: str, number: int) -> bool:
         was_running = task_id in self._running
-        self.exit(task_id, -number)
+        if number:
+            self.exit(task_id, -number)
         return was_running
 
     def health_plan(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> TaskHealthChecks:

@@ -18,6 +18,7 @@ class ScriptedExecutor:
 
     `probes` maps a health check's path to its result or exception, and `ports` holds the tasks' host ports. `prepare`
     blocks while `pulled` is clear. With `is_gone`, `signal` reports that the process no longer exists.
+    `unreported` holds the tasks that have a process although their start failed or is not in the inventory.
     """
 
     def __init__(self) -> None:
@@ -29,6 +30,7 @@ class ScriptedExecutor:
         self.listener: ExecutorListener | None = None
         self.exits_on_signal = True
         self.is_gone = False
+        self.unreported: set[str] = set()
         self.swept: list[str] = []
         self.leftovers: tuple[str, ...] = ()
         self.ports: set[HostPort] = set()
@@ -69,6 +71,8 @@ class ScriptedExecutor:
         return signal_number(assignment.version.task.container.stop_signal)
 
     async def signal(self, task_id: str, number: int) -> bool:
+        if number == 0:
+            return task_id in self.unreported
         self._record_call(f"signal-{number}", task_id)
         if self.exits_on_signal:
             self.exit(task_id, -number)

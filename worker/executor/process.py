@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from signal import SIGKILL
 from typing import Any, Final
 
 import structlog
@@ -156,6 +157,21 @@ class ProcessExecutor:
     async def signal(self, task_id: str, number: int) -> bool:
         return await self._connection.host.signal(task_id, number)
 
+    async def _kill_leftover(self, task_id: str) -> None:
+        """Kill a process that the task was not known to have, such as after its record was lost.
+
+        Raises:
+            SwarmError: UNAVAILABLE until it has exited.
+        """
+        try:
+            was_running = await self.signal(task_id, SIGKILL)
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND:
+                raise
+        else:
+            if was_running:
+                raise SwarmError(Code.UNAVAILABLE, f"task {task_id} has ended, but its process is still being killed")
+
     def health_plan(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> TaskHealthChecks:
         ports = target_ports(host_ports) if has_own_network(assignment) else host_ports
         return build_health_plan(assignment.version.task.container, ports)
@@ -275,6 +291,7 @@ class ProcessExecutor:
             _log.error("task_log_reopen_failed", task=assignment.id, error=str(error))
 
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
+        await self._kill_leftover(assignment.id)
         if self._logs.is_unfinished(assignment.id):
             self._reopen_log(assignment)
         self._logs.finish(assignment.id)
@@ -286,6 +303,7 @@ class ProcessExecutor:
         self._ports.release(host_ports)  # last, so that a retry cannot free ports that another task now has
 
     async def remove(self, task_id: str) -> None:
+        await self._kill_leftover(task_id)
         self._logs.finish(task_id)
         await self._detach(task_id)
         self._files.release(task_id)

@@ -272,19 +272,42 @@ class TaskOperations:
     async def _signal(self, tracked: TrackedTask) -> None:
         executor = self.executor(tracked)
         assert executor is not None, "a running task has an executor"
-        delivered = await executor.signal(tracked.id, executor.stop_signal(tracked.assignment))
+        delivered = await self._send_signal(tracked, executor.stop_signal(tracked.assignment))
         if delivered or tracked.is_withdrawn:
             tracked.signalled_s = self._clock.monotonic()
         else:
             tracked.unhealthy = ""  # the check failed because the process exited; its exit event follows
 
     async def _kill(self, tracked: TrackedTask) -> None:
-        executor = self.executor(tracked)
-        assert executor is not None, "a running task has an executor"
-        await executor.signal(tracked.id, signal.SIGKILL)
+        await self._send_signal(tracked, signal.SIGKILL)
         tracked.killed_s = self._clock.monotonic()
 
+    async def _send_signal(self, tracked: TrackedTask, number: int) -> bool:
+        executor = self.executor(tracked)
+        assert executor is not None, "a prepared task has an executor"
+        try:
+            return await executor.signal(tracked.id, number)
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND or tracked.status.pid:
+                raise
+        if tracked.process is Process.RUNNING:  # its start was still in progress, and has failed: no exit follows
+            tracked.process = Process.ABSENT
+        return False
+
+    async def _has_unreported_process(self, tracked: TrackedTask) -> bool:
+        """Return whether a start whose response was lost in a crash has created the task's process.
+
+        Only plain processes are checked: releasing a container stops whatever an interrupted start has left.
+        """
+        may_have_started = tracked.process is Process.ABSENT and tracked.status.state >= TaskState.READY
+        if not may_have_started or tracked.assignment.version.task.runtime is not Runtime.PROCESS:
+            return False
+        return await self._send_signal(tracked, 0) and tracked.process is not Process.EXITED
+
     async def _finish(self, tracked: TrackedTask) -> None:
+        if await self._has_unreported_process(tracked):
+            tracked.process = Process.RUNNING  # stop it before its replacement is allowed to start
+            return
         task = tracked.assignment.version.task
         in_own_directory = task.runtime is Runtime.PROCESS and not task.container.workdir
         outcome = outcome_from_exit(

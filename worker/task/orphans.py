@@ -5,26 +5,30 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Coroutine
-from typing import Any
+from contextlib import suppress
+from typing import Any, Final
 
 import structlog
 
+from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.task.error_boundary import error_boundary
 
+RETRY_DELAY_S: Final = 5.0
 _log = structlog.get_logger()
 
 
 class OrphanProcessReaper:
     """Stops orphaned processes and tracks their task IDs while doing so."""
 
-    def __init__(self, grace_s: float) -> None:
+    def __init__(self, grace_s: float, clock: Clock) -> None:
         """
         Args:
             grace_s: how long to wait for a process to exit after each signal.
         """
         self._grace_s = grace_s
+        self._clock = clock
         self._exit_events: dict[str, asyncio.Event] = {}
 
     def __contains__(self, task_id: str) -> bool:
@@ -43,19 +47,29 @@ class OrphanProcessReaper:
     async def _reap(self, executor: Executor, task_id: str, exit_event: asyncio.Event, *, ended: bool) -> None:
         _log.warning("stopping_orphan_process", task=task_id)
         try:
-            for number in () if ended else (signal.SIGTERM, signal.SIGKILL):
-                with error_boundary(f"signal orphaned task {task_id}"):
-                    await executor.signal(task_id, number)
+            while True:
                 try:
-                    async with asyncio.timeout(self._grace_s):
-                        await exit_event.wait()
-                    break
-                except TimeoutError:
-                    continue
-            with error_boundary(f"remove orphaned task {task_id}"):
-                await executor.remove(task_id)
-        except SwarmError as error:
-            # The next inventory, after reconnecting, finds it again.
-            _log.warning("orphan_process_stop_failed", task=task_id, error=error.message)
+                    await self._stop_and_remove(executor, task_id, exit_event, ended=ended)
+                    return
+                except SwarmError as error:
+                    _log.warning("orphan_process_stop_failed", task=task_id, error=error.message)
+                    if not error.retryable:
+                        return
+                # A request can time out without a reconnect, so there may be no other inventory to find it again.
+                await self._clock.sleep(RETRY_DELAY_S)
         finally:
             del self._exit_events[task_id]
+
+    async def _stop_and_remove(
+        self, executor: Executor, task_id: str, exit_event: asyncio.Event, *, ended: bool
+    ) -> None:
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            if ended or exit_event.is_set():
+                break
+            with error_boundary(f"signal orphaned task {task_id}"):
+                await executor.signal(task_id, number)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._grace_s):
+                    await exit_event.wait()
+        with error_boundary(f"remove orphaned task {task_id}"):
+            await executor.remove(task_id)

@@ -94,7 +94,7 @@ class TaskRunner:
         self._boot_id, self._data_addr = boot_id, data_addr
         self._tasks: dict[str, TrackedTask] = {}
         self._draining = ConnectionDrainTracker(connections, clock, self._poke)
-        self._orphans = OrphanProcessReaper(orphan_grace_s)
+        self._orphans = OrphanProcessReaper(orphan_grace_s, clock)
         self._group: asyncio.TaskGroup | None = None
         self.reports = TaskStatusOutbox(timers, self._on_acknowledged)
         self._events, self._is_kept = events, is_kept

@@ -295,6 +295,8 @@ class TaskParentProcess:
             if status is None:
                 return
             self._loop.remove(task.pidfd)
+            # Kill the group first: once the exit is journaled, a new task host no longer looks for its processes.
+            proc.kill_group(task.pid, signal.SIGKILL)
             self._record_exit(task, status, self._wall_clock())
         else:
             self._loop.remove(task.pidfd)
@@ -311,9 +313,8 @@ class TaskParentProcess:
         self._ended.append(task)
 
     def _reap_and_notify(self, task: Task) -> None:
-        """Kill the rest of the task's process group, reap its leader and notify subscribers."""
+        """Reap the task's main process and notify subscribers."""
         if task.ours:
-            proc.kill_group(task.pid, signal.SIGKILL)
             os.waitpid(task.pid, 0)
         if task.pidfd >= 0:
             os.close(task.pidfd)

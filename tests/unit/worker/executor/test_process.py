@@ -108,10 +108,28 @@ class HostThatComesBack:
     def __init__(self) -> None:
         self.is_away = True
 
+    async def signal(self, task_id: str, _signum: int) -> bool:
+        raise SwarmError(Code.NOT_FOUND, f"there is no task {task_id} here")
+
     async def forget(self, task_id: str) -> None:
         if self.is_away:
             self.is_away = False
             raise SwarmError(Code.UNAVAILABLE, "the task host is not connected")
+
+
+async def test_process_of_an_ended_task_is_killed_before_anything_is_released(tmp_path: Path) -> None:
+    signals: list[int] = []
+
+    async def signal(_task_id: str, signum: int) -> bool:
+        signals.append(signum)
+        return True
+
+    executor = executor_of(SimpleNamespace(signal=signal), tmp_path)
+    for cleanup in (executor.release(assignment(), ()), executor.remove("one")):
+        with pytest.raises(SwarmError, match="still being killed") as caught:
+            await cleanup
+        assert caught.value.retryable
+    assert signals == [9, 9]
 
 
 async def test_ports_are_released_once_despite_retries(tmp_path: Path) -> None:

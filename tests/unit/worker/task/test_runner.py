@@ -336,6 +336,46 @@ async def test_orphan_process_is_stopped_and_removed() -> None:
         assert harness.executor.calls == ["remove gone"]
 
 
+async def test_orphan_is_stopped_after_a_failed_request(harness: RunnerHarness) -> None:
+    harness.executor.errors["signal-15"] = [SwarmError(Code.UNAVAILABLE, "no response")]
+    harness.executor.report_inventory({"stray": FOUND})
+    await harness.clock.advance(10.0)
+    assert harness.executor.calls[1:] == ["signal-15 stray", "remove stray"]
+
+
+async def lose_start_response(harness: RunnerHarness) -> None:
+    """The task host is killed after it has started the process, and the task is withdrawn before it is back."""
+    harness.executor.errors["start"] = [SwarmError(Code.UNAVAILABLE, "the connection is closed")]
+    harness.executor.unreported.add("a")
+    harness.executor.exits_on_signal = False
+    await harness.put(assignment(stop_grace_period_s=3.0))
+    await harness.want(TaskState.SHUTDOWN)
+
+
+async def test_process_of_a_start_without_response_is_stopped_before_the_task_ends(harness: RunnerHarness) -> None:
+    await lose_start_response(harness)
+    assert (harness.executor.calls[-1], harness.status().state) == ("signal-15 a", TaskState.STARTING)
+    harness.executor.exit("a", 0)
+    await settle()
+    assert harness.status().state is TaskState.SHUTDOWN
+
+
+async def test_task_ends_if_a_start_without_response_fails_later(harness: RunnerHarness) -> None:
+    await lose_start_response(harness)
+    harness.executor.unreported.clear()
+    harness.executor.errors["signal-9"] = [SwarmError(Code.NOT_FOUND, "there is no task a here")]
+    await harness.clock.advance(4.0)
+    assert harness.status().state is TaskState.SHUTDOWN
+
+
+async def test_process_that_was_still_starting_at_the_inventory_is_stopped() -> None:
+    held = msgspec.structs.replace(assignment(), desired_state=TaskState.READY)
+    async with runner_harness(record(TaskState.READY, assignment=held)) as harness:
+        harness.executor.unreported.add("a")
+        await harness.want(TaskState.SHUTDOWN)
+        assert harness.executor.calls == ["adopt a", "signal-15 a", "release a"]
+
+
 async def test_kept_container_is_not_an_orphan() -> None:
     """A standalone container keeps running, and keeps its files, even if its task record is unreadable."""
     async with runner_harness(is_kept=lambda task_id: task_id == "his") as harness:
