@@ -35,6 +35,7 @@ from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.local_node import LocalNodeServicer
 from swarmpy.worker.membership.member import ClusterComponents
 from swarmpy.worker.membership.membership import Membership
+from swarmpy.worker.membership.restart_notice import announce_restart
 from swarmpy.worker.runtime import TaskRuntime
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 
@@ -61,11 +62,17 @@ class Worker:
         sys.setswitchinterval(GIL_SWITCH_INTERVAL_S)
         gc.freeze()
         await self._membership.restore_key()
-        async with self._serve_local(), asyncio.TaskGroup() as group:
-            group.create_task(self._runtime.run())
-            group.create_task(self._membership.run())
-            group.create_task(self._notify_supervisor())
-            log.info("worker_started", socket=str(self._node_env.node_socket))
+        try:
+            async with self._serve_local(), asyncio.TaskGroup() as group:
+                group.create_task(self._runtime.run())
+                group.create_task(self._membership.run())
+                group.create_task(self._notify_supervisor())
+                log.info("worker_started", socket=str(self._node_env.node_socket))
+        except asyncio.CancelledError:
+            identity = self._membership.identity
+            if identity is not None and not identity.is_locked:
+                await announce_restart(self._node_env.state_dir, identity, self._clock)
+            raise
 
     async def _notify_supervisor(self) -> None:
         """Notify the supervisor that the worker is ready. A supervisor that is down checks by

@@ -261,7 +261,10 @@ class Dispatcher:
         self.reconnects.expect(node.id for node in live)
         now_s, period_s = self._clock.monotonic(), heartbeat_period(len(live), self.spec.heartbeat_period_s)
         for node in live:
-            self._heartbeats.record(node.id, now_s, period_s, grace=MAX_MISSED_AFTER_FAILOVER)
+            if node.is_restarting:
+                self._heartbeats.expect_restart(node.id, now_s, period_s)
+            else:
+                self._heartbeats.record(node.id, now_s, period_s, grace=MAX_MISSED_AFTER_FAILOVER)
             if Capability.DATA_PLANE in node.description.capabilities:
                 # Until it reports, a live node's data plane may still send connections anywhere.
                 self.watermark.report(node.id, 0, ())
@@ -324,7 +327,8 @@ class Dispatcher:
         now_s, period_s = self._clock.monotonic(), self.heartbeat_period_s
         for node_id in self._heartbeats.node_ids():
             session = self._sessions.get(node_id)
-            if session is None or session.heartbeat_period_s != period_s:
+            is_current = session is not None and session.heartbeat_period_s == period_s
+            if not is_current and not self._heartbeats.is_restarting(node_id):
                 self._end_session(node_id, SwarmError(Code.UNAVAILABLE, "the heartbeat period changed: reconnect"))
                 self._heartbeats.record(node_id, now_s, period_s, grace=MAX_MISSED_AFTER_FAILOVER)
 
@@ -444,7 +448,7 @@ class Dispatcher:
                 # new one.
                 for node_id in expired:
                     self._end_session(node_id, SwarmError(Code.UNAVAILABLE, "heartbeat timed out: reconnect"))
-                await self._mark_down(expired, f"missed {MAX_MISSED_HEARTBEATS} consecutive heartbeats")
+                await self._mark_down(expired)
                 log.warning("nodes_down", nodes=expired)
 
     async def update_node(self, node_id: str, level: int, **fields: object) -> None:
@@ -457,13 +461,41 @@ class Dispatcher:
         """Mark a node DOWN at once that has stopped its tasks and left the cluster."""
         await self._store.update(partial(_mark_down, session.node_id, "left the cluster", self._clock.now()))
 
-    async def _mark_down(self, node_ids: Sequence[str], message: str) -> None:
+    async def handle_restart(self, node_id: str) -> None:
+        """Start the grace period of a node whose swarmpyd is stopping while its tasks keep running.
+
+        It is stored, so that a new leader grants it too. The node's next session ends it.
+
+        Raises:
+            SwarmError: NOT_LEADER, this manager is not (yet) the leader.
+        """
+        if self._watch is None:
+            raise self._not_leader_error("this manager is not the leader: try another one")
+        self._end_session(node_id, SwarmError(Code.UNAVAILABLE, "the node announced a restart: reconnect"))
+        self._heartbeats.expect_restart(node_id, self._clock.monotonic(), self.heartbeat_period_s)
+        now_s = self._clock.now()
+
+        def write(tx: Transaction) -> None:
+            node = tx.get(NODES, node_id)
+            if node is not None and node.state is NodeState.READY and node_id not in self._sessions:
+                message = "swarmpyd is restarting; its tasks keep running"
+                tx.update(
+                    NODES, msgspec.structs.replace(node, state=NodeState.UNKNOWN, message=message, updated_at=now_s)
+                )
+
+        await self._store.update(write)
+
+    async def _mark_down(self, node_ids: Sequence[str]) -> None:
         """Mark nodes DOWN, except those that have reconnected in the meantime."""
         now_s = self._clock.now()
 
         def write(tx: Transaction, node_id: str) -> None:
-            if node_id not in self._sessions:
-                _mark_down(node_id, message, now_s, tx)
+            node = tx.get(NODES, node_id)
+            if node is not None and node_id not in self._sessions:
+                missed = f"missed {MAX_MISSED_HEARTBEATS} consecutive heartbeats"
+                _mark_down(
+                    node_id, "swarmpyd was stopped and has not returned" if node.is_restarting else missed, now_s, tx
+                )
 
         await self._store.update_each(node_ids, write)
 

@@ -15,6 +15,9 @@ MAX_MISSED_IN_PARTITION: Final = 15
 """Missed heartbeats tolerated when most nodes go silent at once; long enough for a network switch to reboot."""
 MIN_PARTITIONED_NODES: Final = 3
 
+RESTART_GRACE_S: Final = 60.0
+"""How long a node may stay silent after its swarmpyd has announced a restart."""
+
 MAX_HEARTBEATS_PER_SECOND: Final = 250
 """Cluster-wide limit; this rate costs about 5% of a CPU core."""
 
@@ -58,6 +61,14 @@ class HeartbeatTracker:
         """Record a heartbeat at `now_s` from a node that sends one every `period_s` seconds."""
         self._last_heartbeats[node_id] = now_s, period_s
         self._set_deadline(now_s + period_s * grace * self._timeout_factor(node_id, now_s), node_id)
+
+    def expect_restart(self, node_id: str, now_s: float, period_s: float) -> None:
+        """Give a node the restart grace period. Its silence is planned, so it is no sign of overload or a partition."""
+        self._last_heartbeats.pop(node_id, None)
+        self._set_deadline(now_s + max(RESTART_GRACE_S, MAX_MISSED_AFTER_FAILOVER * period_s), node_id)
+
+    def is_restarting(self, node_id: str) -> bool:
+        return node_id in self._deadlines and node_id not in self._last_heartbeats
 
     def _set_deadline(self, deadline_s: float, node_id: str) -> None:
         self._deadlines[node_id] = deadline_s
@@ -117,6 +128,9 @@ class HeartbeatTracker:
 
     def _extend_if_partitioned(self, node_id: str, now_s: float) -> bool:
         """Extend an overdue node's deadline and return True if it seems partitioned; else record its timeout."""
+        if self.is_restarting(node_id):
+            del self._deadlines[node_id]
+            return False
         heartbeat_s, period_s = self._last_heartbeats[node_id]
         last_s = heartbeat_s + MAX_MISSED_IN_PARTITION * period_s
         if self.partitioned and now_s < last_s:

@@ -53,7 +53,7 @@ class StatsReceiver(Protocol):
 
 
 class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
-    """Serves `Session` and `Beat`. `peer` identifies the caller by its certificate.
+    """Serves the Dispatcher service. `peer` identifies the caller by its certificate.
 
     Without `stats`, workers are not asked for stats reports. `wake` gets the services for which clients are waiting,
     and `on_version_sample` the encoded requests by version.
@@ -108,6 +108,10 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             raise precondition("the node has no session with this manager")
         self._dispatcher.record_heartbeat(session)
         return pb.BeatResponse()
+
+    async def AnnounceRestart(self, request: pb.AnnounceRestartRequest, context: Any) -> pb.AnnounceRestartResponse:  # noqa: N802  # gRPC's name
+        await self._dispatcher.handle_restart(self._peer(context).node_id)
+        return pb.AnnounceRestartResponse()
 
     async def _open_session(self, name: CertificateSubject, hello: pb.Hello) -> WorkerSession:
         if not hello.protocol_min <= PROTOCOL <= hello.protocol_max:

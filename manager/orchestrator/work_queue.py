@@ -157,7 +157,7 @@ def may_accept_tasks(before: Node | None, after: Node | None) -> bool:
     """Return whether a node change may allow that node to take over tasks from nodes that are down."""
     if after is None or after.state is not NodeState.READY:
         return False
-    return before is None or _node_inputs(before) != _node_inputs(after)
+    return before is None or before.is_restarting or _node_inputs(before) != _node_inputs(after)
 
 
 class ReconcileTimers:

@@ -38,6 +38,9 @@ def place_near_data(
         affinity, obstacle = affinities[task.id], None
         for node_id in affinity.node_ids:
             claims = [claim for claim in affinity.claims if claim.node_id == node_id]
+            if _returns_shortly(node_set.nodes.get(node_id)):
+                waiting[_waiting_reason(claims[0], "its swarmpyd is restarting")].append(task.id)
+                break
             is_in_use = nodes.last_writer_is_stopping(task, claims)
             if not is_in_use and not (obstacle := nodes.try_to_assign(task, node_id)):
                 chosen[task.id] = node_id
@@ -152,9 +155,13 @@ class _NodesWithPlannedTasks:
         return info
 
 
+def _returns_shortly(info: NodeInfo | None) -> bool:
+    return info is not None and info.node.is_restarting and info.node.spec.availability is Availability.ACTIVE
+
+
 def _unavailable_reason(info: NodeInfo) -> str:
-    """Return why the node takes no tasks at all; empty if it takes some."""
-    if info.node.state is not NodeState.READY:
+    """Return why the node takes no tasks, apart from a restart of its swarmpyd; empty if it takes some."""
+    if info.node.state is NodeState.DOWN:
         return "the node is down"
     reasons = {Availability.DRAIN: "the node is drained", Availability.PAUSE: "the node is paused"}
     return reasons.get(info.node.spec.availability, "")

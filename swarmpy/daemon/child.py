@@ -117,6 +117,11 @@ class ChildProcess:
         """Do not restart the process when it exits."""
         self._should_run = False
 
+    def detach(self) -> int:
+        """Leave the running process to the next supervisor, and return a new pidfd for it."""
+        self.disable_restart()
+        return os.dup(self._pidfd)
+
     def restart(self) -> None:
         """Stop the process with SIGTERM, then SIGKILL after 10 s, and start it again immediately."""
         self._delay_s = 0.0

@@ -2,6 +2,8 @@
 
 A fork of the exiting swarmpyd holds the sockets. This needs neither systemd nor another node process, which might be of
 an older release. The fork exits after a timeout, so clients do not hang if swarmpyd never comes back.
+
+The data plane keeps serving DNS and ports meanwhile. The next swarmpyd replaces it, or the fork stops it on timeout.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -11,8 +13,10 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
+import signal
 import socket
 
+from swarmpy.linux import syscalls
 from swarmpy.linux.json_lines import log_line, receive
 
 TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
@@ -22,6 +26,8 @@ if TYPE_CHECKING:
 SOCKET = "handover.sock"
 UNCLAIMED_TIMEOUT_S = 30.0
 """How long a socket stays open without a swarmpyd or a data plane to use it."""
+SERVING_TIMEOUT_S = 60.0
+"""How long the data plane serves without a swarmpyd. It matches the managers' grace period for a restart."""
 _TRANSFER_TIMEOUT_S = 10.0  # timeout for each step of the transfer
 _MAX_NAME_BYTES = 256
 _OWNER_ONLY_UMASK = 0o177
@@ -33,8 +39,10 @@ class SocketHandoverSender:
     Create it while the state directory is locked, so that the next swarmpyd finds it. Call `hold` after unlocking.
     """
 
-    def __init__(self, path: str, sockets: Mapping[str, int]) -> None:
+    def __init__(self, path: str, sockets: Mapping[str, int], data_plane_pidfd: int | None = None) -> None:
         """Take ownership of the named descriptors. Raises OSError if the handover socket cannot be created."""
+        self._data_plane_pidfd = data_plane_pidfd
+        self._timeout_s = UNCLAIMED_TIMEOUT_S if data_plane_pidfd is None else SERVING_TIMEOUT_S
         self._sockets = sockets
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with contextlib.suppress(FileNotFoundError):
@@ -47,30 +55,34 @@ class SocketHandoverSender:
         self._listener.listen()
 
     def hold(self) -> None:
-        """Fork a process that holds the sockets until the next swarmpyd takes them, for at most
-        `UNCLAIMED_TIMEOUT_S`.
-        """
+        """Fork a process that holds the sockets until the next swarmpyd takes them or the timeout has passed."""
         try:
             if os.fork():
                 return
         except OSError as error:
-            log_line(f"swarmpyd: closed the load balancer's ports: {error}")
+            self._give_up(f"closed the load balancer's ports: {error}")
             return
         try:
             os.setsid()
             self._hand_over()
         except TimeoutError:
-            log_line(f"swarmpyd: not restarted within {UNCLAIMED_TIMEOUT_S:g} s: closed the load balancer's ports")
+            self._give_up(f"not restarted within {self._timeout_s:g} s: closed the load balancer's ports")
         except BaseException as error:  # noqa: BLE001 - the boundary of a forked child: it must not go on as its parent
-            log_line(f"swarmpyd: closed the load balancer's ports: {error!r}")
+            self._give_up(f"closed the load balancer's ports: {error!r}")
         finally:
             os._exit(0)
+
+    def _give_up(self, message: str) -> None:
+        log_line(f"swarmpyd: {message}")
+        if self._data_plane_pidfd is not None:
+            with contextlib.suppress(ProcessLookupError):
+                syscalls.pidfd_send_signal(self._data_plane_pidfd, signal.SIGTERM)
 
     def _hand_over(self) -> None:
         # The sockets plus the successor's connection may exceed the original limit on open files.
         hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-        self._listener.settimeout(UNCLAIMED_TIMEOUT_S)
+        self._listener.settimeout(self._timeout_s)
         successor, _ = self._listener.accept()
         successor.settimeout(_TRANSFER_TIMEOUT_S)
         for name, fd in self._sockets.items():

@@ -135,6 +135,7 @@ class Supervisor:
         self._wall_clock = wall
         self._stop_tasks = stop_tasks
         self._stopping = False
+        self._left_running = set(PERSISTENT_CHILDREN)
         self._task_shutdown: TaskShutdown | None = None
         self._readiness = ReadinessNotifier()
         self._sockets = BoundSocketRegistry(loop)
@@ -174,7 +175,7 @@ class Supervisor:
 
     def start(self) -> None:
         """Adopt what an earlier supervisor left running, and start the rest."""
-        self._inherit_sockets()
+        follows_stop = self._inherit_sockets()
         for name, child in self._children.items():
             wanted = self._should_run(name)
             adopted = child.adopt(any_command=name == TASKHOST)
@@ -182,6 +183,8 @@ class Supervisor:
                 child.stop()
             elif not adopted:
                 child.ensure_running()
+            elif name == DATAPLANE and follows_stop:
+                child.restart()  # it only bridged the gap, and may be of another release
             elif name == WORKER and is_listening(self._state.run(NODE_SOCKET)):
                 self._readiness.on_worker_ready()  # it reported readiness to the previous supervisor
 
@@ -201,12 +204,14 @@ class Supervisor:
         self._haproxy.set_command(argv)
         self._haproxy.ensure_running()
 
-    def _inherit_sockets(self) -> None:
-        """Take over the sockets of a supervisor that was stopped."""
-        for name, fd in take_over(self._state.run(HANDOVER_SOCKET)).items():
+    def _inherit_sockets(self) -> bool:
+        """Take over the sockets of a supervisor that was stopped, and return whether there were any."""
+        inherited = take_over(self._state.run(HANDOVER_SOCKET))
+        for name, fd in inherited.items():
             kind, _, rest = name.partition("/")
             (self._sockets if kind == _PORT_PREFIX else self._descriptors).inherit(rest, fd)
         self._sockets.mark_all_unclaimed()
+        return bool(inherited)
 
     def _on_dataplane_exit(self) -> None:
         self._sockets.mark_all_unclaimed()
@@ -237,11 +242,15 @@ class Supervisor:
             return None
         detached = {f"{_PORT_PREFIX}/{name}": fd for name, fd in self._sockets.detach_all().items()}
         detached |= {f"{_STORED_PREFIX}/{name}": fd for name, fd in self._descriptors.detach_all().items()}
+        data_plane = self._children[DATAPLANE]
         try:
-            return SocketHandoverSender(self._state.run(HANDOVER_SOCKET), detached) if detached else None
+            if detached:
+                pidfd = data_plane.detach() if data_plane.alive else None
+                return SocketHandoverSender(self._state.run(HANDOVER_SOCKET), detached, pidfd)
         except OSError as error:
             log_line(f"swarmpyd: closed the load balancer's ports: {error}")
-            return None
+        data_plane.stop()
+        return None
 
     def _handle(self, request: Request, _connection: Connection) -> None:
         match request.op:
@@ -294,6 +303,7 @@ class Supervisor:
             "pid": os.getpid(),
             "boot_id": self._state.node["boot_id"],
             "stopping": self._stopping,
+            "keeps_tasks": not self._stop_tasks,
             "sockets": len(self._sockets) + len(self._descriptors),
             "processes": {name: child.report() for name, child in children.items()},
             "node": self._state.node,
@@ -346,9 +356,7 @@ class Supervisor:
                 self._orphans.add(info.si_pid, stat.start_time, proc.wait_status(info), self._wall_clock())
 
     def _stop(self, *, tasks: bool) -> None:
-        """Start the shutdown: stop all children except the task host and containerd, then the tasks
-        if `tasks` is set.
-        """
+        """Start the shutdown: stop the children that tasks can do without, then the tasks if `tasks` is set."""
         if self._stopping:
             return
         self._stopping = True
@@ -360,8 +368,11 @@ class Supervisor:
             self._haproxy.stop()
         else:
             self._haproxy.disable_restart()  # it keeps serving, and the next supervisor adopts it
+            if len(self._sockets) + len(self._descriptors):
+                self._left_running.add(DATAPLANE)  # the tasks need its DNS server
         for name, child in self._children.items():
-            if name not in PERSISTENT_CHILDREN:
+            # The worker announces the restart, possibly to this node's manager, which therefore stops after it.
+            if name not in self._left_running and (tasks or name != MANAGER):
                 child.stop()
         self._continue_shutdown()
 
@@ -376,7 +387,9 @@ class Supervisor:
         """Continue the shutdown once the other children have exited: stop the tasks, or exit and leave them running."""
         if self._task_shutdown:
             return
-        if any(child.state != STOPPED for name, child in self._children.items() if name not in PERSISTENT_CHILDREN):
+        if self._children[WORKER].state == STOPPED:
+            self._children[MANAGER].stop()
+        if any(child.state != STOPPED for name, child in self._children.items() if name not in self._left_running):
             return
         if self._stop_tasks and self._haproxy.alive:
             return
@@ -390,6 +403,6 @@ class Supervisor:
             self._task_shutdown.start()
         else:
             # Do not restart them while this process is exiting.
-            for name in PERSISTENT_CHILDREN:
+            for name in self._left_running:
                 self._children[name].disable_restart()
             self._loop.stop()

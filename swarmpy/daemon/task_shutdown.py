@@ -69,7 +69,9 @@ class TaskShutdown:
                 self._loop.call_later(_POLL_INTERVAL_S, self._poll)
             return
         if self._notified_pid and self._taskhost.pid != self._notified_pid:
-            if self._taskhost.last_status == 0:
+            # An adopted task host has no exit status for us, but only one that finishes removes its socket.
+            status = self._taskhost.last_status
+            if status == 0 or (status is None and not os.path.exists(self._path)):
                 self._taskhost.stop()
                 self._task_host_finished = True
             self._notified_pid = 0  # if it died before finishing, its replacement gets the request again

@@ -146,8 +146,8 @@ def task_badge(mirror: ClusterMirror, task: Task) -> Badge:
 def node_badge(node: Node) -> Badge:
     if node.state is NodeState.DOWN:
         return Badge(BadgeColor.BAD, "Down")
-    if node.state is NodeState.UNKNOWN:
-        return Badge(BadgeColor.WARN, "Unknown")
+    if node.is_restarting:
+        return Badge(BadgeColor.WARN, node.status_text)
     if node.spec.availability is Availability.ACTIVE:
         return Badge(BadgeColor.GOOD, "Ready")
     return Badge(BadgeColor.IDLE, "Drained" if node.spec.availability is Availability.DRAIN else "Paused")

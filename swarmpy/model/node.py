@@ -165,6 +165,16 @@ class Node(Model, frozen=True):
         return self.spec.name or self.description.hostname
 
     @property
+    def is_restarting(self) -> bool:
+        """Whether the node's swarmpyd has stopped, left its tasks running, and is expected back."""
+        return self.state is NodeState.UNKNOWN
+
+    @property
+    def status_text(self) -> str:
+        """The state as users see it."""
+        return "Restarting" if self.is_restarting else self.state.name.title()
+
+    @property
     def may_serve_clients(self) -> bool:
         """Whether the node has a load balancer and is not down."""
         return self.state is not NodeState.DOWN and Capability.DATA_PLANE in self.description.capabilities

@@ -32,7 +32,11 @@ class TaskState(enum.IntEnum):
 
 
 class NodeState(enum.IntEnum):
-    """A node's status in the dispatcher. UNKNOWN means no contact since the current leader was elected."""
+    """A node's status in the dispatcher.
+
+    UNKNOWN is the grace period after swarmpyd has stopped and left its tasks running, which users see as "Restarting".
+    The node keeps its tasks and gets no new ones.
+    """
 
     UNKNOWN = 0
     DOWN = 1

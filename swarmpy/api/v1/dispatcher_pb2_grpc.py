@@ -44,6 +44,11 @@ class DispatcherStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.BeatRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.BeatResponse.FromString,
                 _registered_method=True)
+        self.AnnounceRestart = channel.unary_unary(
+                '/swarmpy.api.v1.Dispatcher/AnnounceRestart',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.AnnounceRestartRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.AnnounceRestartResponse.FromString,
+                _registered_method=True)
 
 
 class DispatcherServicer:
@@ -62,6 +67,13 @@ class DispatcherServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AnnounceRestart(self, request, context):
+        """The node's swarmpyd is stopping and its tasks keep running. Returns once its grace period is stored.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_DispatcherServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -74,6 +86,11 @@ def add_DispatcherServicer_to_server(servicer, server):
                     servicer.Beat,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.BeatRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.BeatResponse.SerializeToString,
+            ),
+            'AnnounceRestart': grpc.unary_unary_rpc_method_handler(
+                    servicer.AnnounceRestart,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.AnnounceRestartRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.AnnounceRestartResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -130,6 +147,33 @@ class Dispatcher:
             '/swarmpy.api.v1.Dispatcher/Beat',
             swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.BeatRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.BeatResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AnnounceRestart(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Dispatcher/AnnounceRestart',
+            swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.AnnounceRestartRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_dispatcher__pb2.AnnounceRestartResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -34,6 +34,8 @@ class DispatcherStub:
     Session: _grpc.StreamStreamMultiCallable[_dispatcher_pb2.WorkerMessage, _dispatcher_pb2.ManagerMessage]
     Beat: _grpc.UnaryUnaryMultiCallable[_dispatcher_pb2.BeatRequest, _dispatcher_pb2.BeatResponse]
     """An out-of-band heartbeat that keeps a node's session alive while the process that serves the session is busy."""
+    AnnounceRestart: _grpc.UnaryUnaryMultiCallable[_dispatcher_pb2.AnnounceRestartRequest, _dispatcher_pb2.AnnounceRestartResponse]
+    """The node's swarmpyd is stopping and its tasks keep running. Returns once its grace period is stored."""
 
 @_typing.type_check_only
 class DispatcherAsyncStub(DispatcherStub):
@@ -41,6 +43,8 @@ class DispatcherAsyncStub(DispatcherStub):
     Session: _aio.StreamStreamMultiCallable[_dispatcher_pb2.WorkerMessage, _dispatcher_pb2.ManagerMessage]  # type: ignore[assignment]
     Beat: _aio.UnaryUnaryMultiCallable[_dispatcher_pb2.BeatRequest, _dispatcher_pb2.BeatResponse]  # type: ignore[assignment]
     """An out-of-band heartbeat that keeps a node's session alive while the process that serves the session is busy."""
+    AnnounceRestart: _aio.UnaryUnaryMultiCallable[_dispatcher_pb2.AnnounceRestartRequest, _dispatcher_pb2.AnnounceRestartResponse]  # type: ignore[assignment]
+    """The node's swarmpyd is stopping and its tasks keep running. Returns once its grace period is stored."""
 
 class DispatcherServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -57,5 +61,13 @@ class DispatcherServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_dispatcher_pb2.BeatResponse, _abc.Awaitable[_dispatcher_pb2.BeatResponse]]:
         """An out-of-band heartbeat that keeps a node's session alive while the process that serves the session is busy."""
+
+    @_abc_1.abstractmethod
+    def AnnounceRestart(
+        self,
+        request: _dispatcher_pb2.AnnounceRestartRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_dispatcher_pb2.AnnounceRestartResponse, _abc.Awaitable[_dispatcher_pb2.AnnounceRestartResponse]]:
+        """The node's swarmpyd is stopping and its tasks keep running. Returns once its grace period is stored."""
 
 def add_DispatcherServicer_to_server(servicer: DispatcherServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

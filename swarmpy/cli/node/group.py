@@ -230,7 +230,7 @@ def _row(one: Node, local_node_id: str, root_ca: RootCA) -> dict[str, Any]:
         "MarkedID": f"{one.id} *" if one.id == local_node_id else one.id,
         "Self": one.id == local_node_id,
         "Hostname": one.name,
-        "Status": enum_name(one.state).title(),
+        "Status": one.status_text,
         "Availability": enum_name(one.spec.availability).title(),
         "ManagerStatus": ""
         if manager is None

@@ -30,7 +30,7 @@ def _lines(node: Node, member: ConsensusMember | None) -> Iterator[str]:
     yield _line("Hostname", description.hostname)
     yield _line("Joined at", format_timestamp(node.created_at))
     yield "Status:"
-    yield _line("State", enum_name(node.state).title(), 1)
+    yield _line("State", node.status_text, 1)
     if node.message:
         yield _line("Message", node.message, 1)
     yield _line("Availability", enum_name(node.spec.availability).title(), 1)

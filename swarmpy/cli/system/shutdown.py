@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import os
-import shutil
-import subprocess
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import click
 
 from swarmpy.cli.session import Session
 from swarmpy.errors import SwarmError
+from swarmpy.linux.systemd import is_machine_shutting_down
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-
-SYSTEMCTL_TIMEOUT_S: Final = 20.0
-"""Timeout for `systemctl`. It is long because the machine is busy, and giving up would get tasks killed."""
 
 
 @click.command()
@@ -65,19 +61,6 @@ def shutdown(session: Session, only_with_machine: bool, within_s: float) -> None
     path = state_dir(session.state_dir, session.environ) / "run" / "supervisor.sock"
     with SupervisorClient(path) as supervisor:
         supervisor.shutdown(tasks=True)
-
-
-def is_machine_shutting_down(environ: Mapping[str, str]) -> bool:
-    """Return whether systemd is shutting the machine down; False without systemd."""
-    systemctl = shutil.which("systemctl", path=environ.get("PATH"))
-    if systemctl is None:
-        return False
-    command = [systemctl, "is-system-running"]
-    try:
-        result = subprocess.run(command, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=False)
-    except subprocess.TimeoutExpired:
-        return False
-    return result.stdout.strip() == "stopping"
 
 
 def systemd_state_dir(environ: Mapping[str, str]) -> Path | None:

@@ -15,7 +15,7 @@ import pytest
 
 from swarmpy.cli.main import run
 from swarmpy.cli.session import Session
-from swarmpy.cli.system.shutdown import is_machine_shutting_down
+from swarmpy.linux.systemd import is_machine_shutting_down
 from tests.unit.swarmpy.cli.conftest import Shell
 
 

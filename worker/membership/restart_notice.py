@@ -1,0 +1,77 @@
+"""The notice to the leader that swarmpyd is stopping while the node's tasks keep running."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+from typing import Final
+
+import grpc
+import structlog
+
+from swarmpy.api.v1 import dispatcher_pb2 as pb
+from swarmpy.api.v1 import dispatcher_pb2_grpc
+from swarmpy.clock import Clock
+from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
+from swarmpy.errors import SwarmError
+from swarmpy.linux.systemd import is_machine_shutting_down
+from swarmpy.rpc.dial import PING_S, manager_channel
+from swarmpy.rpc.status import to_error
+from swarmpy.security.identity import Identity
+
+# Together they stay below the 10 s after which the supervisor kills the worker.
+_QUERY_TIMEOUT_S: Final = 1.5
+_NOTICE_TIMEOUT_S: Final = 4.0
+_RETRY_DELAY_S: Final = 0.2
+_log: Final = structlog.get_logger()
+
+
+async def announce_restart(state_dir: Path, identity: Identity, clock: Clock) -> None:
+    """Ask the leader for a grace period if the node's tasks will keep running. Call it after the session has ended."""
+    if not await _tasks_keep_running(state_dir):
+        return
+    deadline_s = clock.monotonic() + _NOTICE_TIMEOUT_S
+    errors = []
+    # Ask all managers at once: there is no time to wait for one that is unreachable.
+    async with asyncio.TaskGroup() as group:
+        calls = [group.create_task(_notify(identity, address, clock, deadline_s)) for address in identity.managers]
+        for call in asyncio.as_completed(calls):
+            if not (error := await call):
+                for other in calls:
+                    other.cancel()
+                _log.info("restart_announced")
+                return
+            errors.append(error)
+    _log.warning("restart_not_announced", errors=errors, consequence="the node may be marked down")
+
+
+async def _tasks_keep_running(state_dir: Path) -> bool:
+    """Return whether swarmpyd is stopping without its tasks, on a machine that stays up."""
+    supervisor = AsyncSupervisorClient(socket_path(state_dir), timeout_s=_QUERY_TIMEOUT_S)
+    try:
+        status = await supervisor.call("status")
+    except SwarmError as error:
+        _log.info("supervisor_status_failed", error=error.message)
+        return False
+    finally:
+        supervisor.close()
+    if not (status.get("stopping") and status.get("keeps_tasks")):
+        return False
+    return not await asyncio.to_thread(is_machine_shutting_down, os.environ, _QUERY_TIMEOUT_S)
+
+
+async def _notify(identity: Identity, address: str, clock: Clock, deadline_s: float) -> str:
+    """Send the notice to one manager until it accepts, which only the leader does. Return the last error, or ""."""
+    while True:
+        async with manager_channel(identity, address, PING_S) as channel:
+            try:
+                stub = dispatcher_pb2_grpc.DispatcherStub(channel)
+                await stub.AnnounceRestart(pb.AnnounceRestartRequest(), timeout=deadline_s - clock.monotonic())
+            except grpc.aio.AioRpcError as error:
+                is_older_release = error.code() is grpc.StatusCode.UNIMPLEMENTED
+                if is_older_release or clock.monotonic() + _RETRY_DELAY_S >= deadline_s:
+                    return f"{address}: {to_error(error).message}"
+            else:
+                return ""
+        await clock.sleep(_RETRY_DELAY_S)
