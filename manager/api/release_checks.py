@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.errors import precondition
+from swarmpy.manager.policy.port_moves import entry_points, port_aliases, task_ports
 from swarmpy.manager.policy.update_policy import rollback_target
+from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.mounts import local_mounts, writable_mounts
 from swarmpy.model.release import DEFAULT_RELEASE
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec, cluster_network_ids
 from swarmpy.model.states import MountType, UpdateOrder
-from swarmpy.model.template import target_ports
 
 
 def check_canary_endpoints(service: Service, spec: ServiceSpec) -> None:
@@ -27,9 +28,7 @@ def update_warnings(service: Service | None, spec: ServiceSpec) -> list[str]:
     """Return warnings for creating a service, or updating `service`, with this spec. Each is given only once."""
     known = () if service is None else set(_volume_warnings(service.spec))
     warnings = [warning for warning in _volume_warnings(spec) if warning not in known]
-    if service is not None and spec.release.before_update is not None and (move := _endpoint_move(service, spec)):
-        warnings.append(f"the service moves {move} at once: requests will fail while the before-update command runs")
-    return warnings
+    return warnings if service is None else [*warnings, *_traffic_warnings(service, spec)]
 
 
 def rollback_warnings(service: Service, spec: ServiceSpec) -> list[str]:
@@ -50,7 +49,8 @@ def promotion_warnings(service: Service) -> list[str]:
 def _endpoint_move(service: Service, spec: ServiceSpec) -> str:
     """Describe how the spec sends clients to a port or network that the stable tasks lack; empty if it does not.
 
-    Ports, routes and DNS names change at once: only the task template waits for a hook or a promotion.
+    Ports and DNS names change at once: only the task template waits for a hook or a promotion. The exception is a
+    route or a fixed published port, which reaches each task on the port of its own version.
     """
     if (spec.effective_endpoint, spec.routes, spec.task.networks) == (
         service.spec.effective_endpoint,
@@ -58,22 +58,49 @@ def _endpoint_move(service: Service, spec: ServiceSpec) -> str:
         service.spec.task.networks,
     ):
         return ""
-    stable = rollback_target(service, spec)
-    old, new = ({port.target for port in target_ports(one)} for one in (stable, spec))
-    if old - new and new - old:
-        return f"from port {min(old - new)} to port {min(new - old)}"
-    targets = _entry_targets(stable)
-    for entry, target in _entry_targets(spec).items():
-        if entry in targets and target not in old:
-            return f"from port {targets[entry]} to port {target}"
+    stable = _stable_spec(service, spec)
+    old, new, aliases = task_ports(stable), task_ports(spec), port_aliases(stable, spec)
+    dropped, added = old - new - set(aliases.values()), new - old - aliases.keys()
+    if dropped and added:
+        return f"from port {min(one.port for one in dropped)} to port {min(one.port for one in added)}"
+    targets = dict(entry_points(stable))
+    for name, target in _unserved_entry_points(service, spec):
+        if name in targets:
+            return f"from port {targets[name].port} to port {target.port}"
     left, joined = (set(cluster_network_ids(one.task.networks)) for one in (stable, spec))
     return "from one network to another" if left - joined and joined - left else ""
 
 
-def _entry_targets(spec: ServiceSpec) -> dict[object, int]:
-    """Return the target port of each route and each fixed published port."""
-    targets: dict[object, int] = {route.address: route.port for route in spec.routes}
-    return targets | {(port.published, port.transport): port.target for port in spec.endpoint.ports if port.published}
+def _stable_spec(service: Service, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec of the tasks that serve meanwhile: the rollback target, before `spec` adds live settings."""
+    if service.previous_spec is None or rollback_target(service, spec) == service.spec:
+        return service.spec
+    return service.previous_spec
+
+
+def _unserved_entry_points(service: Service, spec: ServiceSpec) -> list[tuple[str, TargetPort]]:
+    """Return the routes and published ports that the spec adds or moves, and for which no stable task has a port."""
+    stable = _stable_spec(service, spec)
+    served = task_ports(stable) | port_aliases(stable, spec).keys()
+    return sorted((one for one in entry_points(spec) - entry_points(service.spec) if one[1] not in served), key=str)
+
+
+def _traffic_warnings(service: Service, spec: ServiceSpec) -> Iterator[str]:
+    policy, existing = spec.release, dict(entry_points(service.spec))
+    if policy.before_update is not None and (move := _endpoint_move(service, spec)):
+        yield f"the service moves {move} at once: requests will fail while the before-update command runs"
+        return
+    for name, target in _unserved_entry_points(service, spec):
+        if name in existing:
+            yield (
+                f"{name} will fail until a new task is ready, because port {target.port} replaces several ports of "
+                "the old tasks: to avoid that, first release a version that serves the new port too"
+            )
+        elif policy.is_blue_green and not policy.canary_weight:
+            yield (
+                f"{name} will fail until the promotion, because the old tasks do not have port {target.port} and "
+                "the new ones get no traffic before it"
+            )
 
 
 def _volume_warnings(spec: ServiceSpec) -> Iterator[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.manager.certificates.routes import Need, all_routes, edge_settings, need_of
-from swarmpy.manager.store.tables import CERTIFICATES, TASKS
+from swarmpy.manager.store.tables import CERTIFICATES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.certificate import Certificate
 from swarmpy.model.route import RouteSpec, TlsMode
@@ -16,22 +16,11 @@ OVERDUE_FRACTION: Final = 0.25
 
 
 def route_statuses(view: StoreView, now: float) -> tuple[RouteStatus, ...]:
-    """Return all routes, in order of host and path."""
-    ready: dict[str, int] = {}
-    statuses = []
-    for service, route in sorted(all_routes(view), key=lambda pair: (pair[1].host, pair[1].path)):
-        if service.id not in ready:
-            ready[service.id] = sum(task.is_endpoint for task in view.find(TASKS, "service_id", service.id))
-        statuses.append(
-            RouteStatus(
-                service_id=service.id,
-                service_name=service.name,
-                spec=route,
-                ready_tasks=ready[service.id],
-                certificates=certificate_statuses(view, route, now),
-            )
-        )
-    return tuple(statuses)
+    """Return all routes with their certificates, in order of host and path. `with_ready_tasks` adds their tasks."""
+    return tuple(
+        RouteStatus(service.id, service.name, route, certificates=certificate_statuses(view, route, now))
+        for service, route in sorted(all_routes(view), key=lambda pair: (pair[1].host, pair[1].path))
+    )
 
 
 def certificate_statuses(view: StoreView, route: RouteSpec, now: float) -> tuple[CertificateStatus, ...]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -18,7 +19,7 @@ from swarmpy.manager.policy.history import earlier_versions
 from swarmpy.manager.store.tables import SERVICE_VERSIONS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import Backend, PublishMode, TargetPort
-from swarmpy.model.service import Service
+from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.template import target_ports, task_template
 
@@ -60,31 +61,45 @@ def aliases_by_version(view: StoreView, service: Service) -> dict[int, PortAlias
     """Return the aliases of each version of a service that has any."""
     if service.spec_version == 1 or not (current := entry_points(service.spec)):
         return {}
-    specs = [service.spec, *(entry.spec for entry in earlier_versions(view, service.id))]
-    if service.previous_spec is not None:  # the stable spec outlasts its history entry if many updates fail
-        specs.append(service.previous_spec)
-    if all(entry_points(spec) <= current for spec in specs):
+    # In the order of age, newest first. The stable spec outlasts its history entry if many updates fail.
+    specs = {service.spec_version: service.spec} | {one.number: one.spec for one in earlier_versions(view, service.id)}
+    if service.previous_spec is not None:
+        specs[0] = service.previous_spec
+    if all(entry_points(spec) <= current for spec in specs.values()):
         return {}
-    templates = [task_template(spec.task, target_ports(spec)) for spec in specs]
     found: dict[int, PortAliases] = {}
     for version in view.find(SERVICE_VERSIONS, "service_id", service.id):
-        template = task_template(version.task, version.ports)
-        if template in templates and (aliases := _all_aliases(specs[templates.index(template)], specs)):
+        own = _own_spec(version, specs)
+        if own is not None and (aliases := _all_aliases(version, own, [*specs.values()])):
             found[version.number] = aliases
     return found
 
 
-def _all_aliases(own: ServiceSpec, specs: Sequence[ServiceSpec]) -> PortAliases:
-    """Return the aliases for the first spec, and for the targets that only the others have.
+def _own_spec(version: ServiceVersion, specs: Mapping[int, ServiceSpec]) -> ServiceSpec | None:
+    """Return the latest spec under which a version's tasks were up to date, as after a rollback to it.
+
+    A route that is added later is added to the earlier specs too, whose ports then differ from those of their tasks.
+    """
+    template = task_template(version.task, version.ports)
+    exact = (spec for spec in specs.values() if task_template(spec.task, target_ports(spec)) == template)
+    amended = (
+        specs[number] for number in (version.number, 0) if number in specs and specs[number].task == version.task
+    )
+    return next(chain(exact, amended), None)
+
+
+def _all_aliases(version: ServiceVersion, own: ServiceSpec, specs: Sequence[ServiceSpec]) -> PortAliases:
+    """Return a version's aliases for the first spec, and for the targets that only the others have.
 
     A keep-alive connection to a published port stays with the target that it was accepted for, and nodes learn of a
     route's new port separately from the backends. So former targets must lead somewhere too.
     """
     current, *earlier = specs
-    aliases, in_use = port_aliases(own, current), task_ports(current) | task_ports(own)
+    ports = {TargetPort(port.target, port.transport) for port in version.ports}
+    aliases, in_use = port_aliases(own, current), task_ports(current) | ports
     for spec in earlier:
         aliases = {target: port for target, port in port_aliases(own, spec).items() if target not in in_use} | aliases
-    return aliases
+    return {target: port for target, port in aliases.items() if port in ports}
 
 
 def with_aliases(backend: Backend, aliases: PortAliases) -> Backend:

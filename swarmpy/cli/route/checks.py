@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -126,6 +127,9 @@ def _check_tasks(route: RouteStatus) -> Check:
         return Check(Outcome.WARNING, "Route", f"{spec.address} shows the maintenance page", fix)
     text = f"{spec.address} goes to port {spec.port} of service {service}, with {route.ready_tasks} ready"
     if route.ready_tasks:
-        return Check(Outcome.OK, "Route", f"{text} {'task' if route.ready_tasks == 1 else 'tasks'}")
+        text += " task" if route.ready_tasks == 1 else " tasks"
+        for port, count in Counter(route.former_ports).items():
+            text += f", {count} of them still on port {port}"
+        return Check(Outcome.OK, "Route", text)
     fix = f"see `swarmpy service ps {service}`, and check that its program listens on port {spec.port}"
     return Check(Outcome.FAILED, "Route", f"{text} tasks", fix)

@@ -98,21 +98,23 @@ async def test_each_task_is_reached_on_the_port_of_its_own_version_also_after_a_
             service = await harness.roll_back(service)
 
 
-async def test_the_stable_tasks_keep_their_port_through_more_failed_updates_than_the_history_holds():
-    async with api() as harness:
-        service = await create(harness, routed(a=80))
-        for number in range(MAX_VERSIONS + 2):
-            service = await harness.update(service, routed(f"attempt-{number}", a=81))
-        assert reached(harness, 81) == {"old": 80}
-
-
 async def test_a_move_that_replaces_no_task_takes_effect_at_once():
     async with api() as harness:
         first = await create(harness, routed("first", a=80, b=81))
         service = await harness.update(first, routed(a=80, b=81))
         await start_task(harness, service, "new")
         await harness.update(service, routed(a=81, b=80))
-        assert reached(harness, 81) == {"old": 80, "new": 81}
+        assert reached(harness, 81) == {"old": 81, "new": 81}
+
+
+@pytest.mark.parametrize("attempts", [1, MAX_VERSIONS + 2])
+async def test_old_tasks_keep_their_port_through_failed_updates_and_an_added_route(attempts):
+    async with api() as harness:
+        service = await create(harness, routed(a=80))
+        for number in range(attempts):
+            service = await harness.update(service, routed(f"attempt-{number}", a=81))
+        await harness.update(service, routed(f"attempt-{attempts - 1}", a=81, b=82))
+        assert (reached(harness, 81), reached(harness, 82)) == ({"old": 80}, {})
 
 
 async def test_a_replacement_waits_for_the_port_that_a_served_one_has_moved_to():

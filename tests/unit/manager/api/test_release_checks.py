@@ -38,12 +38,32 @@ def web(policy, *, published=80, routed=80, networks=("front",)):
 STABLE = Service(id="id", spec=web(ReleasePolicy()))
 
 
-@pytest.mark.parametrize("move", [{"published": 81}, {"routed": 81}, {"networks": ("back",)}])
-def test_moving_the_traffic_is_refused_with_a_canary_and_reported_with_a_hook(move):
+@pytest.mark.parametrize("move", [{"published": 82, "routed": 82}, {"networks": ("back",)}])
+def test_a_move_that_old_tasks_cannot_follow_is_refused_with_a_canary_and_reported_with_a_hook(move):
+    stable = Service(id="id", spec=web(ReleasePolicy(), published=81))
     with pytest.raises(SwarmError, match="a canary cannot move from"):
-        check_canary_endpoints(STABLE, web(CANARY, **move))
-    (warning,) = update_warnings(STABLE, web(HOOK, **move))
+        check_canary_endpoints(stable, web(CANARY, **move))
+    (warning,) = update_warnings(stable, web(HOOK, **move))
     assert "requests will fail" in warning
+
+
+@pytest.mark.parametrize("move", [{"published": 81}, {"routed": 81}, {"published": 81, "routed": 81}])
+def test_a_route_or_published_port_may_move_with_a_canary_or_a_hook(move):
+    check_canary_endpoints(STABLE, web(CANARY, **move))
+    assert update_warnings(STABLE, web(HOOK, **move)) == []
+
+
+def test_merging_two_ports_is_reported_for_any_update():
+    stable = Service(id="id", spec=web(ReleasePolicy(), published=81))
+    warnings = update_warnings(stable, web(ReleasePolicy(), published=82, routed=82))
+    assert [text.partition(" will fail")[0] for text in warnings] == ["published port 8080/tcp", "route a.test"]
+
+
+@pytest.mark.parametrize(("weight", "count"), [(0.0, 1), (0.1, 0)])
+def test_a_route_to_a_new_port_is_reported_if_blue_green_leaves_it_without_tasks(weight, count):
+    spec = web(ReleasePolicy(canary_ratio=1.0, canary_weight=weight))
+    warnings = update_warnings(STABLE, replace(spec, routes=(*spec.routes, RouteSpec(host="b.test", port=90))))
+    assert ["route b.test will fail until the promotion" in text for text in warnings] == [True] * count
 
 
 @pytest.mark.parametrize("networks", [("front", "back"), ()])

@@ -47,6 +47,12 @@ def test_what_is_missing_is_named(change, start, words):
     assert words in found
 
 
+def test_tasks_that_are_reached_on_a_former_port_are_named():
+    route = replace(ROUTE, ready_tasks=3, former_ports=(81, 81))
+    checks = check_route("a.test", [route], RouteListing((route,), (NODE,)), PROBES, 0.0)
+    assert any(one.text.endswith("with 3 ready tasks, 2 of them still on port 81") for one in checks)
+
+
 def test_the_longest_path_and_the_exact_host_win():
     specs = [RouteSpec("a.b.test", 1), RouteSpec("a.b.test", 2, "/api"), RouteSpec("*.b.test", 3, "/x")]
     routes = [replace(ROUTE, spec=spec) for spec in specs]
