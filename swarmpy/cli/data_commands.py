@@ -186,7 +186,7 @@ def _update_command(kind: ConfigOrSecretCommandSettings) -> click.Command:
     @click.argument("file", metavar="FILE|-")
     @click.pass_obj
     def change(session: Session, ref: str, file: str, detach: bool, quiet: bool) -> None:
-        from swarmpy.cli.service.wait import wait_for_convergence
+        from swarmpy.cli.rotation import follow_rollout
 
         data = read_input(session, kind, file)
 
@@ -201,12 +201,7 @@ def _update_command(kind: ConfigOrSecretCommandSettings) -> click.Command:
             )
             for warning in updated.warnings:
                 session.warn(f"Warning: {warning}")
-            services = [(await client.services.get(service_id)).service for service_id in updated.service_ids]
-            for service in services:
-                session.echo(f"Updating service {service.name}")
-            session.out.flush()
-            for service in () if detach else services:
-                await wait_for_convergence(session, client, service, quiet=quiet)
+            await follow_rollout(session, client, noun, latest, updated.service_ids, detach=detach, quiet=quiet)
 
         session.run(work)
 

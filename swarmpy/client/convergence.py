@@ -6,20 +6,30 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.client.completion import run_progress, run_to_wait_for
 from swarmpy.client.progress import OUTDATED, Progress, SlotProgress, state_word, trouble
 from swarmpy.client.release_reports import awaits_verdict, hook_output, release_lines, rollback_message
 from swarmpy.client.results import Change
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
-from swarmpy.model.release_progress import awaited_action, is_retired, is_rolling_out, release_stage, requested_action
+from swarmpy.model.release_progress import (
+    awaited_action,
+    awaits_hook,
+    is_retired,
+    is_rolling_out,
+    is_update_open,
+    release_stage,
+    requested_action,
+)
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.retries import is_retried
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import RestartCondition, TaskState, UpdateState
 from swarmpy.model.task import Task
-from swarmpy.model.template import target_ports, task_template
+from swarmpy.model.template import Template, target_ports, task_template
 from swarmpy.model.wishes import desired_node_ids
 
 __all__ = ["Convergence", "Progress", "SlotProgress", "goes_by_nodes", "state_word"]
@@ -44,6 +54,7 @@ class Convergence:
         # A rollback already in progress was not caused by this mutation.
         self._rollback = rollback or service.update_status.state in _ROLLED_BACK
         self._spec_version = service.spec_version
+        self._rolled_out = service.spec if is_update_open(service) and not self._rollback else None
         self._submitted_at = service.updated_at
         self._was_paused_by_hand = requested_action(service) is ReleaseAction.PAUSE
         self._run = run_to_wait_for(service)
@@ -106,7 +117,8 @@ class Convergence:
         ]
         done = sum(slot.done for slot in shown)
         # Canaries may be ready in every slot, and a release may be rolled back until its last stage has ended.
-        converged = done == wanted == len(shown) and release_stage(self._service) is ReleaseStage.NONE
+        is_releasing = release_stage(self._service) is not ReleaseStage.NONE or awaits_hook(self._service)
+        converged = done == wanted == len(shown) and not is_releasing
         at_rest = len(shown) == wanted and all(slot.done or slot.given_up for slot in shown)
         completed = all(slot.state is TaskState.COMPLETE for slot in shown)
         return Progress(
@@ -122,6 +134,7 @@ class Convergence:
             held_up=self._service.allocation_problem or trouble(shown),
             release=release_lines(self._service),
             awaits=self._awaited_action(has_all_slots=len(shown) >= wanted),
+            awaits_hook=awaits_hook(self._service),
         )
 
     @property
@@ -229,7 +242,19 @@ class Convergence:
                 rollback_message(self._service, self._spec_version)
                 or f"service {self._service.name} was rolled back: {status.message or 'the update failed'}"
             )
+        if self._is_superseded():
+            name = self._service.name
+            return (
+                f"service {name}: another command replaced version {self._spec_version} with version "
+                f"{self._service.spec_version} during its update: see `swarmpy service history {name}`"
+            )
         return ""
+
+    def _is_superseded(self) -> bool:
+        """Return whether the version that this mutation rolls out has been replaced by one with other tasks."""
+        if self._rolled_out is None or self._service.spec_version <= self._spec_version:
+            return False
+        return _lasting_template(self._rolled_out) != _lasting_template(self._service.spec)
 
     def _given_up_message(self, slots: Iterable[SlotProgress]) -> str:
         """Return the failure message for the first slot whose restart policy has given up, or "" if none has."""
@@ -250,6 +275,16 @@ def goes_by_nodes(service: Service) -> bool:
 def _has_same_template(version: ServiceVersion, spec: ServiceSpec) -> bool:
     """Return whether tasks of this version can stay, because only their placement rules have changed."""
     return task_template(version.task, version.ports) == task_template(spec.task, target_ports(spec))
+
+
+def _lasting_template(spec: ServiceSpec) -> Template:
+    """Return the task template without what restarts and rotations change, since those carry an update forward."""
+    container = spec.task.container
+    secrets, configs = (
+        tuple(replace(one, payload="") for one in ones) for ones in (container.secrets, container.configs)
+    )
+    task = replace(spec.task, force_update=0, container=replace(container, secrets=secrets, configs=configs))
+    return task_template(task, target_ports(spec))
 
 
 def _recency_key(task: Task) -> tuple[int, float, int]:

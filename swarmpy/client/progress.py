@@ -56,7 +56,8 @@ class Progress(Model, frozen=True):
     counts completed tasks.
 
     `release` has lines on the stage of a release and on its analysis. `awaits` is set once nothing more will happen
-    until the user promotes the canaries or resumes the update.
+    until the user promotes the canaries or resumes the update. `awaits_hook` is set until the before-update command has
+    succeeded.
     """
 
     service_id: str
@@ -72,6 +73,7 @@ class Progress(Model, frozen=True):
     run: int = 0
     release: tuple[str, ...] = ()
     awaits: ReleaseAction = ReleaseAction.NONE
+    awaits_hook: bool = False
 
 
 def state_word(slot: SlotProgress) -> str:

@@ -57,6 +57,7 @@ async def converge(
     show: Callable[[Progress], None],
     rollback: bool = False,
     patience_s: float = PROGRESS_TIMEOUT_S,
+    until: Callable[[Progress], bool] = lambda progress: False,
 ) -> Progress:
     """Wait until the service has matched its spec for `monitor_s` seconds in a row, or its update is complete.
 
@@ -70,10 +71,11 @@ async def converge(
         show: a callback for each change in progress.
         rollback: whether the mutation is a rollback.
         patience_s: how long all unfinished tasks may keep failing or waiting, beyond the service's own deadline.
+        until: ends the wait early, at the first progress without a failure for which it returns True.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION if the update paused or was rolled back, or the service was removed or will
-            start no more tasks; DEADLINE_EXCEEDED if it makes no progress.
+        SwarmError: FAILED_PRECONDITION if the update paused, was rolled back or was superseded, or the service was
+            removed or will start no more tasks; DEADLINE_EXCEEDED if it makes no progress.
     """
     state = Convergence(service, rollback=rollback)
     deadline = _ProgressDeadline(patience_s + service.spec.release.deadline_s)
@@ -90,7 +92,7 @@ async def converge(
         changes = client.watch(kinds=tuple(kinds), since=revision, service_id=service.id)
         try:
             async with _read_into_queue(changes) as queue:
-                progress = await _wait_until_stable(state, queue, monitor_s, show, deadline)
+                progress = await _wait_until_stable(state, queue, monitor_s, show, deadline, until)
         except SwarmError as error:
             if error.code is not Code.COMPACTED:
                 raise
@@ -137,6 +139,7 @@ async def _wait_until_stable(
     monitor_s: float,
     show: Callable[[Progress], None],
     deadline: _ProgressDeadline,
+    until: Callable[[Progress], bool],
 ) -> Progress:
     loop = asyncio.get_running_loop()
     shown: Progress | None = None
@@ -149,7 +152,7 @@ async def _wait_until_stable(
             shown = progress
         if progress.failure:
             raise precondition(progress.failure)
-        if progress.verified or progress.awaits:
+        if progress.verified or progress.awaits or until(progress):
             return progress
         deadline.update(progress, loop.time())
         if progress.converged:

@@ -67,6 +67,15 @@ def awaits_promotion(service: Service) -> bool:
     )
 
 
+def awaits_hook(service: Service) -> bool:
+    """Return whether the current version's hook has yet to succeed, or the managers have yet to decide if it runs."""
+    if service.spec.release.before_update is None:
+        return False
+    if service.release.spec_version == service.spec_version:
+        return service.release.stage is ReleaseStage.HOOK
+    return service.update_status.state is UpdateState.NONE and not service.moves
+
+
 def failed_hook(service: Service) -> HookRun | None:
     """Return the hook's run if its failure stopped the latest update."""
     run = service.hook_run

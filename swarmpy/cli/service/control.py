@@ -21,7 +21,16 @@ if TYPE_CHECKING:
 @click.pass_obj
 def pause(session: Session, refs: Sequence[str]) -> int:
     """Pause the update of services until `service resume`. Scaling does not resume it."""
-    return apply_to_each(session, refs, lambda client, ref: client.services.pause(ref))
+    from swarmpy.model.release_progress import requested_action
+    from swarmpy.model.release_status import ReleaseAction
+
+    async def pause_one(client: Client, ref: str) -> None:
+        before = (await client.services.get(ref)).service
+        await client.services.pause(ref)
+        if requested_action(before) is ReleaseAction.PAUSE:
+            session.warn(f"The update of {before.name} was already paused.")
+
+    return apply_to_each(session, refs, pause_one)
 
 
 @click.command()

@@ -9,8 +9,9 @@ import click
 
 from swarmpy.cli.batch import apply_to_each, collect_each_async
 from swarmpy.cli.flags.values import usage_error
-from swarmpy.cli.service.wait import submit_change, wait_for_convergence, wait_options
+from swarmpy.cli.service.wait import print_if_unchanged, submit_change, wait_options
 from swarmpy.cli.session import Session
+from swarmpy.model.states import ModeKind
 from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
@@ -57,13 +58,14 @@ def restart(session: Session, ref: str, detach: bool, quiet: bool) -> None:
 
     This is an update that changes nothing, so the service's update policy, canary and before-update command apply.
     """
-    submit_change(
-        session,
-        lambda client: client.services.restart(ref),
-        accepted_line=lambda service: ref,
-        detach=detach,
-        quiet=quiet,
-    )
+
+    async def call(client: Client) -> ServiceWriteResult:
+        written = await client.services.restart(ref)
+        if written.service.spec.mode.kind is ModeKind.REPLICATED and not written.service.desired_replicas:
+            session.warn(f"Service {written.service.name} has no tasks to restart.")
+        return written
+
+    submit_change(session, call, accepted_line=lambda service: ref, detach=detach, quiet=quiet)
 
 
 @click.command()
@@ -72,25 +74,25 @@ def restart(session: Session, ref: str, detach: bool, quiet: bool) -> None:
 @click.pass_obj
 def scale(session: Session, targets: Sequence[str], detach: bool) -> int:
     """Set the number of replicas of services."""
+    from swarmpy.cli.service.wait_many import wait_for_each
+
     wanted = dict(map(_parse_scale_argument, targets))
 
     async def change(client: Client, ref: str) -> Service:
+        before = (await client.services.get(ref)).service
         written = await client.services.scale(ref, wanted[ref])
         session.echo(f"{ref} scaled to {wanted[ref]}")
+        print_if_unchanged(session, before, written.service)
         for warning in written.warnings:
             session.warn(f"Warning: {warning}")
         return written.service
 
     async def work(client: Client) -> int:
         changed, failed = await collect_each_async(session, client, tuple(wanted), change)
-        if detach:
-            return failed
-        session.out.flush()
-        services = dict(changed)
-        _, not_converged = await collect_each_async(
-            session, client, tuple(services), lambda client, ref: wait_for_convergence(session, client, services[ref])
-        )
-        return failed or not_converged
+        if not detach:
+            session.out.flush()
+            await wait_for_each(session, client, [service for _, service in changed])
+        return failed
 
     return session.run(work)
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarmpy.cli.service.wait import wait_for_convergence, wait_options
+from swarmpy.cli.service.wait import wait_options
 from swarmpy.cli.session import Session
-from swarmpy.errors import SwarmError
+from swarmpy.errors import SwarmError, precondition
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -25,6 +25,7 @@ def rebalance(session: Session, refs: Sequence[str], detach: bool, quiet: bool) 
 
     As few tasks as possible are moved, following the service's update policy.
     """
+    from swarmpy.cli.service.wait_many import wait_for_each
 
     async def work(client: Client) -> int:
         moving, failed = [], 0
@@ -42,11 +43,25 @@ def rebalance(session: Session, refs: Sequence[str], detach: bool, quiet: bool) 
                 session.echo(line)
             moving.append(result.service)
         session.out.flush()
-        for service in () if detach else moving:
-            await wait_for_convergence(session, client, service, quiet=quiet)
+        if moving and not detach:
+            await wait_for_each(session, client, moving, quiet=quiet)
+            await _check_moves(client, moving)
         return failed
 
     return session.run(work)
+
+
+async def _check_moves(client: Client, services: Sequence[Service]) -> None:
+    """Raise FAILED_PRECONDITION if a task stayed, as it does when its new node stops accepting tasks meanwhile."""
+    from swarmpy.client import TaskFilter
+
+    tasks = await client.tasks.list(TaskFilter(service_ids=tuple(service.id for service in services)))
+    running = {task.id for task in tasks if task.is_wanted}
+    stayed = [
+        f"{service.name}.{move.slot}" for service in services for move in service.moves if move.task_id in running
+    ]
+    if stayed:
+        raise precondition(f"{', '.join(stayed)} did not move: check `swarmpy node ls`, and rebalance again")
 
 
 async def _describe_moves(client: Client, service: Service) -> Iterator[str]:

@@ -13,7 +13,7 @@ from swarmpy.cli.service.autoscaling_flags import settle_replicas
 from swarmpy.cli.service.flags import UNSUPPORTED_FLAGS, UPDATE_FLAGS
 from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver, parse_resolve_policy
 from swarmpy.cli.service.spec_builder import NON_SPEC_FLAGS, update_spec
-from swarmpy.cli.service.wait import submit_change
+from swarmpy.cli.service.wait import print_if_unchanged, submit_change
 from swarmpy.cli.session import Session
 
 if TYPE_CHECKING:
@@ -45,7 +45,11 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
         resolver = ServiceImageResolver(session, client, policy, with_auth=flags.enabled("with-registry-auth"))
         # Resolve --image even if the name is unchanged, so that users can pick up a tag that has moved.
         wanted = await (resolver.resolve(spec) if flags.any("image") else resolver.refresh(spec))
-        return await client.services.update(service, wanted, auth=await resolver.credentials(wanted))
+        auth = await resolver.credentials(wanted)
+        written = await client.services.update(service, wanted, auth=auth)
+        if auth is None:
+            print_if_unchanged(session, service, written.service)
+        return written
 
     submit_change(
         session,

@@ -85,6 +85,14 @@ async def wait_for_convergence(
     await print_warnings(session, client, [service])
 
 
+def print_if_unchanged(session: Session, before: Service, after: Service) -> None:
+    """Say so if an update changed no setting, and neither resumed an update nor repeated a hook or a job."""
+    is_resumed = before.update_status.state.is_paused and not after.update_status.state.is_paused
+    is_same = (before.spec, before.spec_version, before.iteration) == (after.spec, after.spec_version, after.iteration)
+    if is_same and not is_resumed:
+        session.warn(f"Service {after.name} is unchanged: it already has these settings.")
+
+
 def print_next_step(session: Session, progress: Progress) -> None:
     """Print the commands that continue and cancel an update, if it waits for the user."""
     if progress.awaits:

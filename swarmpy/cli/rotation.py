@@ -1,0 +1,62 @@
+"""Following the rollout of a secret's or config's new data, for `secret rotate` and `config update`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from swarmpy.cli.service.wait_many import wait_for_each
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.payloads import mounted_files
+
+if TYPE_CHECKING:
+    from swarmpy.cli.session import Session
+    from swarmpy.client import Client
+    from swarmpy.model.config import Config
+    from swarmpy.model.secret import Secret
+    from swarmpy.model.service import Service
+
+
+async def follow_rollout(
+    session: Session,
+    client: Client,
+    noun: str,
+    latest: Config | Secret,
+    service_ids: Sequence[str],
+    *,
+    detach: bool,
+    quiet: bool,
+) -> None:
+    """Name the services that the managers have updated and, unless detached, wait for them.
+
+    Raises:
+        SwarmError: the update of a service failed, or the managers refused to start it.
+    """
+    services = [(await client.services.get(service_id)).service for service_id in service_ids]
+    for service in services:
+        session.echo(f"Updating service {service.name}")
+    session.out.flush()
+    failures = []
+    try:
+        await wait_for_each(session, client, () if detach else services, quiet=quiet)
+    except SwarmError as error:
+        if error.retryable:
+            raise
+        failures.append(error.message)
+    behind = sorted(one.service.name for one in await client.services.list() if _is_behind(one.service, latest))
+    if failures or behind:
+        outcome = f"{noun} {latest.name} is at version {latest.number}"
+        if behind:
+            outcome += (
+                f", but an earlier one is still used by {', '.join(behind)}: fix the cause, and repeat this command "
+                "with the same data"
+            )
+        raise precondition("\n".join((*failures, outcome)))
+
+
+def _is_behind(service: Service, latest: Config | Secret) -> bool:
+    """Return whether a service should have the latest data and has not. A job without a schedule is left alone."""
+    if service.spec.mode.kind.is_job and service.spec.mode.schedule is None:
+        return False
+    payloads = (reference.payload.rpartition(".") for _, reference in mounted_files(service.spec.task.container))
+    return any(object_id == latest.id and int(number) < latest.number for object_id, _, number in payloads)
