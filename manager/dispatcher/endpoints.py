@@ -26,13 +26,14 @@ from swarmpy.model.endpoints import (
     NodeAddress,
     ServiceEndpoint,
     ServiceNetwork,
+    TaskHostPorts,
 )
 from swarmpy.model.hostnames import task_hostname
 from swarmpy.model.network import PREDEFINED, to_network_row
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import is_withheld
 from swarmpy.model.service import Service
-from swarmpy.model.states import EndpointMode, MountType
+from swarmpy.model.states import EndpointMode, MountType, NodeState
 from swarmpy.model.task import Task
 
 MAX_HISTORY_UPDATES: Final = 256
@@ -85,6 +86,7 @@ def task_backend(task: Task, node: Node, *, autoscaled: bool = False) -> Backend
         closed_ports=task.closed_ports,
         starting=not task.ready,
         autoscaled=autoscaled,
+        node_is_down=node.state is NodeState.DOWN,
     )
 
 
@@ -104,7 +106,10 @@ def task_neighbor(task: Task, node: Node, hostname: str = "", *, withheld: bool 
 
 def node_address(node: Node | None) -> NodeAddress | None:
     """Return a node's data address; None if the node is gone or has not reported one."""
-    return NodeAddress(node_id=node.id, address=node.data_addr) if node is not None and node.data_addr else None
+    if node is None or not node.data_addr:
+        return None
+    is_down = node.state is NodeState.DOWN
+    return NodeAddress(node_id=node.id, address=node.data_addr, is_down=is_down, boot_id=node.boot_id)
 
 
 def changed_releases(commit: Commit) -> list[str]:
@@ -158,6 +163,9 @@ class EndpointSet:
                 backends[task.id] = found
             if task.networks and (neighbor_row := self._neighbour_of(task)) is not None:
                 neighbours[task.id] = neighbor_row
+        self._host_ports = EndpointRowChangeTracker(
+            {task.id: ports for task in view.all(TASKS) if (ports := self._host_ports_of(task)) is not None}
+        )
         self._containers = {row.id: row for row in view.all(ATTACHMENTS)}
         for row in self._containers.values():
             service, backend_row, container_neighbor_row = self._container_rows(row)
@@ -175,7 +183,14 @@ class EndpointSet:
 
     @property
     def has_pending(self) -> bool:
-        tables = (self._services, self._backends, self._networks, self._neighbours, self._node_addresses)
+        tables = (
+            self._services,
+            self._backends,
+            self._networks,
+            self._neighbours,
+            self._host_ports,
+            self._node_addresses,
+        )
         return any(entry.has_pending for entry in tables)
 
     @property
@@ -215,6 +230,7 @@ class EndpointSet:
             else:
                 self._nodes.pop(node_change.id, None)
             changed |= self._node_addresses.put(node_change.id, node_address(node_change.after))
+            changed |= self._follow_node_state(node_change.before, node_change.after)
         for network_change in commit.changes_to(NETWORKS):
             network = network_change.after
             row = to_network_row(network) if network is not None and network.subnet else None
@@ -232,17 +248,35 @@ class EndpointSet:
             changed |= self._services.put(service_change.id, endpoint)
         for container_id, container in self._affected_containers(commit).items():
             changed |= self._apply_container(container_id, container)
+        changed |= self._apply_tasks(commit, moved_tasks)
+        if changed:
+            self.revision = commit.revision
+
+    def _follow_node_state(self, before: Node | None, after: Node | None) -> bool:
+        """Update the backends on a node that has gone down or come back, and return whether there are any."""
+        if before is None or after is None or (before.state is NodeState.DOWN) == (after.state is NodeState.DOWN):
+            return False
+        rows = [row for row in self._backends.rows if row.node_id == after.id]
+        for row in rows:
+            self._backends.put(row.task_id, msgspec.structs.replace(row, node_is_down=after.state is NodeState.DOWN))
+        return bool(rows)
+
+    def _apply_tasks(self, commit: Commit, moved_tasks: Iterable[Task]) -> bool:
+        """Update the rows of tasks, and return whether any changed."""
+        changed = False
         for task_change in commit.changes_to(TASKS):
             before, after = task_change.before, task_change.after
             if (before is not None and before.is_discoverable) or (after is not None and after.is_discoverable):
                 changed |= self._backends.put(task_change.id, self._backend_of(after))
             if (before is not None and before.networks) or (after is not None and after.networks):
                 changed |= self._neighbours.put(task_change.id, self._neighbour_of(after))
+            if (before is not None and before.host_ports) or (after is not None and after.host_ports):
+                changed |= self._host_ports.put(task_change.id, self._host_ports_of(after))
         for task in moved_tasks:
             changed |= self._backends.put(task.id, self._backend_of(task))
             changed |= self._neighbours.put(task.id, self._neighbour_of(task))
-        if changed:
-            self.revision = commit.revision
+            changed |= self._host_ports.put(task.id, self._host_ports_of(task))
+        return changed
 
     def _track_release(self, service_id: str, service: Service | None) -> None:
         self._releasing.pop(service_id, None)
@@ -260,6 +294,7 @@ class EndpointSet:
         backends, removed_backends = self._backends.take_changes()
         networks, removed_networks = self._networks.take_changes()
         neighbours, removed_neighbours = self._neighbours.take_changes()
+        host_ports, removed_host_ports = self._host_ports.take_changes()
         nodes, removed_nodes = self._node_addresses.take_changes()
         update = EndpointsUpdate(
             revision=self.revision,
@@ -272,6 +307,8 @@ class EndpointSet:
             removed_neighbours=removed_neighbours,
             nodes=nodes,
             removed_nodes=removed_nodes,
+            host_ports=host_ports,
+            removed_host_ports=removed_host_ports,
         )
         update = _with_backends(update, backends)
         self._published.append(EncodedEndpointsUpdate(self._published_revision, self.revision, ENCODER.encode(update)))
@@ -307,6 +344,7 @@ class EndpointSet:
             networks=tuple(self._networks.rows),
             neighbours=tuple(self._neighbours.rows),
             nodes=tuple(self._node_addresses.rows),
+            host_ports=tuple(self._host_ports.rows),
         )
         update = _with_backends(update, self._backends.rows)
         return EncodedEndpointsUpdate(0, self._published_revision, ENCODER.encode(update))
@@ -351,6 +389,14 @@ class EndpointSet:
             backend = with_aliases(backend, aliases.get(task.spec_version, {}))
         service = self._releasing.get(task.service_id)
         return backend if service is None else release_backend(service, task, backend)
+
+    def _host_ports_of(self, task: Task | None) -> TaskHostPorts | None:
+        if task is None or not task.host_ports or not task.occupies_node:
+            return None
+        node = self._nodes.get(task.node_id)
+        if node is None:
+            return None
+        return TaskHostPorts(task_id=task.id, node_id=node.id, node_addr=node.data_addr, ports=task.host_ports)
 
     def _neighbour_of(self, task: Task | None) -> Neighbour | None:
         """Return a task's neighbour row.

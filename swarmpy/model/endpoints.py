@@ -170,6 +170,7 @@ class Backend(Model, frozen=True):
         analyzed_version: the task's version while a release of its service is under analysis, otherwise 0.
         max_latency_s: the response time above which that analysis counts a request as slow; 0 for none.
         autoscaled: the task may have been added to relieve the others, so persistent HTTP connections are spread again.
+        node_is_down: the task was kept although its node is down, and may be unreachable. It is used as a last resort.
     """
 
     task_id: str
@@ -186,6 +187,7 @@ class Backend(Model, frozen=True):
     analyzed_version: int = 0
     max_latency_s: float = 0.0
     autoscaled: bool = False
+    node_is_down: bool = False
 
 
 def backends_for(backends: Sequence[Backend], port: TargetPort) -> list[Backend]:
@@ -218,20 +220,34 @@ class Neighbour(Model, frozen=True):
     is_named: bool = False
 
 
+class TaskHostPorts(Model, frozen=True):
+    """A task's ports on its node, from their allocation until the task is known to have stopped, ready or not."""
+
+    task_id: str
+    node_id: str
+    node_addr: str
+    ports: tuple[HostPort, ...]
+
+
 class NodeAddress(Model, frozen=True):
-    """A node's data address, which is also the source of its connections to tasks on other nodes."""
+    """A node's data address, which is also the source of its connections to tasks on other nodes.
+
+    If the node is down or its `boot_id` changes, its tasks may have vanished without closing their connections.
+    """
 
     node_id: str
     address: str
+    is_down: bool = False
+    boot_id: str = ""
 
 
 class EndpointsUpdate(Model, frozen=True):
     """An endpoint update that covers all changes up to and including store revision `revision`.
 
-    A `complete` update replaces all state. Otherwise `services`, `backends`, `networks`, `neighbours` and `nodes` are
-    added or replaced by id (the task id for backends and neighbours), and the `removed_*` ids are deleted. Removing a
-    service removes its backends. Neighbours remain, even on a removed network. A complete update without nodes comes
-    from an earlier release, which does not send them. Updates arrive in increasing order of `revision`.
+    A `complete` update replaces all state. Otherwise `services`, `backends`, `networks`, `neighbours`, `host_ports` and
+    `nodes` are added or replaced by id (the task id for a task's rows), and the `removed_*` ids are deleted. Removing a
+    service removes its backends. Neighbours remain, even on a removed network. Earlier releases send no `host_ports`,
+    and the earliest no `nodes`. Updates arrive in increasing order of `revision`.
 
     `starting_backends` and `canary_backends` are sent separately from `backends` so that data planes of earlier
     releases, which would treat them as ordinary ones, ignore them.
@@ -251,6 +267,8 @@ class EndpointsUpdate(Model, frozen=True):
     removed_nodes: tuple[str, ...] = ()
     starting_backends: tuple[Backend, ...] = ()
     canary_backends: tuple[Backend, ...] = ()
+    host_ports: tuple[TaskHostPorts, ...] = ()
+    removed_host_ports: tuple[str, ...] = ()
 
     @property
     def all_backends(self) -> tuple[Backend, ...]:

@@ -11,10 +11,13 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.allocator.subnets import FIRST_VNI, VNI_COUNT
+from swarmpy.model import endpoints
 from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS, EgressConfig, HostPortForward, Transport
 from swarmpy.worker.network.nft.host_table import HostNftTable
+from swarmpy.worker.network.snapshot import PrivatePort
 from tests.support.netlab import TIMEOUT_S, tcp_probe, tcp_server, udp_probe, udp_server
-from tests.support.nft_host import HOST, KEY, LINKS, OUTSIDE, TASKS, HostLab
+from tests.support.nft_host import GATEWAY, HOST, KEY, LINKS, OUTSIDE, TASKS, HostLab
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]
 
@@ -78,6 +81,36 @@ def test_private_port_is_reachable_only_from_nodes(lab: HostLab) -> None:
             assert not lab.outside.can_reach(HOST, 20000)
             print("still here", file=lines, flush=True)
             assert lines.readline() == "still here\n"
+
+
+def test_task_reaches_no_private_port_of_any_node(lab: HostLab) -> None:
+    """`outside` stands for another node. Both have a task at port 20000, and another program at port 27017."""
+    ports = [PrivatePort(node, endpoints.Transport.TCP, 20000) for node in (HOST, OUTSIDE)]
+    lab.table.set_task_ports(ports, IPv4Address(HOST))
+    for node in (lab.host, lab.outside):
+        for port in (20000, 27017):
+            lab.enter_context(tcp_server(node, "0.0.0.0", port))
+    assert [lab.tasks[0].can_reach(address, 20000) for address in (OUTSIDE, HOST, GATEWAY)] == [False] * 3
+    assert [lab.tasks[0].can_reach(address, 27017) for address in (OUTSIDE, HOST, GATEWAY)] == [True] * 3
+    assert lab.host.can_reach(OUTSIDE, 20000)
+    lab.table.set_task_ports([], IPv4Address(HOST))
+    assert lab.tasks[0].can_reach(OUTSIDE, 20000)
+
+
+def test_vxlan_packets_are_accepted_only_from_nodes(lab: HostLab) -> None:
+    dockers_vni = 4097
+    with lab.host.socket(socket.SOCK_DGRAM) as tunnel, lab.outside.socket(socket.SOCK_DGRAM) as sender:
+        tunnel.bind((HOST, 4789))
+
+        def first_to_arrive(*vnis: int) -> int:
+            for vni in vnis:
+                sender.sendto(b"\x08\0\0\0" + (vni << 8).to_bytes(4, "big"), (HOST, 4789))
+            return int.from_bytes(tunnel.recv(8)[4:7], "big")
+
+        lab.table.set_nodes([IPv4Address(HOST)])
+        assert first_to_arrive(FIRST_VNI, FIRST_VNI + VNI_COUNT - 1, dockers_vni) == dockers_vni
+        lab.table.set_nodes([IPv4Address(HOST), IPv4Address(OUTSIDE)])
+        assert first_to_arrive(FIRST_VNI) == FIRST_VNI
 
 
 def test_internal_task_has_no_egress_but_is_reachable(lab: HostLab) -> None:
@@ -252,6 +285,7 @@ def test_rules_match_those_compiled_by_nft(lab: HostLab) -> None:
     lab.table.change(add=[published(20000, target_port=5432, private=True)])
     lab.table.set_nodes([IPv4Address(HOST)])
     lab.table.set_internal_only(f"{LINKS.prefix}{0:07}", enclosed=True)
+    lab.table.set_task_ports([PrivatePort(HOST, endpoints.Transport.TCP, 20000)], IPv4Address(HOST))
     lab.table.set_gateways([IPv4Address("172.20.0.1")])
     lab.table.set_local_addresses([IPv4Address("172.20.0.2")])
     lab.table.set_bridged(map(IPv4Address, TASKS))

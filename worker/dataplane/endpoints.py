@@ -59,8 +59,13 @@ class EndpointTable:
         return MappingProxyType(self._services)
 
     def backends(self, service_id: str) -> tuple[Backend, ...]:
-        """Return the backends that get a service's traffic, ordered by slot; () if there are none."""
-        return tuple([backend for backend in self._by_service.get(service_id, ()) if not backend.standby])
+        """Return the backends that get a service's traffic, ordered by slot; () if there are none.
+
+        Those on nodes that are down are left out, unless no other one is ready.
+        """
+        serving = [backend for backend in self._by_service.get(service_id, ()) if not backend.standby]
+        up = [backend for backend in serving if not backend.node_is_down]
+        return tuple(serving if all(backend.starting for backend in up) else up)
 
     def is_backend(self, task_id: str) -> bool:
         return task_id in self._backends

@@ -35,7 +35,7 @@ from swarmpy.worker.network.nft.host_rules import EgressConfig as TaskLinks
 from swarmpy.worker.network.nft.host_rules import HostPortForward
 from swarmpy.worker.network.nft.host_table import HostNftTable
 from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
-from swarmpy.worker.network.snapshot import NetworkSnapshot, VipUpdate
+from swarmpy.worker.network.snapshot import NetworkSnapshot, PrivatePort, VipUpdate
 from swarmpy.worker.network.task_tables import TaskVipTableManager
 from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig
 
@@ -145,6 +145,7 @@ class HostNetwork:
             self._ensure_network(link)
         if snapshot is not None:
             self._table.set_nodes(snapshot.nodes)
+            self._table.set_task_ports(snapshot.private_ports, self._config.data_address)
             # Do this before joining, so that the local entry overrides any stale remote one for this address.
             self._set_neighbours(snapshot.neighbours)
         for link in wiring.links:
@@ -282,8 +283,11 @@ class HostNetwork:
         neighbours: Mapping[str, tuple[Neighbour, ...]],
         vip_updates: Iterable[VipUpdate],
         nodes: Collection[IPv4Address] | None,
+        private_ports: Collection[PrivatePort] | None = None,
     ) -> frozenset[str]:
         """Apply endpoint changes, and return the IDs of tasks whose VIP table could not be updated."""
+        if private_ports is not None:
+            self._table.set_task_ports(private_ports, self._config.data_address)
         if nodes is not None:
             self._table.set_nodes(nodes)
             self._log_shadowed_peers(nodes)

@@ -18,7 +18,7 @@ from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.link.pool import SubnetConstraints
 from swarmpy.worker.network.records import TaskNetworkConfigStore
-from swarmpy.worker.network.snapshot import NetworkSnapshot, VipUpdate
+from swarmpy.worker.network.snapshot import NetworkSnapshot, PrivatePort, VipUpdate
 from swarmpy.worker.network.view import NetworkView, PendingNetworkChanges, ipv4_addresses
 from swarmpy.worker.network.wiring import TaskNetworkConfig
 
@@ -37,11 +37,13 @@ class NetworkApplier(Protocol):
         neighbours: Mapping[str, tuple[Neighbour, ...]],
         vip_updates: Iterable[VipUpdate],
         nodes: frozenset[IPv4Address] | None,
+        private_ports: frozenset[PrivatePort] | None,
     ) -> frozenset[str]:
         """Apply the changes, and return the IDs of tasks whose table could not be updated.
 
         Args:
             nodes: the data addresses of all nodes; None if unchanged.
+            private_ports: the private ports of all tasks in the cluster; None if unchanged.
         """
 
     async def cleanup_step(self) -> bool:
@@ -57,7 +59,15 @@ class KernelNetworkSync:
 
     busy: frozenset[str] = frozenset()
 
-    def __init__(self, data_address: str, records: TaskNetworkConfigStore, clock: Clock) -> None:
+    def __init__(
+        self, data_address: str, records: TaskNetworkConfigStore, clock: Clock, on_update: Callable[[], None]
+    ) -> None:
+        """Create the control loop.
+
+        Args:
+            on_update: called after each update has reached `view`.
+        """
+        self._on_update = on_update
         self._data_address = data_address
         self._records = records
         self._clock = clock
@@ -78,9 +88,14 @@ class KernelNetworkSync:
         self._needs_full_sync = True
         self.applied = 0
 
+    @property
+    def view(self) -> NetworkView:
+        return self._view
+
     def apply_update(self, update: EndpointsUpdate) -> None:
         """Accept an update. `applied` advances once it is in effect, or immediately if no task is attached."""
         self._view.apply(update)
+        self._on_update()
         if not self._records.rows:
             self._view.pop_changes()
             self.applied = self._view.revision
@@ -105,7 +120,7 @@ class KernelNetworkSync:
             self._full_sync_tasks.add(wiring.task_id)
             return None
         neighbours = {network_id: self._view.neighbours(network_id) for network_id in wiring.networks}
-        return NetworkSnapshot(neighbours, self._view.vips(wiring.networks), self._view.nodes)
+        return NetworkSnapshot(neighbours, self._view.vips(wiring.networks), self._view.nodes, self._view.private_ports)
 
     def resync(self) -> None:
         """Schedule a full resync, after the tables were reopened."""
@@ -154,9 +169,10 @@ class KernelNetworkSync:
         neighbours = {n: view.neighbours(n) for n in here if everything or n in changes.neighbours}
         nodes = view.nodes if changes.nodes or everything else None
         vip_updates = self._vip_updates(changes.vips, full_sync_tasks)
-        is_due = neighbours or vip_updates or nodes is not None
+        ports = view.private_ports if changes.private_ports or everything else None
+        is_due = neighbours or vip_updates or nodes is not None or ports is not None
         try:
-            failed = await kernel.apply_changes(neighbours, vip_updates, nodes) if is_due else frozenset[str]()
+            failed = await kernel.apply_changes(neighbours, vip_updates, nodes, ports) if is_due else frozenset[str]()
         except SwarmError as error:
             _log.warning("network_sync_failed", error=error.message)
             self._full_sync_tasks |= self._records.rows.keys()

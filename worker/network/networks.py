@@ -36,10 +36,11 @@ from swarmpy.worker.network.keys import NetworkKeySync
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.link.paths import VXLAN_PORT, NodeNetworkConfig, save_vxlan_port
 from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
+from swarmpy.worker.network.lost_tasks import LostTaskMonitor, TaskConnections
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
 from swarmpy.worker.network.records import DnatRouteRecord, TaskNetworkConfigStore
 from swarmpy.worker.network.resolver import EMPTY_RESOLV_CONF, ResolvConf, parse_resolv_conf, task_resolv_conf
-from swarmpy.worker.network.snapshot import VipUpdate
+from swarmpy.worker.network.snapshot import PrivatePort, VipUpdate
 from swarmpy.worker.network.wiring import (
     TaskNetworkConfig,
     no_macvlan_parent,
@@ -109,10 +110,12 @@ class NodeNetworks:
         self._thread = NetworkThread(self._open, clock)
         self._repair_needed = asyncio.Event()
         self._dnat_record_path = config.state_dir / "run" / FORWARDED_PORTS_FILE
-        self.kernel_sync = KernelNetworkSync(str(config.data_address), self._records, clock)
+        address = str(config.data_address)
+        self.lost_tasks: LostTaskMonitor = LostTaskMonitor(lambda: self.kernel_sync.view, self._task_connections, clock)
+        self.kernel_sync = KernelNetworkSync(address, self._records, clock, self.lost_tasks.wake)
         self.keys = NetworkKeySync(self._thread, clock)
         self._respects_firewalls = respects_firewalls
-        probe = partial(task_liveness.probe_ports, source=str(config.data_address), clock=clock)
+        probe = partial(task_liveness.probe_ports, source=address, clock=clock)
         self.publishing = (
             PortPublisher(dnat_addresses, clock, probe, DnatRouteRecord(self._dnat_record_path))
             if dnat_addresses
@@ -134,8 +137,19 @@ class NodeNetworks:
             group.create_task(self._repair_links())
             group.create_task(self.kernel_sync.run(self))
             group.create_task(self.keys.run())
+            group.create_task(self.lost_tasks.run())
             if self.publishing is not None:
                 group.create_task(self.publishing.run(self))
+
+    def _task_connections(self) -> TaskConnections:
+        # Imported lazily, because it is needed only after a node has been lost.
+        from swarmpy.worker.network.connection_reset import KernelConnections, LocalNamespace
+
+        namespaces = (
+            LocalNamespace(self._config.namespace(w.task_id), w.networks) for w in self._records.rows.values()
+        )
+        address = str(self._config.data_address)
+        return KernelConnections(namespaces, address, self._clock, forwards_ports=self.publishing is not None)
 
     def _opened(self) -> None:
         self.kernel_sync.resync()
@@ -341,10 +355,13 @@ class NodeNetworks:
         neighbours: Mapping[str, tuple[Neighbour, ...]],
         vip_updates: Iterable[VipUpdate],
         nodes: frozenset[IPv4Address] | None,
+        private_ports: frozenset[PrivatePort] | None,
     ) -> frozenset[str]:
         """Apply endpoint changes, and return the IDs of tasks whose VIP table could not be updated."""
         await self._thread.open()
-        return await self._thread.submit(lambda machine: machine.apply_changes(neighbours, vip_updates, nodes))
+        return await self._thread.submit(
+            lambda machine: machine.apply_changes(neighbours, vip_updates, nodes, private_ports)
+        )
 
     async def set_ports(
         self, routes: Mapping[task_liveness.PortAddress, tuple[task_liveness.PortAddress, ...]]

@@ -5,21 +5,33 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address
+from typing import NamedTuple
 
+from swarmpy.model.endpoints import Transport
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.nft.vip import Vip
+
+
+class PrivatePort(NamedTuple):
+    """A port on a node's data address through which load balancers reach a task."""
+
+    address: str
+    transport: Transport
+    port: int
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkSnapshot:
     """A snapshot of a task's networks: each network's neighbours, and all VIPs.
 
-    `nodes` are the data addresses of the cluster's nodes, which may reach the task's private ports.
+    `nodes` are the data addresses of the cluster's nodes, which may reach the task's private ports. The task
+    may reach none of the cluster's `private_ports`.
     """
 
     neighbours: Mapping[str, tuple[Neighbour, ...]]
     vips: tuple[Vip, ...]
     nodes: frozenset[IPv4Address] = frozenset()
+    private_ports: frozenset[PrivatePort] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

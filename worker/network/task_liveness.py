@@ -129,12 +129,17 @@ def one_per_host(backends: Iterable[PortAddress], round_number: int) -> list[Por
 
 
 async def probe_ports(
-    backends: Sequence[PortAddress], *, source: str, clock: Clock
+    backends: Sequence[PortAddress],
+    *,
+    source: str,
+    clock: Clock,
+    open_socket: Callable[[PortAddress], socket.socket] = lambda _: probe_socket(),
 ) -> dict[PortAddress, TcpProbeResult]:
     """Probe whether these ports are listening. The handshake is never completed, so the task does not notice.
 
     Args:
-        source: the source address for probes to other machines.
+        source: the source address for probes to other machines; empty to let the kernel choose.
+        open_socket: returns the `probe_socket` for a backend, which may be in another network namespace.
     """
     results = dict.fromkeys(backends, TcpProbeResult.NONE)
     waiting: dict[int, tuple[socket.socket, PortAddress]] = {}
@@ -151,7 +156,7 @@ async def probe_ports(
 
         try:
             for backend in backends:
-                sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                sock = open_socket(backend)
                 waiting[sock.fileno()] = sock, backend
                 if _start_connect(sock, backend, source):
                     ready.register(sock, select.EPOLLOUT)
@@ -165,6 +170,10 @@ async def probe_ports(
     return results
 
 
+def probe_socket() -> socket.socket:
+    return socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+
+
 def _start_connect(sock: socket.socket, backend: PortAddress, source: str) -> bool:
     """Start a non-blocking connect. Its result is the socket's SO_ERROR once it becomes writable.
 
@@ -175,7 +184,7 @@ def _start_connect(sock: socket.socket, backend: PortAddress, source: str) -> bo
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
     with contextlib.suppress(OSError):
-        if not backend.address.startswith("127."):
+        if source and not backend.address.startswith("127."):
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
             sock.bind((source, 0))
         return sock.connect_ex((backend.address, backend.port)) in (0, errno.EINPROGRESS)

@@ -1,24 +1,39 @@
-"""A view of the cluster's networks, built from endpoint updates: the node of each address, and VIP backends. Pure."""
+"""A view of the cluster's networks, built from endpoint updates: tasks' addresses and ports, and VIP backends. Pure."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
+from typing import NamedTuple
 
-from swarmpy.model.endpoints import Backend, EndpointsUpdate
+from swarmpy.model.endpoints import Backend, EndpointsUpdate, NodeAddress, TaskHostPorts, Transport
 from swarmpy.model.weights import weighted_cycle
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.nft.vip import Vip, VipPort
+from swarmpy.worker.network.snapshot import PrivatePort
+
+
+class TaskAddress(NamedTuple):
+    """An address at which a task has TCP connections: a `port` on its node, or all ports of its address on a network.
+
+    `vip` is its service's VIP on that network, if any.
+    """
+
+    task_id: str
+    address: str
+    port: int = 0
+    network_id: str = ""
+    vip: str = ""
 
 
 @dataclass(slots=True)
 class PendingNetworkChanges:
-    """Pending changes: VIPs by network, networks whose members changed, and whether any node changed.
+    """Pending changes: VIPs by network, networks whose members changed, and whether nodes or private ports did.
 
     `urgent` is set if a VIP changed other than by gaining backends, because delaying that would affect clients.
     """
@@ -27,6 +42,7 @@ class PendingNetworkChanges:
     neighbours: set[str] = field(default_factory=set)
     nodes: bool = False
     urgent: bool = False
+    private_ports: bool = False
 
     def add(self, later: PendingNetworkChanges) -> None:
         """Merge later changes into this object."""
@@ -35,6 +51,7 @@ class PendingNetworkChanges:
         self.neighbours |= later.neighbours
         self.nodes |= later.nodes
         self.urgent |= later.urgent
+        self.private_ports |= later.private_ports
 
 
 class NetworkView:
@@ -52,7 +69,10 @@ class NetworkView:
         self._vips_by_service: dict[str, dict[str, IPv4Address]] = {}
         self._members: defaultdict[str, dict[str, tuple[str, str]]] = defaultdict(dict)  # addresses by network and task
         self._joined: dict[str, frozenset[str]] = {}
-        self._nodes: dict[str, str] = {}
+        self._nodes: dict[str, NodeAddress] = {}
+        self._host_ports: dict[str, TaskHostPorts] = {}
+        self._backend_ports: dict[str, TaskHostPorts] = {}  # a leader of release 0.3.0 sends only these
+        self._suspects: set[TaskAddress] = set()
         self._pending = PendingNetworkChanges()
         self.is_known = False
 
@@ -62,20 +82,65 @@ class NetworkView:
 
     def apply(self, update: EndpointsUpdate) -> None:
         """Apply an update. Stale updates are ignored."""
-        change = self._table.apply(update)
-        if change is None:
+        if not update.complete and update.revision < self.revision:
             return
+        self._update_nodes(update)  # first, because the same update may remove the rows of a lost node's tasks
+        change = self._table.apply(update)
+        assert change is not None, "the update is not stale"
         self.is_known = self.is_known or update.complete
-        self._update_nodes(update)
+        self._update_host_ports(update, change)
         self._refresh_tasks(change.moves.tasks)
         self._rebuild_vips(self._affected_services(change))
 
     def _update_nodes(self, update: EndpointsUpdate) -> None:
         nodes = {} if update.complete else {n: a for n, a in self._nodes.items() if n not in update.removed_nodes}
-        nodes.update((row.node_id, row.address) for row in update.nodes)
-        if nodes != self._nodes:
-            self._nodes = nodes
-            self._pending.nodes = True
+        nodes.update((row.node_id, row) for row in update.nodes)
+        if nodes == self._nodes:
+            return
+        self._suspects.update(self._addresses_on({n for n, old in self._nodes.items() if _is_lost(old, nodes.get(n))}))
+        self._pending.nodes |= {row.address for row in nodes.values()} != {row.address for row in self._nodes.values()}
+        self._nodes = nodes
+
+    def _update_host_ports(self, update: EndpointsUpdate, change: EndpointDiff) -> None:
+        for task_id in [*self._host_ports] if update.complete else update.removed_host_ports:
+            self._pending.private_ports |= self._host_ports.pop(task_id, None) is not None
+        self._host_ports.update((row.task_id, row) for row in update.host_ports)
+        self._pending.private_ports |= bool(update.host_ports)
+        for task_id in change.withdrawn:
+            self._pending.private_ports |= self._backend_ports.pop(task_id, None) is not None
+        for one in update.all_backends:
+            if one.ports and one.task_id not in self._host_ports:
+                self._backend_ports[one.task_id] = TaskHostPorts(one.task_id, one.node_id, one.address, one.ports)
+                self._pending.private_ports = True
+
+    def pop_suspects(self) -> set[TaskAddress]:
+        """Return the addresses of tasks that may have vanished without closing their connections.
+
+        These are the tasks on nodes that are down, or that were down, removed or rebooted since the last call.
+        """
+        suspects, self._suspects = self._suspects, set()
+        return suspects.union(self._addresses_on({n for n, row in self._nodes.items() if row.is_down}))
+
+    def has_host_ports(self, task_id: str) -> bool:
+        """Return whether a task has ports on its node, and is not known to have stopped."""
+        return task_id in self._host_ports
+
+    def _addresses_on(self, node_ids: Collection[str]) -> Iterator[TaskAddress]:
+        """Yield the addresses at which this node reaches the tasks on these nodes."""
+        if not node_ids:
+            return
+        for row in self._table.neighbours.rows.values():
+            if row.node_id in node_ids:
+                vips = self._vips_by_service.get(row.service_id, {})
+                for one in row.addresses:
+                    yield TaskAddress(row.task_id, one.address, 0, one.network_id, str(vips.get(one.network_id, "")))
+        for task in self._host_ports.values():
+            for port in task.ports if task.node_id in node_ids else ():
+                address = port.reached_at(task.node_addr)
+                # A port on another node's loopback address is not the port with that address here.
+                is_reachable = address == task.node_addr or not address.startswith("127.")
+                if port.transport is Transport.TCP and is_reachable and ipv4_addresses([address]):
+                    yield TaskAddress(task.task_id, address, port.port)
 
     def pop_changes(self) -> PendingNetworkChanges:
         """Return and clear the changes since the last call."""
@@ -85,7 +150,18 @@ class NetworkView:
     @property
     def nodes(self) -> frozenset[IPv4Address]:
         """The data addresses of the cluster's nodes; empty until a manager sends them."""
-        return ipv4_addresses(self._nodes.values())
+        return ipv4_addresses(row.address for row in self._nodes.values())
+
+    @property
+    def private_ports(self) -> frozenset[PrivatePort]:
+        """The private ports of the tasks on all nodes. Host-mode ports, which have an address, are public."""
+        rows = (*self._host_ports.values(), *self._backend_ports.values())
+        return frozenset(
+            PrivatePort(row.node_addr, port.transport, port.port)
+            for row in rows
+            for port in row.ports
+            if not port.address
+        )
 
     @property
     def subnets(self) -> frozenset[IPv4Network]:
@@ -185,6 +261,11 @@ class NetworkView:
             if row is not None and not (local and row.node_addr != self._data_address):
                 found.update((_address(p.address), backend) for p in row.addresses if p.network_id == network_id)
         return found
+
+
+def _is_lost(before: NodeAddress, after: NodeAddress | None) -> bool:
+    """Return whether a node's tasks may have vanished, given its rows before and after an update."""
+    return after is None or before.is_down or after.is_down or before.boot_id not in ("", after.boot_id)
 
 
 @lru_cache(maxsize=8192)

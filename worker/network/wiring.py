@@ -15,7 +15,7 @@ from swarmpy.ids import short_id
 from swarmpy.model import network
 from swarmpy.model.base import Model
 from swarmpy.model.network import NetworkRow
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.spec import STACK_LABEL, NetworkAttachment
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.dataplane.protocol import LocalNetworkEndpoint, NodePort, TaskNamespace
 
@@ -52,6 +52,7 @@ class TaskNetworkConfig(Model, frozen=True):
         shared: another container uses the namespace and may outlive the task, so links must be deleted explicitly.
         bridged: it is on the node's default bridge, whose containers reach each other over their egress links.
         ports: the ports on all node addresses that are forwarded to it.
+        stack: the stack of its service, if any.
     """
 
     task_id: str
@@ -65,6 +66,7 @@ class TaskNetworkConfig(Model, frozen=True):
     shared: bool = False
     bridged: bool = False
     ports: tuple[NodePort, ...] = ()
+    stack: str = ""
 
     @property
     def networks(self) -> tuple[str, ...]:
@@ -131,6 +133,7 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
         ),
         nicknames=_link_aliases(assignment.version.task.networks),
         bridged=assignment.local and (not targets or network.BRIDGE in targets),
+        stack="" if assignment.local else assignment.version.labels.get(STACK_LABEL, ""),
     )
 
 
@@ -200,4 +203,5 @@ def task_namespace(wiring: TaskNetworkConfig, namespace: Path) -> TaskNamespace 
         places=wiring.places,
         nicknames=wiring.nicknames,
         ports=wiring.ports,
+        stack=wiring.stack,
     )

@@ -90,7 +90,7 @@ async def _resolve_from_task(client: Client, name: str, ref: str) -> DnsLookupRe
     return DnsLookupResult(
         name,
         parse_response(response),
-        DnsQueryOrigin(f"{service.name}.{task.place}", task.node_id, networks, uses_node_dns),
+        DnsQueryOrigin(f"{service.name}.{task.place}", task.node_id, networks, uses_node_dns, service.stack),
     )
 
 

@@ -64,6 +64,8 @@ def explain_response(
     found = match_name(name, swarm.subjects, origin.networks, swarm.networks)
     if found is None:
         return DnsExplanation(tuple(_explain_no_match(name, response, origin, swarm)))
+    if not origin.sees(subject := found.subjects[0][0]):
+        return DnsExplanation((f"The {subject.title} is not in the stack of {origin.title}, which is on no network.",))
     possible = expected_addresses(found, origin, swarm.local)
     matching = next((one for one in possible if matches_expected(response.addresses, one)), None)
     if is_srv_name(name):

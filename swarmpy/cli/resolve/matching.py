@@ -20,6 +20,11 @@ class DnsQueryOrigin(NamedTuple):
     node_id: str
     networks: frozenset[str] = frozenset()
     is_near: bool = True
+    stack: str = ""
+
+    def sees(self, subject: DnsTarget) -> bool:
+        """Return whether its stack lets it resolve a name. A container on no network sees only its own stack."""
+        return self.is_near or bool(self.networks) or subject.stack == self.stack
 
 
 class DnsNameMatch(NamedTuple):

@@ -44,6 +44,10 @@ class DnsTargetContainer(NamedTuple):
         return self.node.name if self.node is not None else ""
 
     @property
+    def is_on_down_node(self) -> bool:
+        return self.node is not None and self.node.state is NodeState.DOWN
+
+    @property
     def node_address(self) -> str:
         return self.node.data_addr if self.node is not None else ""
 
@@ -74,6 +78,9 @@ class DnsTarget(NamedTuple):
 def service_target(service: Service, tasks: Iterable[Task], nodes: Mapping[str, Node]) -> DnsTarget:
     """Build a `DnsTarget` from a service and its tasks that are running or should be."""
     live_tasks = [task for task in tasks if task.service_id == service.id and (task.is_wanted or task.occupies_node)]
+    members = [_task_member(service, task, nodes) for task in sorted(live_tasks, key=lambda t: (t.place, t.created_at))]
+    if any(not (one.flaw or one.is_starting or one.is_standby or one.is_on_down_node) for one in members):
+        members = [one._replace(flaw=one.flaw or "its node is down") if one.is_on_down_node else one for one in members]
     has_vip = service.spec.endpoint.mode is not EndpointMode.DNSRR
     return DnsTarget(
         "service",
@@ -86,7 +93,7 @@ def service_target(service: Service, tasks: Iterable[Task], nodes: Mapping[str, 
         service.stack,
         {vip.network_id: vip.address for vip in service.endpoint.vips} if has_vip else {},
         service.endpoint.vip_index if has_vip else 0,
-        tuple(_task_member(service, task, nodes) for task in sorted(live_tasks, key=lambda t: (t.place, t.created_at))),
+        tuple(members),
     )
 
 

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import Final
 
@@ -44,19 +45,28 @@ Scope = frozenset[str]
 _REVERSE: Final = ("in-addr", "arpa")
 
 
-def make_view(zone: Zone, scope: Scope) -> DnsView:
-    """Return the DNS view for a task attached to the networks in `scope`."""
-    return NetworkScopedDnsView(zone, scope) if scope else NoNetworkDnsView(zone)
+def make_view(zone: Zone, scope: Scope, stack: str = "") -> DnsView:
+    """Return the DNS view for a task of `stack` that is attached to the networks in `scope`."""
+    return NetworkScopedDnsView(zone, scope) if scope else NoNetworkDnsView(zone, stack)
 
 
 class NoNetworkDnsView(HostDnsView):
     """The DNS names that a task on no network sees.
 
-    Service names resolve to the addresses of nodes, with or without `.swarm`. Other names are forwarded upstream.
+    The names of the services in its own stack, or in none if it is in none, resolve to the addresses of nodes, with or
+    without `.swarm`. SRV records have only host-mode ports, because it cannot reach private ones. Other names are
+    forwarded upstream.
     """
 
-    def __init__(self, zone: Zone) -> None:
+    def __init__(self, zone: Zone, stack: str) -> None:
         super().__init__(zone, local=False)
+        self._stack = stack.lower()
+
+    def service(self, name: str, tokens: tuple[str, ...]) -> ResolvedName | None:
+        return _public(super().service(name, tokens)) if self.zone.in_stack(name, self._stack) else None
+
+    def select_tasks(self, selector: str, name: str, tokens: tuple[str, ...]) -> ResolvedName | None:
+        return _public(super().select_tasks(selector, name, tokens)) if self.zone.in_stack(name, self._stack) else None
 
     def find(self, labels: Labels) -> ResolvedName | DnsMissReason:
         return _lookup(self, labels) or (DnsMissReason.NO_SUCH_NAME if self.is_ours(labels) else DnsMissReason.OUTSIDE)
@@ -155,14 +165,15 @@ class NetworkScopedDnsView(DnsView):
         return ResolvedName(addresses_of(selected), tokens, service=own, peers=members[own], backends=chosen[own])
 
     def _members(self, endpoint: ServiceEndpoint, network_ids: Scope, part: str = "") -> tuple[Backend, ...]:
-        """Return the tasks to which their own names may resolve: the backends, and the tasks that are not ready."""
-        table = self.zone.table
-        not_ready = (
+        """Return the tasks to which their own names may resolve: the backends, and the other tasks that are named."""
+        backends = self.candidates(part, endpoint)
+        listed = {backend.task_id for backend in backends}
+        others = (
             Backend(task_id=row.task_id, service_id=row.service_id, slot=row.slot, node_id=row.node_id, address="")
-            for row in table.neighbours.of_service(endpoint.service_id)
-            if row.is_named and not table.is_backend(row.task_id)
+            for row in self.zone.table.neighbours.of_service(endpoint.service_id)
+            if row.is_named and row.task_id not in listed
         )
-        return self._as_reached((*self.candidates(part, endpoint), *not_ready), endpoint, network_ids)
+        return self._as_reached((*backends, *others), endpoint, network_ids)
 
     def _most_ready(self, members: list[Backend]) -> list[Backend]:
         """Return the ready members, or else the starting backends, or else all."""
@@ -285,6 +296,14 @@ def _lookup(view: DnsView, labels: Labels) -> ResolvedName | DnsMissReason | Non
     if tuple(labels[-1:]) == (APEX,):
         return view.find_in_zone(labels[:-1]) or DnsMissReason.NO_SUCH_NAME
     return view.find_unqualified(labels)
+
+
+def _public(name: ResolvedName | None) -> ResolvedName | None:
+    """Return a resolved name without its tasks' private ports."""
+    if name is None:
+        return None
+    backends = (msgspec.structs.replace(b, ports=tuple(p for p in b.ports if p.address)) for b in name.backends)
+    return replace(name, backends=tuple(backends))
 
 
 def _is_on(service_networks: Iterable[ServiceNetwork], network_id: str) -> bool:

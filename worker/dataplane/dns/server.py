@@ -1,4 +1,8 @@
-"""The node's DNS server: one zone on one UDP and TCP port, with separate caches for local and remote clients."""
+"""The node's DNS server: one zone on one UDP and TCP port, for the programs on this machine.
+
+All other clients are refused, even those with a node's address, because containers' packets leave with that address
+too. Other nodes have the same zone, and containers have their own server (`task_manager`).
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, MAX_UDP_BYTES, Responder
 from swarmpy.worker.dataplane.dns.tcp import TcpServer
 from swarmpy.worker.dataplane.dns.udp import UdpServer
-from swarmpy.worker.dataplane.dns.view import HostDnsView
+from swarmpy.worker.dataplane.dns.view import HostDnsView, RefusingDnsView
 from swarmpy.worker.dataplane.dns.wire import Query
 from swarmpy.worker.dataplane.dns.zone import Zone
 from swarmpy.worker.dataplane.sockets import Port, SocketProvider
@@ -68,24 +72,15 @@ class DnsServer:
         self._on_cleared = on_cleared
         on_unopened = vips.request if vips is not None else None
         self._vips = vips
-        self._udp_local, self._udp_remote = (
-            Responder(
-                HostDnsView(zone, local=local),
-                max_bytes=MAX_UDP_BYTES,
-                cache_bytes=UDP_CACHE_BYTES,
-                on_unopened=on_unopened,
-            )
-            for local in (True, False)
+        local, remote = HostDnsView(zone, local=True), RefusingDnsView(zone)
+        self._udp_local = Responder(
+            local, max_bytes=MAX_UDP_BYTES, cache_bytes=UDP_CACHE_BYTES, on_unopened=on_unopened
         )
-        self._tcp_local, self._tcp_remote = (
-            Responder(
-                HostDnsView(zone, local=local),
-                max_bytes=MAX_TCP_BYTES,
-                cache_bytes=TCP_CACHE_BYTES,
-                on_unopened=on_unopened,
-            )
-            for local in (True, False)
+        self._tcp_local = Responder(
+            local, max_bytes=MAX_TCP_BYTES, cache_bytes=TCP_CACHE_BYTES, on_unopened=on_unopened
         )
+        self._udp_remote = Responder(remote, max_bytes=MAX_UDP_BYTES, cache_bytes=0)
+        self._tcp_remote = Responder(remote, max_bytes=MAX_TCP_BYTES, cache_bytes=0)
         self._responders = (self._udp_local, self._udp_remote, self._tcp_local, self._tcp_remote)
         self._udp: UdpServer | None = None
         self._tcp = TcpServer(

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 import structlog
 
@@ -48,13 +48,20 @@ class NetworkNamespaceAccess(Protocol):
         """Call `make` inside the namespace pinned at `path` and return its result."""
 
 
+class _TaskScope(NamedTuple):
+    """Everything that determines which names a task resolves. `stack` matters only for a task on no network."""
+
+    networks: Scope
+    stack: str
+
+
 @dataclass(slots=True)
 class _RunningTaskServer:
     """A running task DNS server, with the namespace and scope it serves."""
 
     namespace: TaskNamespace
     identity: int
-    scope: Scope
+    scope: _TaskScope
     server: TaskDnsServer
 
 
@@ -89,7 +96,7 @@ class TaskDnsManager:
         self._on_lost = on_lost
         self._registered: dict[str, TaskNamespace] = {}
         self._running: dict[str, _RunningTaskServer] = {}
-        self._scopes: dict[Scope, DnsResponderPair] = {}
+        self._scopes: dict[_TaskScope, DnsResponderPair] = {}
         self._failing: dict[str, str] = {}
         self._retired_counters: Counter[str] = Counter()
         self._has_removals = False
@@ -272,11 +279,12 @@ class TaskDnsManager:
         path = Path(namespace.netns)
         return Upstream(servers, lambda make: self._namespaces.open_in(path, make), namespace.task_id)
 
-    def _scope(self, namespace: TaskNamespace) -> Scope:
+    def _scope(self, namespace: TaskNamespace) -> _TaskScope:
         row = self._zone.table.neighbours.rows.get(namespace.task_id)
         known = [place.network_id for place in row.addresses] if row else []
         own = (namespace.task_id,) if namespace.nicknames else ()  # private aliases need a separate cache
-        return frozenset((*namespace.networks, *known, *own))
+        networks = frozenset((*namespace.networks, *known, *own))
+        return _TaskScope(networks, "" if networks else namespace.stack)
 
     def _rescope(self, running: _RunningTaskServer) -> None:
         scope = self._scope(running.namespace)
@@ -285,10 +293,10 @@ class TaskDnsManager:
             running.server.set_responders(self._responders(scope))
             self._release_scope(before)
 
-    def _responders(self, scope: Scope) -> DnsResponderPair:
+    def _responders(self, scope: _TaskScope) -> DnsResponderPair:
         found = self._scopes.get(scope)
         if found is None:
-            view = make_view(self._zone, scope)
+            view = make_view(self._zone, scope.networks, scope.stack)
             found = DnsResponderPair(
                 Responder(view, max_bytes=MAX_UDP_BYTES, cache_bytes=0, recursive=True),
                 Responder(view, max_bytes=MAX_TCP_BYTES, cache_bytes=0, recursive=True),
@@ -297,7 +305,7 @@ class TaskDnsManager:
             self._resize_caches()
         return found
 
-    def _release_scope(self, scope: Scope) -> None:
+    def _release_scope(self, scope: _TaskScope) -> None:
         """Drop the DNS responders and caches for a set of networks, if no task is on exactly that set any more."""
         if all(running.scope != scope for running in self._running.values()):
             for responder in self._scopes.pop(scope):

@@ -167,6 +167,19 @@ class HostDnsView(DnsView):
         return ResolvedName(addresses_of(chosen), tokens, service=name, peers=backends, backends=chosen)
 
 
+class RefusingDnsView(DnsView):
+    """The view of a client that may resolve nothing."""
+
+    def find(self, labels: Labels) -> DnsMissReason:
+        return DnsMissReason.NOT_OURS
+
+    def service(self, name: str, tokens: tuple[str, ...]) -> None:
+        return None
+
+    def select_tasks(self, part: str, name: str, tokens: tuple[str, ...]) -> None:
+        return None
+
+
 def select_backends(selector: str, backends: tuple[Backend, ...]) -> tuple[Backend, ...] | None:
     """Return the backends selected by `tasks`, `canary`, a slot (a global service's node ID) or a task ID, or None."""
     if selector == "tasks":

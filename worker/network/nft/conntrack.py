@@ -24,7 +24,7 @@ from swarmpy.worker.machine.netfilter.attributes import (
 )
 from swarmpy.worker.machine.netfilter.batch import IPV4
 from swarmpy.worker.machine.netfilter.expressions import native
-from swarmpy.worker.machine.netfilter.matches import PROTOCOLS, UDP, pad
+from swarmpy.worker.machine.netfilter.matches import PROTOCOLS, TCP, UDP, pad
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS, HostPortForward, Transport
 from swarmpy.worker.network.nft.vip import WithdrawnBackends
@@ -85,6 +85,15 @@ class UdpConntrackEntry(NamedTuple):
     identity: bytes
 
 
+class TranslatedConnection(NamedTuple):
+    """An open TCP connection from `client` to `destination`, which DNAT forwards to `backend`."""
+
+    client: tuple[str, int]
+    destination: tuple[str, int]
+    backend: tuple[str, int]
+    identity: bytes
+
+
 class Conntrack:
     """The conntrack table of the network namespace in which the socket was opened."""
 
@@ -135,6 +144,19 @@ class Conntrack:
         found = (decode(parse(row), protocol) for row in rows if backend is None or backend[0].packed in row)
         return [flow for flow in found if flow and backend in (None, (flow.backend, flow.backend_port))]
 
+    def translated_to(self, backend: IPv4Address) -> list[TranslatedConnection]:
+        """Return the open TCP connections that DNAT forwards to any port of this address."""
+        found = []
+        for row in (parse(raw) for raw in self._rows(TCP, backend) if backend.packed in raw):
+            flow = decode(row, TCP)
+            if flow is None or not flow.is_open or flow.backend != backend or flow.address == backend:
+                continue
+            client, _ = _endpoints(row[ORIGINAL])
+            source = str(IPv4Address(client[:4])), number(client[4:6])
+            destination, target = (str(flow.address), flow.port), (str(backend), flow.backend_port)
+            found.append(TranslatedConnection(source, destination, target, flow.identity))
+        return found
+
     def udp_flows(self, port: int, address: IPv4Address | None = None) -> list[UdpConntrackEntry]:
         """Return the UDP flows whose backend has this port and, if given, address. The list may be very long."""
         rows = self._rows(UDP, address, port)
@@ -155,6 +177,8 @@ class Conntrack:
             chosen_address = b"" if address is None else nested(1, attribute(1, address.packed))
             chosen += nested(REPLY, chosen_address, nested(2, u8(1, protocol), u16(2, port)))
             answered = FILTER_PROTOCOL | FILTER_SOURCE_PORT | (0 if address is None else FILTER_SOURCE)
+        elif address is not None:
+            chosen, answered = chosen + nested(REPLY, nested(1, attribute(1, address.packed))), FILTER_SOURCE
         payload = chosen + nested(FILTER, attribute(1, native(FILTER_PROTOCOL)), attribute(2, native(answered)))
         return self._sock.request(GET, IPV4, payload, "list tracked connections", flags=NLM_F_DUMP)
 

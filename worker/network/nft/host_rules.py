@@ -2,9 +2,10 @@
 
 Each task has its own veth pair, whose host end starts with the node's prefix, and an address from the node's subnet.
 
-    raw          drops task packets to or from the host's loopback range, and to the VXLAN ports
-    entrance     drops new connections from internal-only tasks, except to the host as their gateway, and
-                 connections from outside the cluster to private ports
+    raw          drops task packets to or from the host's loopback range, and VXLAN packets from tasks and from
+                 outside the cluster
+    entrance     drops new connections from internal-only tasks, except to the host as their gateway, from tasks to
+                 the private ports of any node, and from outside the cluster to this node's private ports
     prerouting   DNAT of published ports for incoming packets
     output       DNAT of published ports for locally generated packets
     forward      accepts published ports and blocks all other traffic to and between tasks, except between
@@ -16,7 +17,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network
+from functools import lru_cache
+from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import Final, Literal
 
 from swarmpy.worker.machine.netfilter.batch import (
@@ -37,9 +39,12 @@ from swarmpy.worker.machine.netfilter.expressions import (
     FIRST_WORD,
     CompareRegister,
     DestinationNat,
+    LoadPacketBytes,
     LoadPacketMetadata,
+    MaskRegister,
     Masquerade,
     NftSetLookup,
+    PacketHeaderLayer,
     PacketMetadataKey,
 )
 from swarmpy.worker.machine.netfilter.matches import (
@@ -66,8 +71,9 @@ from swarmpy.worker.machine.netfilter.matches import (
 )
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.link.paths import VXLAN_PORT
+from swarmpy.worker.network.snapshot import PrivatePort
 
-LAYOUT: Final = 6
+LAYOUT: Final = 7
 """Increment on every change to the chains and rules below, so that tables of older versions are replaced."""
 
 ANY_ADDRESS: Final = IPv4Address(0)
@@ -81,6 +87,11 @@ GATEWAYS: Final = "gateways"
 LOCAL_ADDRESSES_SET: Final = "residents"
 BRIDGED: Final = "bridged"
 LAN_ROUTED_SET: Final = "turned"
+TASK_PORTS: Final = "task_ports"
+OWN_TASK_PORTS: Final = "own_task_ports"
+_VNI_OFFSET: Final = 12  # after the UDP header, and VXLAN's flags
+_OUR_VNI_BIT: Final = b"\x80"
+"""The highest bit of the VNI, which is set for all overlay networks (see `manager.allocator.subnets.FIRST_VNI`)."""
 
 SETS: Final = (
     NftSet(
@@ -97,7 +108,11 @@ SETS: Final = (
     NftSet(LOCAL_ADDRESSES_SET, (NftSetField.ADDRESS,)),
     NftSet(BRIDGED, (NftSetField.ADDRESS,)),
     NftSet(LAN_ROUTED_SET, (NftSetField.ADDRESS,)),
+    NftSet(TASK_PORTS, (NftSetField.ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT)),
+    NftSet(OWN_TASK_PORTS, (NftSetField.PROTOCOL, NftSetField.PORT)),
 )
+
+_NOT_A_NODE: Final = (source(), NftSetLookup(NODES, inverted=True))
 
 Transport = Literal["tcp", "udp"]
 HostPortKey = tuple[Transport, IPv4Address, int]
@@ -149,13 +164,13 @@ def add_layout(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes:
     """Add the table with its chains and sets, but no published ports, to `batch`.
 
     Args:
-        knows_nodes: whether the cluster's nodes are known. If not, private ports are open to everyone.
+        knows_nodes: whether the cluster's nodes are known. If not, private ports and VXLAN are open to other hosts.
     """
     batch.add_table(table, links.comment())
     for nft_set in SETS:
         batch.add_set(table, nft_set)
-    _add_raw(batch, table, links)
-    _add_entrance(batch, table, knows_nodes=knows_nodes)
+    _add_raw(batch, table, links, knows_nodes=knows_nodes)
+    _add_entrance(batch, table, links, knows_nodes=knows_nodes)
     for chain, hook in (("prerouting", NetfilterHook.PREROUTING), ("output", NetfilterHook.OUTPUT)):
         batch.add_chain(table, chain, NftBaseChain("nat", hook, -100))
         _add_publishing(batch, table, chain)
@@ -170,7 +185,7 @@ def count_rules(links: EgressConfig, *, knows_nodes: bool) -> int:
     return sum(request.kind is MessageType.NEW_RULE for request in batch.requests)
 
 
-def _add_raw(batch: NftBatch, table: str, links: EgressConfig) -> None:
+def _add_raw(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes: bool) -> None:
     # The links have route_localnet on, so that ports published on loopback work. Before NAT is reversed, a task's
     # packet has a loopback address only if it was crafted to reach the host's loopback-only services.
     from_task = in_interface(links.prefix)
@@ -182,20 +197,32 @@ def _add_raw(batch: NftBatch, table: str, links: EgressConfig) -> None:
     for port in links.tunnel_ports:
         to_tunnel = (destination_port(FIRST_REGISTER), CompareRegister(port.to_bytes(2, "big")))
         batch.add_rule(table, "raw", *from_task, *protocol(UDP), *to_tunnel, DROP)
+        if knows_nodes:
+            # Other programs' tunnels may share the port, such as Docker's during a migration.
+            vni = LoadPacketBytes(PacketHeaderLayer.TRANSPORT, _VNI_OFFSET, 1)
+            ours = (vni, MaskRegister(_OUR_VNI_BIT), CompareRegister(_OUR_VNI_BIT))
+            batch.add_rule(table, "raw", *protocol(UDP), *to_tunnel, *_NOT_A_NODE, *ours, *destination_local(), DROP)
 
 
-def _add_entrance(batch: NftBatch, table: str, *, knows_nodes: bool) -> None:
+def _add_entrance(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes: bool) -> None:
     chain = "entrance"
     batch.add_chain(table, chain, NftBaseChain("filter", NetfilterHook.PREROUTING, -150))  # after conntrack, before NAT
     batch.add_rule(table, chain, *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)
+    # A task's packets leave with this node's address, which other nodes trust, so they must be stopped here. This is
+    # before DNAT, so connections to published ports are not affected.
+    from_task = in_interface(links.prefix)
+    batch.add_rule(table, chain, *from_task, *LOAD_DESTINATION, NftSetLookup(TASK_PORTS, FIRST_WORD), DROP)
+    # A plain process on this node may listen on all addresses, including the task's gateway.
+    port = (LoadPacketMetadata(PacketMetadataKey.PROTOCOL, FIRST_WORD), destination_port(FIRST_WORD + 1))
+    to_own_port = (*port, NftSetLookup(OWN_TASK_PORTS, FIRST_WORD), *destination_local())
+    batch.add_rule(table, chain, *from_task, *to_own_port, DROP)
     # The task's own table rejects these with an error, but a program with a raw socket can bypass it.
     enclosed = (LoadPacketMetadata(PacketMetadataKey.IN_INTERFACE), NftSetLookup(INTERNAL_ONLY_SET))
     batch.add_rule(table, chain, *enclosed, destination(), NftSetLookup(GATEWAYS), ACCEPT)
     batch.add_rule(table, chain, *enclosed, DROP)
     if knows_nodes:
         # Drop rather than reject, so that a new node that is not listed yet retransmits within a second.
-        not_a_node = (source(), NftSetLookup(NODES, inverted=True))
-        batch.add_rule(table, chain, *LOAD_DESTINATION, NftSetLookup(PRIVATE, FIRST_WORD), *not_a_node, DROP)
+        batch.add_rule(table, chain, *LOAD_DESTINATION, NftSetLookup(PRIVATE, FIRST_WORD), *_NOT_A_NODE, DROP)
 
 
 def _add_publishing(batch: NftBatch, table: str, chain: str) -> None:
@@ -249,6 +276,15 @@ def publication_elements(publications: Iterable[HostPortForward]) -> dict[str, l
         if publication.private:
             found[PRIVATE].append(NftSetElement(element.key))
     return found
+
+
+@lru_cache(maxsize=65536)  # every change to a task's ports encodes those of all tasks
+def task_port_key(port: PrivatePort) -> bytes | None:
+    """Return the key of a private port in the set `task_ports`, or None if its node has no IPv4 address."""
+    try:
+        return destination_key(IPv4Address(port.address), PROTOCOLS[port.transport.name.lower()], port.port)
+    except AddressValueError:
+        return None
 
 
 def hairpin_element(target: IPv4Address) -> NftSetElement:

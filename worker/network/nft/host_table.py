@@ -23,9 +23,11 @@ from swarmpy.worker.network.nft.host_rules import (
     LAN_ROUTED_SET,
     LOCAL_ADDRESSES_SET,
     NODES,
+    OWN_TASK_PORTS,
     PRIVATE,
     PUBLISHED,
     PUBLISHED_ANY,
+    TASK_PORTS,
     EgressConfig,
     HostPortForward,
     HostPortKey,
@@ -35,14 +37,17 @@ from swarmpy.worker.network.nft.host_rules import (
     port_key,
     publication_elements,
     read_publication,
+    task_port_key,
 )
+from swarmpy.worker.network.snapshot import PrivatePort
 
 PREFIX: Final = "swarmpy_"
 Members = Mapping[str, frozenset[bytes]]
 """The keys in the table's membership sets (nodes, enclosed links, gateways and so on), by set name."""
 
 _NO_MEMBERS: Final[Members] = dict.fromkeys(
-    (NODES, INTERNAL_ONLY_SET, GATEWAYS, LOCAL_ADDRESSES_SET, BRIDGED, LAN_ROUTED_SET), frozenset()
+    (NODES, INTERNAL_ONLY_SET, GATEWAYS, LOCAL_ADDRESSES_SET, BRIDGED, LAN_ROUTED_SET, TASK_PORTS, OWN_TASK_PORTS),
+    frozenset(),
 )
 OUT_OF_SYNC_CODES: Final = frozenset({Code.NOT_FOUND, Code.ALREADY_EXISTS, Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED})
 """Error codes which mean that a valid batch met an externally modified table, or that its response was lost."""
@@ -139,12 +144,23 @@ class HostNftTable:
         self._targets = Counter(publication.target for publication in self._ports.values())
 
     def set_nodes(self, nodes: Iterable[IPv4Address]) -> None:
-        """Set the cluster nodes that may reach private ports. If there are none, anyone may.
+        """Set the cluster nodes that may reach private ports and send VXLAN packets. If there are none, anyone may.
 
         Raises:
             SwarmError: the kernel rejects the change.
         """
         self._set_members(NODES, frozenset(node.packed for node in nodes))
+
+    def set_task_ports(self, ports: Iterable[PrivatePort], data_address: IPv4Address) -> None:
+        """Set the private ports of the whole cluster, which this node's tasks must not reach.
+
+        Raises:
+            SwarmError: the kernel rejects the change.
+        """
+        keys = frozenset(filter(None, map(task_port_key, ports)))
+        own = data_address.packed
+        self._set_members(TASK_PORTS, keys)
+        self._set_members(OWN_TASK_PORTS, frozenset(key.removeprefix(own) for key in keys if key.startswith(own)))
 
     def set_gateways(self, gateways: Iterable[IPv4Address]) -> None:
         """Set the host's gateway addresses, which internal-only tasks may connect to.

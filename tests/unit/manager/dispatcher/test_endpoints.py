@@ -12,7 +12,15 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.endpoints import Backend, HostPort, Neighbour, ServiceEndpoint, ServiceNetwork, decoder
+from swarmpy.model.endpoints import (
+    Backend,
+    HostPort,
+    Neighbour,
+    ServiceEndpoint,
+    ServiceNetwork,
+    TaskHostPorts,
+    decoder,
+)
 from swarmpy.model.network import Network, NetworkAddress, NetworkRow, NetworkSpec
 from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.service import Endpoint, Service
@@ -32,12 +40,17 @@ class Plane:
         self.networks: dict[str, NetworkRow] = {}
         self.neighbours: dict[str, Neighbour] = {}
         self.nodes: dict[str, str] = {}
+        self.host_ports: dict[str, TaskHostPorts] = {}
 
     def catch_up(self, endpoints: EndpointSet) -> None:
         for encoded in endpoints.updates_since(self.revision):
             update = decoder().decode(encoded.data)
             if update.complete:
                 self.services, self.backends, self.networks, self.neighbours, self.nodes = {}, {}, {}, {}, {}
+                self.host_ports = {}
+            for task_id in update.removed_host_ports:
+                self.host_ports.pop(task_id, None)
+            self.host_ports |= {row.task_id: row for row in update.host_ports}
             for service_id in update.removed_services:
                 self.services.pop(service_id, None)
             for task_id in update.removed_backends:
@@ -98,8 +111,9 @@ def random_change(rng: random.Random, tx: Transaction) -> None:
     elif kind == "n":
         node = tx.get(NODES, f"n{number % 3}")
         address = f"10.0.0.{rng.randrange(3)}"
+        state = rng.choice([NodeState.READY, NodeState.DOWN])
         assert node is not None, "all are there from the beginning"
-        tx.update(NODES, msgspec.structs.replace(node, data_addr=address))
+        tx.update(NODES, msgspec.structs.replace(node, data_addr=address, state=state))
     else:
         task = tx.get(TASKS, f"t{number}")
         if task is not None and rng.random() < 0.2:
@@ -128,6 +142,8 @@ def check(store: Store, endpoints: EndpointSet, planes: list[Plane]) -> None:
         assert plane.networks == want.networks
         assert plane.neighbours == want.neighbours
         assert plane.nodes == want.nodes
+        assert plane.host_ports == want.host_ports
+        assert plane.host_ports.keys() == {t.id for t in store.view().all(TASKS) if t.occupies_node}
 
 
 @pytest.mark.parametrize("seed", range(25))

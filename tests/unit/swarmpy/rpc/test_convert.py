@@ -37,7 +37,16 @@ from swarmpy.rpc.convert import from_proto, to_proto
 
 MODULES = (attachment, cluster, config, endpoints, issues, network, node, route, secret, service, spec, task)
 MODULES += (access_spec,)
-LOCAL_ONLY = {"Model", "EndpointsUpdate", "Backend", "Neighbour", "NodeAddress", "ServiceEndpoint", "ServiceNetwork"}
+LOCAL_ONLY = {
+    "Model",
+    "EndpointsUpdate",
+    "Backend",
+    "Neighbour",
+    "NodeAddress",
+    "TaskHostPorts",
+    "ServiceEndpoint",
+    "ServiceNetwork",
+}
 STRUCTS = [
     value
     for module in MODULES

@@ -17,7 +17,7 @@ from swarmpy.worker.network.kernel_sync import BATCH_DELAY_FACTOR, RETRY_DELAY_S
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.nft.vip import Vip
 from swarmpy.worker.network.records import TaskNetworkConfigStore
-from swarmpy.worker.network.snapshot import NetworkSnapshot, VipUpdate
+from swarmpy.worker.network.snapshot import NetworkSnapshot, PrivatePort, VipUpdate
 from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig
 from tests.support.clock import FakeClock, settle
 
@@ -46,6 +46,7 @@ class Kernel:
         self.neighbours: dict[str, tuple[Neighbour, ...]] = {}
         self.nodes: frozenset[IPv4Address] | None = None
         self.balances: list[VipUpdate] = []
+        self.private_ports: frozenset[PrivatePort] = frozenset()
         self.calls = 0
         self.untidy = 0
         self.tidied = 0
@@ -60,7 +61,9 @@ class Kernel:
         neighbours: Mapping[str, tuple[Neighbour, ...]],
         balances: Iterable[VipUpdate],
         nodes: frozenset[IPv4Address] | None,
+        private_ports: frozenset[PrivatePort] | None,
     ) -> frozenset[str]:
+        self.private_ports = self.private_ports if private_ports is None else private_ports
         await self.may_go_on.wait()
         self.calls += 1
         self.nodes = self.nodes if nodes is None else nodes
@@ -88,7 +91,7 @@ class KernelSyncHarness:
     def __init__(self, directory: Path) -> None:
         self.clock = FakeClock()
         self.records = TaskNetworkConfigStore(directory)
-        self.following = KernelNetworkSync(HERE, self.records, self.clock)
+        self.following = KernelNetworkSync(HERE, self.records, self.clock, lambda: None)
         self.kernel = Kernel(self.clock)
         self.applied: list[int] = []
         self.following.reset(lambda: self.applied.append(self.following.applied))

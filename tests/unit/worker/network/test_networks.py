@@ -94,7 +94,7 @@ class Machine:
         self.done += [f"no network {network_id}" for network_id in network_ids]
 
     def apply_changes(
-        self, _neighbours: Mapping[str, object], _balances: Iterable[object], _nodes: object
+        self, _neighbours: Mapping[str, object], _balances: Iterable[object], _nodes: object, _ports: object
     ) -> frozenset[str]:
         self.done.append("endpoints")
         return frozenset()

@@ -7,7 +7,16 @@ from ipaddress import IPv4Address
 
 import msgspec
 
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, Neighbour, ServiceEndpoint, ServiceNetwork, TargetPort
+from swarmpy.model.endpoints import (
+    Backend,
+    EndpointsUpdate,
+    HostPort,
+    Neighbour,
+    ServiceEndpoint,
+    ServiceNetwork,
+    TargetPort,
+    TaskHostPorts,
+)
 from swarmpy.model.network import NetworkAddress, NetworkRow
 from swarmpy.worker.network.link.forwarding import Neighbour as ForwardingEntry
 from swarmpy.worker.network.nft.vip import Vip, VipPort
@@ -165,3 +174,32 @@ def test_a_vip_repeats_its_tasks_for_a_weighted_canary_and_leaves_out_one_on_sta
 
     view.apply(EndpointsUpdate(revision=7, canary_backends=(msgspec.structs.replace(canary, standby=True),)))
     assert view.vip("front", VIP).backends == (IPv4Address("10.0.1.11"),)
+
+
+def test_private_ports_include_tasks_that_are_not_ready_but_no_host_mode_ports() -> None:
+    view = NetworkView(HERE)
+    ports = (HostPort(80, 20001), HostPort(443, 20443, address="0.0.0.0"))
+    view.apply(EndpointsUpdate(revision=1, complete=True, host_ports=(TaskHostPorts("t1", "n2", THERE, ports),)))
+    assert {(port.address, port.port) for port in view.private_ports} == {(THERE, 20001)}
+    assert view.pop_changes().private_ports
+    view.apply(EndpointsUpdate(revision=2, removed_host_ports=("t1",)))
+    assert (view.private_ports, view.pop_changes().private_ports) == (frozenset(), True)
+
+
+def test_private_ports_come_from_the_backends_under_an_earlier_leader() -> None:
+    view = NetworkView(HERE)
+    served = msgspec.structs.replace(backend(1, THERE), ports=(HostPort(80, 20001),))
+    view.apply(EndpointsUpdate(revision=1, complete=True, backends=(served,)))
+    assert {(port.address, port.port) for port in view.private_ports} == {(THERE, 20001)}
+    view.apply(EndpointsUpdate(revision=2, removed_backends=("t1",)))
+    assert view.private_ports == frozenset()
+
+
+def test_vip_uses_a_task_on_a_node_that_is_down_only_as_a_last_resort() -> None:
+    view = NetworkView(HERE)
+    view.apply(first())
+    kept = msgspec.structs.replace(backend(2, THERE), node_is_down=True)
+    view.apply(EndpointsUpdate(revision=6, backends=(kept,), neighbours=(neighbour(2, THERE),)))
+    assert view.vip("front", VIP) == Vip(VIP, (IPv4Address("10.0.1.11"),))
+    view.apply(EndpointsUpdate(revision=7, removed_backends=("t1",)))
+    assert view.vip("front", VIP) == Vip(VIP, (IPv4Address("10.0.1.12"),))

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.scope import make_view
-from swarmpy.worker.dataplane.dns.view import DnsMissReason
+from swarmpy.worker.dataplane.dns.view import DnsMissReason, HostDnsView
 from tests.support.dataplane import port, task
 from tests.support.name_resolution import DnsHarness, neighbour, network, service_on_networks
 
@@ -43,7 +43,7 @@ def test_the_name_follows_a_canary_from_standby_to_promotion(networks, old, new)
 
 def test_the_srv_record_of_a_canary_on_standby_points_to_it():
     world = DnsHarness(UPDATE)
-    (record,) = find(world, "_http._tcp.canary.web").srv_targets()
+    (record,) = HostDnsView(world.zone, local=True).find_in_zone(("_http", "_tcp", "canary", "web")).srv_targets()
     assert (record.port, find(world, ".".join(record.target)).addresses) == (40002, ("127.0.0.3",))
 
 
@@ -52,4 +52,4 @@ def test_a_stacks_service_named_canary_keeps_its_name():
     other = service_on_networks("web_canary", {"net1": "10.1.0.3"}, stack="web")
     world.apply(EndpointsUpdate(revision=2, services=(other,)))
     assert find(world, "canary.web", "net1").addresses == ("10.1.0.3",)
-    assert find(world, "canary.web").service == "web_canary"
+    assert make_view(world.zone, frozenset(), "web").find(("canary", "web")).service == "web_canary"

@@ -7,6 +7,9 @@ import msgspec
 import pytest
 
 from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.worker.dataplane.dns.scope import make_view
+from swarmpy.worker.dataplane.dns.view import DnsMissReason
+from swarmpy.worker.dataplane.dns.zone import ResolvedName
 from tests.support.dataplane import port, service, task
 from tests.support.name_resolution import DnsHarness, answer_records, dns_query, neighbour, network, service_on_networks
 
@@ -99,6 +102,17 @@ ON_NONE = {
 }
 
 
+@pytest.mark.parametrize("name", ["shop_db", "db.shop.swarm", "tasks.shop_db", "1.shop_db.swarm"])
+def test_task_on_no_network_resolves_only_its_own_stack(world: DnsHarness, name: str) -> None:
+    found = {stack: make_view(world.zone, frozenset(), stack).find(name.split(".")) for stack in ("shop", "blog", "")}
+    assert isinstance(found.pop("shop"), ResolvedName)
+    assert set(found.values()) == {DnsMissReason.NO_SUCH_NAME}
+
+
+def test_task_on_no_network_gets_no_srv_records_for_private_ports(world: DnsHarness) -> None:
+    assert _asked_twice(world, "web", "SRV") == ["NODATA True"]
+
+
 @pytest.mark.parametrize(("name", "expected"), ON_NONE.items())
 def test_task_on_no_network_resolves_like_a_remote_client(world: DnsHarness, name: str, expected: list[str]) -> None:
     assert _asked_twice(world, name, "A") == expected
@@ -163,6 +177,14 @@ def test_own_name_resolves_before_readiness_and_prefers_a_ready_task(world: DnsH
     stopping = msgspec.structs.replace(old, is_named=False)
     replaced = EndpointsUpdate(revision=5, removed_backends=(T3, "t4"), neighbours=(stopping,))
     assert resolve_after(replaced) == ["10.1.0.14"]
+
+
+def test_task_kept_on_a_node_that_is_down_has_only_its_own_name(world: DnsHarness) -> None:
+    kept = msgspec.structs.replace(task(D2, "id-shop_db", slot=2), node_is_down=True)
+    row = msgspec.structs.replace(neighbour(D2, "shop_db", "10.1.0.22", slot=2), is_named=True)
+    world.apply(EndpointsUpdate(revision=2, backends=(kept,), neighbours=(row,)))
+    assert _asked_twice(world, "tasks.shop_db", "A", "net1") == ["10.1.0.21"]
+    assert _asked_twice(world, "2.shop_db", "A", "net1") == ["10.1.0.22"]
 
 
 def test_service_on_two_networks_resolves_to_vip_with_more_tasks(world: DnsHarness) -> None:

@@ -1,0 +1,117 @@
+"""The control loop that resets TCP connections to tasks on lost nodes.
+
+A host that loses power or its network sends no reset. A client that waits for a response would wait forever, and one
+that sends would retransmit for about 15 minutes.
+
+A node that the managers mark as down may only have lost contact with them, so that alone resets nothing. It makes the
+node's tasks *suspect*. Once a second, the loop looks for connections to suspect tasks and probes those tasks along the
+same path. Connections are reset only after two consecutive probes have failed. Nothing is blocked, so a task that comes
+back is reachable at once.
+
+HAProxy would retry a reset request on the same task, so it is told about a host port as soon as one probe has failed.
+Such a port is probed until it responds, with or without connections.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final, Protocol
+
+import structlog
+
+from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
+from swarmpy.worker.network.task_liveness import TcpProbeResult
+from swarmpy.worker.network.view import NetworkView, TaskAddress
+
+ROUND_S: Final = 1.0
+SUSPECT_FOR_S: Final = 10.0
+"""How long a task stays suspect after its row is gone or its node is back: long enough for two probes."""
+_log = structlog.get_logger()
+
+
+class TaskConnections(Protocol):
+    """The TCP connections from and through this node to tasks (see `connection_reset.KernelConnections`)."""
+
+    async def probe(
+        self, if_connected: Collection[TaskAddress], host_ports: Collection[TaskAddress]
+    ) -> Mapping[TaskAddress, TcpProbeResult]:
+        """Probe the `host_ports`, and those of the other addresses that have connections."""
+
+    async def reset(self, addresses: Collection[TaskAddress]) -> int:
+        """Reset all connections to the addresses, and return how many there were."""
+
+
+class LostTaskMonitor:
+    """Resets the connections to suspect tasks that no longer respond."""
+
+    def __init__(
+        self, view: Callable[[], NetworkView], connections: Callable[[], TaskConnections], clock: Clock
+    ) -> None:
+        """Create the control loop.
+
+        Args:
+            view: returns the current view of the cluster's endpoints.
+            connections: returns the connections of the host and of the tasks that the node has now.
+        """
+        self._view = view
+        self._connections = connections
+        self._clock = clock
+        self._wake = asyncio.Event()
+        self._suspect_until_s: dict[TaskAddress, float] = {}
+        self._unresponsive: frozenset[TaskAddress] = frozenset()
+        self._problem = ""
+        self._listeners: list[Callable[[frozenset[tuple[str, int]]], None]] = []
+
+    def subscribe(self, listener: Callable[[frozenset[tuple[str, int]]], None]) -> None:
+        """Call `listener` with all unresponsive host ports, as address and port, whenever they change."""
+        self._listeners.append(listener)
+
+    def wake(self) -> None:
+        """Look for suspect tasks, after an endpoint update."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Run until cancelled. No timer runs while no task is suspect."""
+        while True:
+            self._wake.clear()
+            started_s = self._clock.monotonic()
+            self._update_suspects(self._view().pop_suspects(), started_s)
+            if not self._suspect_until_s:
+                self._set_unresponsive(frozenset())
+                await self._wake.wait()
+                continue
+            try:
+                await self._check()
+            except SwarmError as error:
+                if error.message != self._problem:
+                    _log.warning("lost_task_connection_reset_failed", error=error.message)
+                self._problem = error.message
+            await self._clock.sleep(max(0.0, started_s + ROUND_S - self._clock.monotonic()))
+
+    def _update_suspects(self, current: Iterable[TaskAddress], now_s: float) -> None:
+        self._suspect_until_s = {one: until_s for one, until_s in self._suspect_until_s.items() if until_s > now_s}
+        self._suspect_until_s.update(dict.fromkeys(current, now_s + SUSPECT_FOR_S))
+
+    async def _check(self) -> None:
+        before, suspects, connections = self._unresponsive, tuple(self._suspect_until_s), self._connections()
+        results = await connections.probe(suspects, [one for one in suspects if one.port and one in before])
+        self._set_unresponsive(frozenset(one for one, result in results.items() if self._has_failed(one, result)))
+        lost = before & self._unresponsive
+        if lost and (count := await connections.reset(lost)):
+            tasks = sorted({one.task_id for one in lost})
+            _log.info("lost_task_connections_reset", tasks=tasks, connections=count)
+
+    def _set_unresponsive(self, addresses: frozenset[TaskAddress]) -> None:
+        before, self._unresponsive = self._unresponsive, addresses
+        if addresses != before:
+            for listener in self._listeners:
+                listener(frozenset((one.address, one.port) for one in addresses if one.port))
+
+    def _has_failed(self, address: TaskAddress, result: TcpProbeResult) -> bool:
+        # On a network, a refusal comes from the task's own namespace. On a host port it comes from the host, which may
+        # have rebooted; but a running task may also have closed its listener and still serve its connections.
+        if result is TcpProbeResult.REFUSED and address.port:
+            return not self._view().has_host_ports(address.task_id)
+        return result is TcpProbeResult.NONE
