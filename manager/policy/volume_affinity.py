@@ -15,7 +15,7 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
 from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
-from swarmpy.model.mounts import is_per_slot, local_mounts
+from swarmpy.model.mounts import is_per_slot, local_mounts, requires_its_node
 from swarmpy.model.node import Node
 from swarmpy.model.placeholders import expand, placeholder_values
 from swarmpy.model.service import ServiceVersion
@@ -104,7 +104,7 @@ def affinity_with(
     can_bind = can_store_claims(view)
 
     def binds(claim: VolumeClaim) -> bool:
-        is_required = setting is VolumeAffinity.REQUIRE or (not setting and is_per_slot(mounts[claim]))
+        is_required = requires_its_node(version.task, mounts[claim])
         return can_bind and claim in latest and not claim.is_released and (is_required or would_flip(claim))
 
     def would_flip(claim: VolumeClaim) -> bool:

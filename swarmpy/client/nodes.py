@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
@@ -10,6 +10,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import NodeFilter
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import Node, NodeSpec
 from swarmpy.rpc.convert import fill, from_proto, unpack
 
@@ -54,6 +55,22 @@ class Nodes:
                     yield unpack(row.object, Node)
                 for node in response.nodes:  # from a manager without packed rows
                     yield from_proto(node, Node)
+
+    async def impact(self, ref: str, spec: NodeSpec | None = None, *, timeout_s: float | None = None) -> Sequence[str]:
+        """Return which data a new spec would leave behind, and which services it would stop. Nothing is changed.
+
+        Without a spec, that is the impact of removing the node. Managers before release 0.4.0 report none.
+        """
+        request = pb.GetNodeImpactRequest(ref=ref)
+        if spec is not None:
+            request.spec.SetInParent()  # even if all its fields have their defaults
+            fill(request.spec, spec)
+        try:
+            return tuple((await self._call(self._stub.GetNodeImpact, request, timeout_s)).warnings)
+        except SwarmError as error:
+            if error.code is not Code.NOT_SUPPORTED:
+                raise
+            return ()
 
     async def update(self, node: Node, spec: NodeSpec, *, timeout_s: float | None = None) -> Node:
         """Replace a node's spec. `node` is the object as last read.

@@ -41,8 +41,12 @@ class Rebalanced(Model, frozen=True):
 
 
 class SpecCheck(Model, frozen=True):
-    """The result of a dry run: what is refused to `user` and, for a service, the spec that would be stored."""
+    """The result of a dry run: what is refused to `user` and, for a service, the spec that would be stored.
+
+    `warnings` say what storing it would mean for the service's data.
+    """
 
     refusals: tuple[Problem, ...] = ()
     service: ServiceSpec | None = None
     user: str = ""
+    warnings: tuple[str, ...] = ()

@@ -276,6 +276,24 @@ class Services:
         request = pb.ReleaseServiceRequest(request_id=self._call.request_id(), ref=ref, slot=slot)
         return tuple((await self._call(self._stub.ReleaseService, request, timeout_s)).slots)
 
+    async def proceed(self, ref: str, *, timeout_s: float | None = None) -> Service:
+        """Let an update or a drain that waits for a missing member stop the service's other members.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if nothing waits for a member.
+        """
+        request = pb.ProceedServiceRequest(request_id=self._call.request_id(), ref=ref)
+        return from_proto((await self._call(self._stub.ProceedService, request, timeout_s)).service, Service)
+
+    async def acknowledge(self, ref: str, *, timeout_s: float | None = None) -> tuple[str, ...]:
+        """End the issue about data that the service's tasks have left behind, and describe that data. It is kept.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if there is no such data.
+        """
+        request = pb.AcknowledgeDataRequest(request_id=self._call.request_id(), ref=ref)
+        return tuple((await self._call(self._stub.AcknowledgeData, request, timeout_s)).data)
+
     async def check(self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec) -> SpecCheck:
         """Return what the allow-list for deployers would refuse if this user stored the spec. Nothing is changed.
 
@@ -286,7 +304,8 @@ class Services:
         fill(getattr(request, type(spec).__name__.removesuffix("Spec").lower()), spec)
         response = await self._call(self._stub.CheckSpec, request)
         stored = from_proto(response.service, ServiceSpec) if response.HasField("service") else None
-        return SpecCheck(tuple(Problem(one.path, one.message) for one in response.refusals), stored, response.user)
+        refusals = tuple(Problem(one.path, one.message) for one in response.refusals)
+        return SpecCheck(refusals, stored, response.user, tuple(response.warnings))
 
     async def explain(self, ref: str) -> tuple[NodeVerdict, ...]:
         """Return the scheduler's evaluation of each node for the service's next task."""

@@ -122,8 +122,10 @@ async def control_update(action: ReleaseAction, client: Client, service_id: str,
 
 async def set_availability(availability: Availability, client: Client, node_id: str, form: Form) -> list[str]:
     node = await client.nodes.get(node_id)
-    await client.nodes.update(node, replace(node.spec, availability=availability))
-    return [f"{'Draining' if availability is Availability.DRAIN else 'Activated'} {node.name}"]
+    spec = replace(node.spec, availability=availability)
+    warnings = await client.nodes.impact(node.id, spec)
+    await client.nodes.update(node, spec)
+    return [f"{'Draining' if availability is Availability.DRAIN else 'Activated'} {node.name}", *warnings]
 
 
 async def remove_user(client: Client, user_id: str, form: Form) -> list[str]:

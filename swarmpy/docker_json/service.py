@@ -24,6 +24,7 @@ from swarmpy.docker_json.release_status import autoscaling_status_document, rele
 from swarmpy.docker_json.routes import route_document
 from swarmpy.docker_json.timestamps import format_timestamp, format_timestamp_or_zero
 from swarmpy.model.job import Run
+from swarmpy.model.members import describe_wait
 from swarmpy.model.payloads import split_payload_id
 from swarmpy.model.release_progress import awaits_promotion, describe_release
 from swarmpy.model.service import Service
@@ -120,6 +121,8 @@ def _update_status(service: Service) -> Document | None:
     status = service.update_status
     if awaits_promotion(service):
         status = replace(status, state=UpdateState.PAUSED, message=describe_release(service))
+    elif service.member_wait is not None and not status.ended_at:
+        status = replace(status, message=f"{status.message}: {describe_wait(service)}")
     if status.state is UpdateState.NONE or status.started_at != service.updated_at:
         return None
     return OmitEmptyDocument(

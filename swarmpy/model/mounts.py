@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.model.spec import Mount, TaskSpec
-from swarmpy.model.states import MountType
+from swarmpy.model.states import MountType, VolumeAffinity
 from swarmpy.model.volume import LOCAL
 
 NETWORK_FILE_SYSTEMS: Final = frozenset(
@@ -38,6 +38,12 @@ def local_mounts(task: TaskSpec) -> list[Mount]:
 def is_per_slot(mount: Mount) -> bool:
     """Return whether the mount is a per-slot volume, one whose name contains `.Task.Slot`."""
     return mount.type is MountType.VOLUME and ".Task.Slot" in mount.source
+
+
+def requires_its_node(task: TaskSpec, mount: Mount) -> bool:
+    """Return whether a task waits for the node that has the data of this local mount, by its setting or by default."""
+    setting = task.placement.volume_affinity
+    return setting is VolumeAffinity.REQUIRE or (not setting and is_per_slot(mount))
 
 
 def is_local_device(file_system: str, device: str) -> bool:

@@ -175,6 +175,9 @@ class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
         fill(response.node, self._cluster.update_node(request.node_id, request.version, spec))
         return response
 
+    def GetNodeImpact(self, request: Any, context: Any) -> Any:
+        return pb.GetNodeImpactResponse()
+
     def RemoveNode(self, request: Any, context: Any) -> Any:
         node = self._cluster.find(self._cluster.nodes, request.ref, "node")
         if node.state is not NodeState.DOWN and not request.force:

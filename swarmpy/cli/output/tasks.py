@@ -27,11 +27,13 @@ from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import invalid
 from swarmpy.ids import short_id
 from swarmpy.model.labels import has_labels, parse_label_filters
+from swarmpy.model.members import describe_wait
+from swarmpy.model.mounts import local_mounts, requires_its_node
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import is_canary, is_retired
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import TaskSpec
-from swarmpy.model.states import TaskState, enum_name
+from swarmpy.model.states import NodeState, TaskState, enum_name
 from swarmpy.model.task import Task
 
 if TYPE_CHECKING:
@@ -100,9 +102,24 @@ class TaskListing:
         return cls(tasks, known, {node.id: node for node in found}, templates, ports)
 
     def status_reason(self, task: Task) -> str:
-        """Return the task's status reason, or else an error about a service port that a node cannot serve."""
+        """Return what the task waits for and its status reason, or else an error about a port that is not served."""
         ports = self.unserved.get(task.service_id, {}) if task.is_wanted else {}
-        return task_status_reason(task) or ports.get(task.node_id) or next(iter(ports.values()), "")
+        reason = "; ".join(filter(None, (self._wait_reason(task), task_status_reason(task))))
+        return reason or ports.get(task.node_id) or next(iter(ports.values()), "")
+
+    def _wait_reason(self, task: Task) -> str:
+        """Return why a task is not replaced: its node with its data is down, or another member is missing."""
+        service, node = self.services.get(task.service_id), self.nodes.get(task.node_id)
+        if service is None or node is None or not task.is_wanted or not task.slot:
+            return ""
+        template = service.spec.task
+        if node.state is NodeState.DOWN and (mounts := local_mounts(template)):
+            reason = f"waits for node {node.name}, which has its data: the node is down"
+            if any(requires_its_node(template, mount) for mount in mounts):
+                reason += f"; to start without that data, run `swarmpy service release {service.name}.{task.slot}`"
+            return reason
+        is_held = service.member_wait is not None and task.slot in service.member_wait.held
+        return describe_wait(service) if is_held and task.is_endpoint else ""
 
     def service_name(self, task: Task) -> str:
         service = self.services.get(task.service_id)

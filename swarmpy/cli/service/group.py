@@ -10,6 +10,9 @@ from swarmpy.cli.lazy import LazyCommandEntry, LazyGroup
 
 COMMANDS: Final = {
     "abort": LazyCommandEntry("swarmpy.cli.service.control:abort", "Cancel an update and return to the stable version"),
+    "acknowledge": LazyCommandEntry(
+        "swarmpy.cli.service.release:acknowledge", "End the issue about data that tasks have left on other nodes"
+    ),
     "cp": LazyCommandEntry("swarmpy.cli.service.exec:cp", "Copy files to or from a task on any node"),
     "create": LazyCommandEntry("swarmpy.cli.service.create:create", "Create a service"),
     "diff": LazyCommandEntry("swarmpy.cli.service.history:diff", "Show what changed between two versions of a service"),
@@ -24,6 +27,9 @@ COMMANDS: Final = {
     "pause": LazyCommandEntry("swarmpy.cli.service.control:pause", "Pause the update of services"),
     "port-forward": LazyCommandEntry(
         "swarmpy.cli.service.port_forward:port_forward", "Forward local ports to the tasks of a service"
+    ),
+    "proceed": LazyCommandEntry(
+        "swarmpy.cli.service.release:proceed", "Let an update or a drain continue although a member is missing"
     ),
     "promote": LazyCommandEntry("swarmpy.cli.service.control:promote", "Approve canaries and update the other tasks"),
     "ps": LazyCommandEntry("swarmpy.cli.service.ps:ps", "List the tasks of services"),

@@ -11,6 +11,7 @@ from swarmpy.cli.output.summaries import format_replicas
 from swarmpy.docker_json.fragments import isolation_document
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.model.endpoints import PublishMode, ServicePort
+from swarmpy.model.members import describe_wait
 from swarmpy.model.payloads import CONFIGS_DIR, SECRETS_DIR, target_path
 from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy
 from swarmpy.model.release_progress import describe_release
@@ -60,6 +61,8 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
     yield from _autoscaling_lines(service, now)
     yield from _job_lines(service, now)
     yield from _update_status_lines(service, now)
+    if waiting := describe_wait(service):
+        yield _line("Members", waiting)
     yield from _placement_lines(service)
     if not spec.mode.kind.is_job:
         yield from _rollout_lines("UpdateConfig", spec.update)

@@ -1,4 +1,4 @@
-"""`swarmpy service release`."""
+"""`swarmpy service release`, `proceed` and `acknowledge`, which accept a risk to a service's data."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarmpy.cli.batch import collect_each_async
+from swarmpy.cli.batch import collect_each, collect_each_async
 from swarmpy.cli.session import Session
+from swarmpy.model.members import member_names
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
 def release(session: Session, refs: Sequence[str]) -> int:
     """Let tasks that are waiting for their volume's node start on another node.
 
-    Each task uses the new node's volume of the same name, which is usually empty. The data on the old node is not
-    deleted. Without a slot, all waiting tasks of the service are released.
+    Each task uses the new node's volume of the same name, which is empty or an older copy. The data on the old
+    node is not deleted. Without a slot, all waiting tasks of the service are released.
     """
 
     async def release_one(client: Client, ref: str) -> None:
@@ -36,3 +37,37 @@ def release(session: Session, refs: Sequence[str]) -> int:
         return failed
 
     return session.run(work)
+
+
+@click.command()
+@click.argument("refs", metavar="SERVICE...", nargs=-1, required=True)
+@click.pass_obj
+def proceed(session: Session, refs: Sequence[str]) -> int:
+    """Let an update or a drain stop the members of a service although another member is missing.
+
+    Members are replicas with per-slot volumes. If they form a quorum, it may be lost. This applies to the update and
+    the drains that are in progress now, not to later ones.
+    """
+
+    async def proceed_one(client: Client, ref: str) -> None:
+        override = (await client.services.proceed(ref)).member_override
+        assert override is not None, "the call stores it"
+        session.echo(f"{ref} no longer waits for {member_names(ref, override.missing)}")
+
+    return collect_each(session, refs, proceed_one)[1]
+
+
+@click.command()
+@click.argument("refs", metavar="SERVICE...", nargs=-1, required=True)
+@click.pass_obj
+def acknowledge(session: Session, refs: Sequence[str]) -> int:
+    """End the issue and the alert about data that a service's tasks have left on other nodes.
+
+    Nothing is copied or deleted, and the tasks stay where they are.
+    """
+
+    async def acknowledge_one(client: Client, ref: str) -> None:
+        for data in await client.services.acknowledge(ref):
+            session.echo(f"{ref}: {data} is no longer reported")
+
+    return collect_each(session, refs, acknowledge_one)[1]
