@@ -195,3 +195,18 @@ async def test_a_job_is_failed_until_a_later_run_completes():
     job = service(kind=ModeKind.REPLICATED_JOB, runs=(first, second))
     assert (await only_issue(NODE, job)).summary == "service web failed in run 1"
     assert (await find(NODE, replace(job, runs=(first, replace(second, state=RunState.COMPLETE))))).issues == []
+
+
+@pytest.mark.parametrize("age_s", [5, 35])
+async def test_tasks_that_are_killed_as_unhealthy_after_a_long_start_period_are_the_cause(age_s):
+    killed = failed(created_at=NOW - age_s - 66, error="unhealthy: no reply", status_reason=Reason.UNHEALTHY.value)
+    issue = await only_issue(
+        NODE, service(), killed, starting(state=TaskState.STARTING, restarts=1, created_at=NOW - age_s)
+    )
+    assert issue.cause == "task web.1 failed: unhealthy: no reply"
+    assert "--health-start-period" in issue.fix
+
+
+async def test_a_task_that_has_started_is_not_said_to_pull_its_image():
+    issue = await only_issue(NODE, service(), starting(state=TaskState.STARTING, created_at=NOW - 40))
+    assert "health check" in issue.fix
