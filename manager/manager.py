@@ -26,6 +26,7 @@ from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.port_monitor import UserPortMonitor
+from swarmpy.manager.access.quotas import check_quotas
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.access.sso.http import send_request
 from swarmpy.manager.access.token_reaper import TokenReaper
@@ -148,7 +149,9 @@ class Manager:
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)
-        self._api_store = GuardedStore(self._store, (check_roles, check_changes), (self._audit.record_changes,))
+        self._api_store = GuardedStore(
+            self._store, (check_roles, check_changes, check_quotas), (self._audit.record_changes,)
+        )
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: self._leader_tracker.leader_addr, lambda: self._leader_tracker.addresses
         )

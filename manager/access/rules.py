@@ -66,6 +66,7 @@ RULES: Final[Mapping[str, MethodRule]] = {
     **_each(Role.ADMIN, "manage single sign-on", "Sso", "AddIssuer ListIssuers UpdateIssuer RemoveIssuer"),
     **_each(Role.ADMIN, "read the audit log", "Audit", "ReadAudit"),
     **_each(Role.ADMIN, "create tokens", "Access", "CreateToken"),
+    **_each(Role.ADMIN, "change tokens", "Access", "UpdateToken"),
     **_each(Role.ADMIN, "manage alerts", "Alerts", "AddReceiver ListReceivers RemoveReceiver TestReceiver"),
     **_each(Role.ADMIN, "change the cluster's settings", "Control", "UpdateCluster"),
     **_each(Role.ADMIN, "manage join tokens", "Control", "GetJoinTokens RotateJoinToken AddJoinToken"),

@@ -15,6 +15,7 @@ from swarmpy.manager.api.cluster import get_cluster, require_feature_level
 from swarmpy.manager.api.request_ids import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.api.sso_logins import SsoLogins, secret_purpose
+from swarmpy.manager.api.users import require_grant_features
 from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.interface import ApiStore
@@ -46,6 +47,7 @@ class SsoServicer(sso_pb2_grpc.SsoServicer):
 
         def change(tx: Transaction) -> Issuer:
             require_feature_level(get_cluster(tx), "single sign-on", features.USERS)
+            require_grant_features(tx, (rule.grant for rule in spec.rules))
             _check_conflicts(tx, spec)
             issuer = Issuer(id=new_id(self._random_bytes), spec=spec)
             return tx.create(SSO_ISSUERS, self._with_secret(tx, issuer, request.client_secret))
@@ -60,6 +62,7 @@ class SsoServicer(sso_pb2_grpc.SsoServicer):
         def change(tx: Transaction) -> Issuer:
             issuer = _find(tx, request.ref)
             check_version(f"issuer {issuer.name}", request.version, issuer.version)
+            require_grant_features(tx, (rule.grant for rule in spec.rules))
             for field in _FIXED_FIELDS:
                 if getattr(spec, field) != getattr(issuer.spec, field):
                     raise invalid(f"the {field} of issuer {issuer.name} cannot change: remove it and add it again")

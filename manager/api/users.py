@@ -26,7 +26,7 @@ from swarmpy.manager.store.tables import TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
-from swarmpy.model.access import CallerIdentity, Grant, Token, TokenKind, User
+from swarmpy.model.access import NO_QUOTA, CallerIdentity, Grant, Token, TokenKind, User
 from swarmpy.model.validate.access import check_name, normalize_grants
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security.user_certificates import csr_key_digest, issue_user_certificate
@@ -58,6 +58,7 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
 
         def change(tx: Transaction) -> User:
             require_feature_level(get_cluster(tx), "users", features.USERS)
+            require_grant_features(tx, grants)
             if tx.find(USERS, "name", user.name):
                 raise SwarmError(
                     Code.ALREADY_EXISTS, f"user {user.name} already exists: add roles with `swarmpy user grant`"
@@ -82,6 +83,7 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         def change(tx: Transaction) -> User:
             user = find_user(tx, request.ref)
             check_version(f"user {user.name}", request.version, user.version)
+            require_grant_features(tx, grants)
             return tx.update(USERS, msgspec.structs.replace(user, grants=grants, updated_at=now_s))
 
         updated = await self._store.update(change, request_id=checked_request_id(request))
@@ -137,6 +139,22 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         page = read_page(view, TOKENS, control_pb2.Page(token=request.page_token), lambda _: True)
         return pb.ListTokensResponse(tokens=[token_to_proto(view, row) for row in page.rows], next_page=page.next_page)
 
+    async def UpdateToken(self, request: pb.UpdateTokenRequest, context: Any) -> pb.TokenResponse:
+        grants = _parse_grants(request.grants)
+
+        def change(tx: Transaction) -> Token:
+            token = find_named(tx, TOKENS, request.ref, least=MIN_SPEC_ID_PREFIX)
+            if token.user_id or token.issuer_id:
+                raise precondition(f"token {token.name} has no role of its own: change its user or its issuer's rules")
+            if not grants:
+                raise invalid(f"token {token.name} needs a role: to take it away, revoke the token")
+            check_version(f"token {token.name}", request.version, token.version)
+            require_grant_features(tx, grants)
+            return tx.update(TOKENS, msgspec.structs.replace(token, grants=grants))
+
+        updated = await self._store.update(change, request_id=checked_request_id(request))
+        return pb.TokenResponse(token=token_to_proto(self._store.view(), updated))
+
     async def RevokeToken(self, request: pb.RevokeTokenRequest, context: Any) -> pb.RevokeTokenResponse:
         def change(tx: Transaction) -> None:
             tx.delete(TOKENS, find_named(tx, TOKENS, request.ref, least=MIN_SPEC_ID_PREFIX).id)
@@ -148,6 +166,12 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
 def find_user(view: StoreView, ref: str) -> User:
     """Return a user by name or id. A short prefix of an id does not count, or a typo could select someone else."""
     return find_named(view, USERS, ref, least=MIN_SPEC_ID_PREFIX)
+
+
+def require_grant_features(view: StoreView, grants: Iterable[Grant]) -> None:
+    """Raise FAILED_PRECONDITION if a manager is too old to enforce the grants."""
+    if any(grant.quota != NO_QUOTA for grant in grants):
+        require_feature_level(get_cluster(view), "quotas", features.QUOTAS)
 
 
 def check_digest(digest: str) -> None:
@@ -162,6 +186,7 @@ def add_token(tx: Transaction, token: Token) -> Token:
         SwarmError: ALREADY_EXISTS for its name; FAILED_PRECONDITION at a limit, or while a manager is too old.
     """
     require_feature_level(get_cluster(tx), "tokens", features.USERS)
+    require_grant_features(tx, token.grants)
     named = [] if token.kind is TokenKind.SESSION else list(tx.find(TOKENS, "name", token.name))
     for other in (one for one in named if one.kind is not TokenKind.SESSION):
         if not other.is_expired(token.created_at):

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     )
     from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, Written
     from swarmpy.errors import Code, SwarmError
-    from swarmpy.model.access import Grant, Role
+    from swarmpy.model.access import Grant, Quota, Role
     from swarmpy.model.alerts import ReceiverKind, ReceiverStatus
     from swarmpy.model.autoscaling import AutoscalingPolicy
     from swarmpy.model.config import ConfigSpec
@@ -116,6 +116,7 @@ __all__ = [
     "Placement",
     "PortSpec",
     "Progress",
+    "Quota",
     "Reason",
     "Rebalanced",
     "ReceiverKind",
@@ -164,7 +165,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.client.service_results": "ListedService Rebalanced ServiceStatus ServiceWriteResult Written",
     "swarmpy.errors": "Code SwarmError",
     "swarmpy.reasons": "Reason",
-    "swarmpy.model.access": "Grant Role",
+    "swarmpy.model.access": "Grant Quota Role",
     "swarmpy.model.alerts": "ReceiverKind ReceiverStatus",
     "swarmpy.model.autoscaling": "AutoscalingPolicy",
     "swarmpy.model.config": "ConfigSpec",

@@ -137,6 +137,17 @@ class UserTokens:
         response = await self._call(self._stub.CreateToken, request, timeout_s)
         return CreatedBundle(from_proto(response.token, Token), response.root_pem, response.certificate_pem, key_pem)
 
+    async def update(self, token: Token, grants: Sequence[Grant], *, timeout_s: float | None = None) -> Token:
+        """Replace the grants of a token that has its own, and keep its secret. Needs the admin role.
+
+        Raises:
+            SwarmError: OUT_OF_SEQUENCE if the token has changed since it was read.
+        """
+        request = pb.UpdateTokenRequest(
+            request_id=self._call.request_id(), ref=token.id, version=token.version, grants=_to_proto(grants)
+        )
+        return from_proto((await self._call(self._stub.UpdateToken, request, timeout_s)).token, Token)
+
     async def revoke(self, ref: str, *, timeout_s: float | None = None) -> None:
         """Revoke a token by name or id, which also ends its open streams. Every user may revoke its own."""
         request = pb.RevokeTokenRequest(request_id=self._call.request_id(), ref=ref)

@@ -25,15 +25,28 @@ class Role(enum.StrEnum):
 _RANKS: Final = {role: rank for rank, role in enumerate(Role)}
 
 
+class Quota(Model, frozen=True):
+    """The most that one stack may use; 0 is unlimited. 10**9 nano-CPUs are one core. See `swarmpy.model.quota`."""
+
+    replicas: int = 0
+    nano_cpus: int = 0
+    memory_bytes: int = 0
+
+
+NO_QUOTA: Final = Quota()
+
+
 class Grant(Model, frozen=True):
     """A role on the stacks that match one of the patterns in `stacks`. The admin role always covers the whole cluster.
 
     A pattern is a stack's name, or a prefix followed by `*`. `allow` lists a deployer's exceptions, as `kind=value`.
+    `quota` limits what the holder's changes may make each of the stacks use.
     """
 
     role: Role
     stacks: tuple[str, ...] = ()
     allow: tuple[str, ...] = ()
+    quota: Quota = NO_QUOTA
 
     def covers(self, stack: str) -> bool:
         """Return whether the grant applies to a stack; an empty name stands for objects outside any stack."""

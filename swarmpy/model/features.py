@@ -133,6 +133,9 @@ DATA_LEFT_BEHIND: Final = 8
 ROUTE_OPTIONS: Final = 8
 """Minimum feature level for routes with `sticky`, `scheme=https`, `http2=false` or `keep-redirects`."""
 
+QUOTAS: Final = 8
+"""Minimum feature level for grants with a quota."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -22,6 +22,7 @@ from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
+from swarmpy.manager.access.quotas import check_quotas
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.api.forwarding import LeaderForwarder
@@ -96,7 +97,8 @@ async def access_api():
         (state_dir / "run").mkdir()
         harness = AccessHarness(state_dir, store, stack)
         clock, random_bytes = harness.clock, random_source()
-        guarded, status = GuardedStore(store, (check_roles, check_changes)), RaftStatusReporter(store, "m1", no_logs)
+        guarded = GuardedStore(store, (check_roles, check_changes, check_quotas))
+        status = RaftStatusReporter(store, "m1", no_logs)
         callers = CallerInterceptor(store, clock, harness.read_barrier)
         server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(), callers))
         control = ControlServicer(guarded, clock, random_bytes, no_logs, JOIN_ADDRESS, status, reason_manager_is_needed)

@@ -74,6 +74,11 @@ class AccessStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_access__pb2.ListTokensRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_access__pb2.ListTokensResponse.FromString,
                 _registered_method=True)
+        self.UpdateToken = channel.unary_unary(
+                '/swarmpy.api.v1.Access/UpdateToken',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_access__pb2.UpdateTokenRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_access__pb2.TokenResponse.FromString,
+                _registered_method=True)
         self.RevokeToken = channel.unary_unary(
                 '/swarmpy.api.v1.Access/RevokeToken',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_access__pb2.RevokeTokenRequest.SerializeToString,
@@ -135,6 +140,13 @@ class AccessServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def UpdateToken(self, request, context):
+        """Replaces the grants of a token that has its own. OUT_OF_SEQUENCE if it has changed since `version`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RevokeToken(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -183,6 +195,11 @@ def add_AccessServicer_to_server(servicer, server):
                     servicer.ListTokens,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_access__pb2.ListTokensRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_access__pb2.ListTokensResponse.SerializeToString,
+            ),
+            'UpdateToken': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateToken,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_access__pb2.UpdateTokenRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_access__pb2.TokenResponse.SerializeToString,
             ),
             'RevokeToken': grpc.unary_unary_rpc_method_handler(
                     servicer.RevokeToken,
@@ -406,6 +423,33 @@ class Access:
             '/swarmpy.api.v1.Access/ListTokens',
             swarmpy_dot_api_dot_v1_dot_access__pb2.ListTokensRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_access__pb2.ListTokensResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateToken(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Access/UpdateToken',
+            swarmpy_dot_api_dot_v1_dot_access__pb2.UpdateTokenRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_access__pb2.TokenResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -42,6 +42,8 @@ class AccessStub:
     CreateToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.CreateTokenRequest, _access_pb2.TokenResponse]
     """The client generates the secret and sends its digest, so a retry needs no stored secret."""
     ListTokens: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListTokensRequest, _access_pb2.ListTokensResponse]
+    UpdateToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.UpdateTokenRequest, _access_pb2.TokenResponse]
+    """Replaces the grants of a token that has its own. OUT_OF_SEQUENCE if it has changed since `version`."""
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]
 
 @_typing.type_check_only
@@ -58,6 +60,8 @@ class AccessAsyncStub(AccessStub):
     CreateToken: _aio.UnaryUnaryMultiCallable[_access_pb2.CreateTokenRequest, _access_pb2.TokenResponse]  # type: ignore[assignment]
     """The client generates the secret and sends its digest, so a retry needs no stored secret."""
     ListTokens: _aio.UnaryUnaryMultiCallable[_access_pb2.ListTokensRequest, _access_pb2.ListTokensResponse]  # type: ignore[assignment]
+    UpdateToken: _aio.UnaryUnaryMultiCallable[_access_pb2.UpdateTokenRequest, _access_pb2.TokenResponse]  # type: ignore[assignment]
+    """Replaces the grants of a token that has its own. OUT_OF_SEQUENCE if it has changed since `version`."""
     RevokeToken: _aio.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]  # type: ignore[assignment]
 
 class AccessServicer(metaclass=_abc_1.ABCMeta):
@@ -119,6 +123,14 @@ class AccessServicer(metaclass=_abc_1.ABCMeta):
         request: _access_pb2.ListTokensRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_pb2.ListTokensResponse, _abc.Awaitable[_access_pb2.ListTokensResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def UpdateToken(
+        self,
+        request: _access_pb2.UpdateTokenRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_access_pb2.TokenResponse, _abc.Awaitable[_access_pb2.TokenResponse]]:
+        """Replaces the grants of a token that has its own. OUT_OF_SEQUENCE if it has changed since `version`."""
 
     @_abc_1.abstractmethod
     def RevokeToken(

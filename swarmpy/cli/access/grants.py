@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -10,9 +11,11 @@ from msgspec.structs import replace
 
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.docker_json.timestamps import format_ago
-from swarmpy.errors import SwarmError
-from swarmpy.model.access import Grant, Role, Token
-from swarmpy.model.allowlist.exceptions import HELP, ExceptionKind
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.model import features
+from swarmpy.model.access import NO_QUOTA, Grant, Role, Token
+from swarmpy.model.allowlist.exceptions import HELP, ExceptionKind, parse_allow
+from swarmpy.model.quota import UNLIMITED, format_quota, parse_quota
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate.access import normalize_grants
 from swarmpy.units import human_duration, parse_lifetime_s
@@ -24,14 +27,29 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 ROLES: Final = click.Choice([role.value for role in Role])
 NEVER: Final = "never"
+QUOTA_HELP: Final = (
+    f"The most that each stack may use, such as replicas=20,cpus=4,memory=8g. `{UNLIMITED}` removes one of these."
+)
 
 
 def grant_options(command: Command) -> Command:
-    """Add `--role`, `--stack` and `--allow` to a command."""
+    """Add `--role`, `--stack`, `--allow` and `--quota` to a command."""
     stack_help = "A stack that the role applies to: a name, a prefix such as 'shop-*', or '*' for everything."
-    command = click.option("--allow", multiple=True, metavar="KIND=VALUE,...", help=HELP)(command)
+    command = limit_options(command)
     command = click.option("--stack", "stacks", multiple=True, metavar="PATTERN", help=stack_help)(command)
     return click.option("--role", type=ROLES, help="The role to grant.")(command)
+
+
+def limit_options(command: Command) -> Command:
+    """Add `--allow` and `--quota` to a command."""
+    command = click.option("--quota", multiple=True, metavar="RESOURCE=AMOUNT,...", help=QUOTA_HELP)(command)
+    return click.option("--allow", multiple=True, metavar="KIND=VALUE,...", help=HELP)(command)
+
+
+def allow_rm_option(command: Command) -> Command:
+    """Add `--allow-rm` to a command that can change an existing grant."""
+    text = "Exceptions to remove, as they were granted."
+    return click.option("--allow-rm", multiple=True, metavar="KIND=VALUE,...", help=text)(command)
 
 
 def ttl_option(command: Command) -> Command:
@@ -44,16 +62,64 @@ def split_patterns(values: Iterable[str]) -> tuple[str, ...]:
     return tuple(pattern.strip() for value in values for pattern in value.split(","))
 
 
-def parse_grants(role: str | None, stacks: Sequence[str], allow: Sequence[str]) -> tuple[Grant, ...]:
-    """Return the grant that the flags describe, or none if they were not given."""
+@dataclass(frozen=True, slots=True)
+class GrantChange:
+    """The values of `--allow`, `--allow-rm` and `--quota`. What they do not mention stays as it is."""
+
+    allow: Sequence[str] = ()
+    allow_rm: Sequence[str] = ()
+    quota: Sequence[str] = ()
+
+    def apply(self, grant: Grant) -> Grant:
+        removed = parse_allow(self.allow_rm)
+        if missing := [one for one in removed if one not in grant.allow]:
+            raise precondition(f"there is no exception {missing[0]} to remove: the grant is {format_grant(grant)}")
+        allow = (*(one for one in grant.allow if one not in removed), *self.allow)
+        return normalize_grants([replace(grant, allow=allow, quota=parse_quota(self.quota, grant.quota))])[0]
+
+
+def parse_grants(role: str | None, stacks: Sequence[str], change: GrantChange) -> tuple[Grant, ...]:
+    """Return the new grant that the flags describe, or none if they were not given."""
     if role is None:
-        if stacks or allow:
-            raise usage_error("--stack and --allow need --role")
+        if stacks or change.allow or change.quota:
+            raise usage_error("--stack, --allow and --quota need --role")
         return ()
-    return normalize_grants([Grant(role=Role(role), stacks=split_patterns(stacks), allow=tuple(allow))])
+    return (GrantChange(change.allow, quota=change.quota).apply(Grant(role=Role(role), stacks=split_patterns(stacks))),)
 
 
-def allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
+def new_grant(session: Session, grant: Grant) -> Grant:
+    """Return a grant that does not exist yet as it should be stored."""
+    _require_quota_support(session, grant)
+    return _allow_managers_if_needed(session, grant)
+
+
+def merged_grant(session: Session, existing: Iterable[Grant], requested: Grant, change: GrantChange) -> Grant:
+    """Return the existing grant with the role and stacks of `requested` after the change, or else a new one."""
+    same = [one for one in existing if is_same_scope(one, requested)]
+    return changed_grant(session, same[0], change) if same else new_grant(session, change.apply(requested))
+
+
+def changed_grant(session: Session, grant: Grant, change: GrantChange) -> Grant:
+    changed = change.apply(grant)
+    if changed == grant:
+        session.warn("Nothing changed: this is already granted. To remove an exception, use --allow-rm.")
+    _require_quota_support(session, changed)
+    return changed
+
+
+def is_same_scope(one: Grant, other: Grant) -> bool:
+    return (one.role, one.stacks) == (other.role, other.stacks)
+
+
+def _require_quota_support(session: Session, grant: Grant) -> None:
+    """Raise FAILED_PRECONDITION if a manager of an earlier release would store the grant without its quota."""
+    if grant.quota == NO_QUOTA:
+        return
+    if session.run(lambda client: client.cluster.get()).cluster.feature_level < features.QUOTAS:
+        raise precondition("a manager of this cluster cannot enforce quotas yet: upgrade all managers first")
+
+
+def _allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
     """Add the exception `managers` to a deployer's grant, with a warning, if its tasks would have no other node."""
     from swarmpy.client import NodeFilter
 
@@ -63,7 +129,8 @@ def allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
         return grant
     session.warn(
         f"Warning: adding `--allow {ExceptionKind.MANAGERS}`, because the swarm has no workers. A task that escapes "
-        "its container on a manager controls the swarm. The exception stays when workers join: replace the grant then."
+        "its container on a manager controls the swarm. When workers have joined, remove the exception with "
+        f"`--allow-rm {ExceptionKind.MANAGERS}`."
     )
     return replace(grant, allow=(*grant.allow, ExceptionKind.MANAGERS.value))
 
@@ -87,7 +154,9 @@ def parse_ttl_s(text: str) -> float:
 
 def format_grant(grant: Grant) -> str:
     stacks = f" on {','.join(grant.stacks)}" if grant.stacks else ""
-    return f"{grant.role}{stacks}" + (f" (allow {','.join(grant.allow)})" if grant.allow else "")
+    allow = f" (allow {','.join(grant.allow)})" if grant.allow else ""
+    quota = f" (quota {format_quota(grant.quota)})" if grant.quota != NO_QUOTA else ""
+    return f"{grant.role}{stacks}{allow}{quota}"
 
 
 def format_grants(grants: Iterable[Grant]) -> str:

@@ -14,9 +14,12 @@ from swarmpy.cli.access.cluster_warnings import warn_if_port_is_off
 from swarmpy.cli.access.grants import (
     ROLES,
     Command,
-    allow_managers_if_needed,
+    GrantChange,
+    allow_rm_option,
     format_grant,
     grant_options,
+    is_same_scope,
+    merged_grant,
     parse_grants,
     parse_lifetime_flag_s,
 )
@@ -108,33 +111,33 @@ def update(session: Session, /, name: str, client_secret_file: str | None, **fla
 @sso.command()
 @_condition_options
 @grant_options
+@allow_rm_option
 @click.argument("name", metavar="ISSUER")
 @click.pass_obj
 def grant(
     session: Session,
+    /,
     name: str,
     group: str,
     claims: Sequence[str],
     role: str | None,
     stacks: Sequence[str],
-    allow: Sequence[str],
+    **flags: Sequence[str],
 ) -> None:
     """Give a role to those who meet all conditions, and print the issuer's rules.
 
-    A rule with the same conditions, role and stacks is replaced, with its exceptions.
+    A rule with the same conditions, role and stacks is changed, and keeps its other exceptions and quotas.
     """
     if role is None:
         raise usage_error("specify the role to grant with --role")
-    granted = allow_managers_if_needed(session, parse_grants(role, stacks, allow)[0])
-    new = SsoRule(grant=granted, group=group, claims=tuple(sorted(set(claims))))
-
-    def key(rule: SsoRule) -> tuple[object, ...]:
-        return rule.condition, rule.grant.role, rule.grant.stacks
-
-    def add_rule(spec: IssuerSpec) -> IssuerSpec:
-        return replace(spec, rules=(*(rule for rule in spec.rules if key(rule) != key(new)), new))
-
-    session.echo(_format_rules(_change(session, name, add_rule), "\n"))
+    change = GrantChange(**flags)
+    (requested,) = parse_grants(role, stacks, change)
+    rule = SsoRule(grant=requested, group=group, claims=tuple(sorted(set(claims))))
+    issuer = session.run(lambda client: _get_issuer(client, name))
+    same = [one for one in issuer.spec.rules if one.condition == rule.condition and is_same_scope(one.grant, requested)]
+    rule = replace(rule, grant=merged_grant(session, (one.grant for one in same), requested, change))
+    spec = replace(issuer.spec, rules=(*(one for one in issuer.spec.rules if one not in same), rule))
+    session.echo(_format_rules(session.run(lambda client: client.sso.update(issuer, spec)), "\n"))
 
 
 @sso.command()
@@ -222,13 +225,18 @@ def _with_settings(session: Session, spec: IssuerSpec, *, ca_file: str | None, *
     return replace(spec, **changes)
 
 
+async def _get_issuer(client: Client, name: str) -> Issuer:
+    issuer = next((one for one in await client.sso.list() if one.name.casefold() == name.casefold()), None)
+    if issuer is None:
+        raise not_found(f"issuer {name} not found: see `swarmpy sso ls`")
+    return issuer
+
+
 def _change(
     session: Session, name: str, change: Callable[[IssuerSpec], IssuerSpec], client_secret: str | None = None
 ) -> Issuer:
     async def work(client: Client) -> Issuer:
-        issuer = next((one for one in await client.sso.list() if one.name.casefold() == name.casefold()), None)
-        if issuer is None:
-            raise not_found(f"issuer {name} not found: see `swarmpy sso ls`")
+        issuer = await _get_issuer(client, name)
         return await client.sso.update(issuer, change(issuer.spec), client_secret=client_secret)
 
     return session.run(work)

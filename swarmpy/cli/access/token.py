@@ -9,10 +9,14 @@ import click
 
 from swarmpy.cli.access.cluster_warnings import warn_if_port_is_off, warn_if_rotating
 from swarmpy.cli.access.grants import (
-    allow_managers_if_needed,
+    GrantChange,
+    allow_rm_option,
+    changed_grant,
     format_expiry,
     format_grants,
     grant_options,
+    limit_options,
+    new_grant,
     parse_grants,
     parse_ttl_s,
     ttl_option,
@@ -24,6 +28,7 @@ from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago
+from swarmpy.errors import not_found, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.access import Role, Token, User, is_granted
 
@@ -48,16 +53,23 @@ token.add_command(exchange)
 @click.argument("name")
 @click.pass_obj
 def create(
-    session: Session, name: str, user: str, role: str | None, stacks: Sequence[str], allow: Sequence[str], ttl: str
+    session: Session,
+    /,
+    name: str,
+    user: str,
+    role: str | None,
+    stacks: Sequence[str],
+    ttl: str,
+    **change: Sequence[str],
 ) -> None:
     """Create a token, for a user or with a role of its own, and print it.
 
     The token cannot be shown again: the cluster stores only its hash.
     """
-    grants, ttl_s = parse_grants(role, stacks, allow), parse_ttl_s(ttl)
+    grants, ttl_s = parse_grants(role, stacks, GrantChange(**change)), parse_ttl_s(ttl)
     if bool(user) == bool(grants):
         raise usage_error("specify either --user, or --role and --stack")
-    grants = tuple(allow_managers_if_needed(session, one) for one in grants)
+    grants = tuple(new_grant(session, one) for one in grants)
 
     async def work(client: Client) -> None:
         cluster = (await client.cluster.get()).cluster
@@ -66,6 +78,32 @@ def create(
         warn_if_port_is_off(session, cluster)
 
     session.run(work)
+
+
+@token.command()
+@limit_options
+@allow_rm_option
+@click.argument("ref", metavar="TOKEN")
+@click.pass_obj
+def update(session: Session, /, ref: str, **flags: Sequence[str]) -> None:
+    """Change the exceptions and the quota of a token that has a role of its own, and print that role.
+
+    The token keeps its secret, and whatever the options do not mention.
+    """
+    _check_not_secret([ref])
+    if not any(flags.values()):
+        raise usage_error("specify what to change with --allow, --allow-rm or --quota")
+    tokens = session.run(lambda client: client.tokens.list())
+    found = next((one for one in tokens if ref.casefold() in (one.name.casefold(), one.id, short_id(one.id))), None)
+    if found is None:
+        raise not_found(f"token {ref} not found: see `swarmpy token ls`")
+    if found.user_id or found.issuer_id:
+        command = "user grant" if found.user_id else "sso grant"
+        raise precondition(f"token {found.name} has no role of its own: change its roles with `swarmpy {command}`")
+    if len(found.grants) != 1:
+        raise precondition(f"token {found.name} has several roles: change them with `client.tokens.update` in Python")
+    grants = [changed_grant(session, found.grants[0], GrantChange(**flags))]
+    session.echo(format_grants(session.run(lambda client: client.tokens.update(found, grants)).grants))
 
 
 @token.command()
@@ -91,9 +129,13 @@ def ls(session: Session, format_: str, quiet: bool) -> None:
 @click.pass_obj
 def revoke(session: Session, refs: Sequence[str]) -> int:
     """Revoke tokens by name or ID. Their open streams and exec sessions end at once."""
+    _check_not_secret(refs)
+    return apply_to_each(session, refs, lambda client, ref: client.tokens.revoke(ref))
+
+
+def _check_not_secret(refs: Sequence[str]) -> None:
     if any("SWMUSR-" in ref for ref in refs):  # the error for an unknown name would repeat the secret
         raise usage_error("give the token's name or ID from `swarmpy token ls`, not the token itself")
-    return apply_to_each(session, refs, lambda client, ref: client.tokens.revoke(ref))
 
 
 def _row(one: Token, user: User | None, now: float) -> dict[str, Any]:

@@ -12,11 +12,15 @@ from swarmpy import template
 from swarmpy.cli.access.bundle import bundle
 from swarmpy.cli.access.grants import (
     ROLES,
-    allow_managers_if_needed,
+    GrantChange,
+    allow_rm_option,
     format_expiry,
     format_grant,
     format_grants,
     grant_options,
+    is_same_scope,
+    merged_grant,
+    new_grant,
     parse_grants,
     split_patterns,
 )
@@ -28,7 +32,7 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import precondition
-from swarmpy.model.access import Grant, User
+from swarmpy.model.access import NO_QUOTA, Grant, User
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -50,29 +54,30 @@ user.add_command(logout)
 @grant_options
 @click.argument("name")
 @click.pass_obj
-def create(session: Session, name: str, role: str | None, stacks: Sequence[str], allow: Sequence[str]) -> None:
+def create(session: Session, /, name: str, role: str | None, stacks: Sequence[str], **change: Sequence[str]) -> None:
     """Create a user. To let it connect, run `swarmpy token create --user NAME TOKEN`."""
-    grants = [allow_managers_if_needed(session, one) for one in parse_grants(role, stacks, allow)]
+    grants = [new_grant(session, one) for one in parse_grants(role, stacks, GrantChange(**change))]
     session.echo(session.run(lambda client: client.users.create(name, grants)).name)
 
 
 @user.command()
 @grant_options
+@allow_rm_option
 @click.argument("name")
 @click.pass_obj
-def grant(session: Session, name: str, role: str | None, stacks: Sequence[str], allow: Sequence[str]) -> None:
+def grant(session: Session, /, name: str, role: str | None, stacks: Sequence[str], **flags: Sequence[str]) -> None:
     """Give a user a further role, and print its roles.
 
-    A grant of the same role on the same stacks is replaced, with its exceptions.
+    A grant of the same role on the same stacks is changed, and keeps its other exceptions and quotas.
     """
     if role is None:
         raise usage_error("specify the role to grant with --role")
-    new = allow_managers_if_needed(session, parse_grants(role, stacks, allow)[0])
-
-    def add(current: User) -> list[Grant]:
-        return [*(one for one in current.grants if (one.role, one.stacks) != (new.role, new.stacks)), new]
-
-    _change_grants(session, name, add)
+    change = GrantChange(**flags)
+    (requested,) = parse_grants(role, stacks, change)
+    current = session.run(lambda client: client.users.get(name))
+    new = merged_grant(session, current.grants, requested, change)
+    grants = [*(one for one in current.grants if not is_same_scope(one, new)), new]
+    session.echo(format_grants(session.run(lambda client: client.users.update(current, grants)).grants))
 
 
 @user.command()
@@ -130,9 +135,7 @@ def whoami(session: Session, format_: str | None) -> None:
     if format_ is not None:
         document: dict[str, Any] = {
             "User": identity.user,
-            "Grants": [
-                {"Role": str(one.role), "Stacks": list(one.stacks), "Allow": list(one.allow)} for one in identity.grants
-            ],
+            "Grants": list(map(_grant_document, identity.grants)),
             "Token": token.name if token else "",
             "ExpiresAt": format_timestamp(token.expires_at) if token and token.expires_at else "",
         }
@@ -143,6 +146,13 @@ def whoami(session: Session, format_: str | None) -> None:
     if token is not None:
         lines += [f"Token:   {token.name}", f"Expires: {format_expiry(token, session.now())}"]
     session.echo("\n".join(lines))
+
+
+def _grant_document(grant: Grant) -> dict[str, Any]:
+    document: dict[str, Any] = {"Role": str(grant.role), "Stacks": list(grant.stacks), "Allow": list(grant.allow)}
+    if (quota := grant.quota) != NO_QUOTA:
+        document["Quota"] = {"Replicas": quota.replicas, "NanoCPUs": quota.nano_cpus, "MemoryBytes": quota.memory_bytes}
+    return document
 
 
 def without_grants(grants: Sequence[Grant], role: str | None, patterns: Sequence[str]) -> list[Grant]:

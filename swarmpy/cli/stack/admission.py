@@ -9,9 +9,12 @@ from typing import TYPE_CHECKING
 from swarmpy.cli.stack.data import ConfigOrSecretVersion, Payloads, apply_data, list_data, with_payloads
 from swarmpy.cli.stack.images import resolve_images
 from swarmpy.cli.stack.networks import with_network_ids
+from swarmpy.model.access import NO_QUOTA, Role, is_granted
+from swarmpy.model.quota import quota_on
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.plan import DeployAction, plan_deploy
+from swarmpy.stack.quota import check_steps
 from swarmpy.stack.refusals import Declaration, locate, refusal_error
 
 if TYPE_CHECKING:
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
     from swarmpy.model.service import Service
     from swarmpy.stack.configs_secrets import StackConfigOrSecret
     from swarmpy.stack.convert import ConvertedStack
+    from swarmpy.stack.diagnostics import StackDiagnostic
     from swarmpy.stack.networks import StackNetwork
     from swarmpy.stack.order import StackService
 
@@ -34,6 +38,8 @@ async def admit_stack(
     data: Sequence[StackConfigOrSecret],
     existing: Sequence[Service],
     resolver: ServiceImageResolver,
+    *,
+    prune: bool,
 ) -> ConvertedStack:
     """Return the stack as the managers would store it for this user. Only what a deploy would change is checked.
 
@@ -55,9 +61,24 @@ async def admit_stack(
     linked = (with_payloads(with_network_ids(one, ids), payloads) for one in desired.services)
     services = {one.spec.name: one for one in await resolve_images(resolver, linked, existing)}
     admitted = await _check_services(client, services, existing, checks)
-    if refusals := [one for declared, check in checks for one in locate(declared, check.refusals)]:
+    refusals = [one for declared, check in checks for one in locate(declared, check.refusals)]
+    if checks:
+        refusals += await _check_quota(client, name, admitted, existing, prune=prune)
+    if refusals:
         raise refusal_error(checks[0][1].user, name, refusals)
     return replace(desired, services=admitted)
+
+
+async def _check_quota(
+    client: Client, stack: str, services: Sequence[StackService], existing: Sequence[Service], *, prune: bool
+) -> list[StackDiagnostic]:
+    """Return where the deploy would exceed the user's quota. The managers see only one step at a time."""
+    grants = (await client.users.whoami()).grants
+    if is_granted(grants, Role.ADMIN, stack) or (quota := quota_on(grants, stack)) == NO_QUOTA:
+        return []
+    by_name = {one.spec.name: one for one in services}
+    violations = check_steps(quota, plan_deploy(services, existing, prune=prune), existing, await client.nodes.list())
+    return [found for one in violations for found in locate(by_name[one.service], [one.problem])]
 
 
 async def _plan_data(

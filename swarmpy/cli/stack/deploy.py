@@ -77,7 +77,7 @@ def deploy_stack(
     async def work(client: Client) -> None:
         existing, tasks = await fetch_stack_state(client, name)
         resolver = resolver_factory(client)
-        admitted = await admit_stack(session, client, name, desired, data, existing, resolver)
+        admitted = await admit_stack(session, client, name, desired, data, existing, resolver, prune=prune)
         await check_volumes(client, name, desired, existing)
         known = await fetch_existing_data(client, data)  # fail on missing externals before creating anything
         joined = await create_networks(session, client, await drop_disallowed_settings(session, client, admitted))

@@ -46,7 +46,7 @@ def show_plan(
     async def work(client: Client) -> tuple[list[DeployStep], list[Network], list[str]]:
         existing, tasks = await fetch_stack_state(client, name)
         resolver = resolver_factory(client)
-        admitted = await admit_stack(session, client, name, desired, data, existing, resolver)
+        admitted = await admit_stack(session, client, name, desired, data, existing, resolver, prune=prune)
         await check_volumes(client, name, desired, existing)
         networks = await client.networks.list()
         check_external(desired, networks)

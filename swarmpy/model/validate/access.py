@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.model.access import LOCAL_USER, Grant, Role
+from swarmpy.model.access import LOCAL_USER, NO_QUOTA, Grant, Role
 from swarmpy.model.allowlist.exceptions import parse_allow
 
 MAX_GRANTS: Final = 32
@@ -44,6 +44,10 @@ def normalize_grants(grants: Sequence[Grant]) -> tuple[Grant, ...]:
 def _normalize_grant(grant: Grant) -> Grant:
     if grant.allow and grant.role is not Role.DEPLOYER:
         raise invalid(f"the {grant.role} role takes no exceptions: remove --allow, or use the deployer role")
+    if grant.quota != NO_QUOTA and grant.role not in (Role.OPERATOR, Role.DEPLOYER):
+        raise invalid(f"the {grant.role} role takes no quota: remove --quota, or use the operator or deployer role")
+    if min(msgspec.structs.astuple(grant.quota)) < 0:
+        raise invalid("a quota cannot be negative: use 0 for no limit")
     if grant.role is Role.ADMIN:
         if grant.stacks:
             raise invalid("the admin role cannot be limited to stacks: remove --stack, or use the deployer role")
@@ -55,4 +59,4 @@ def _normalize_grant(grant: Grant) -> Grant:
     for pattern in grant.stacks:
         if not _PATTERN.fullmatch(pattern):
             raise invalid(f"invalid stack pattern {pattern[:80]!r}: use a stack's name, a prefix such as shop-*, or *")
-    return Grant(role=grant.role, stacks=tuple(sorted(set(grant.stacks))), allow=parse_allow(grant.allow))
+    return msgspec.structs.replace(grant, stacks=tuple(sorted(set(grant.stacks))), allow=parse_allow(grant.allow))

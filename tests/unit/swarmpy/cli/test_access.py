@@ -6,7 +6,7 @@ import io
 import click
 import pytest
 
-from swarmpy.cli.access.grants import allow_managers_if_needed, format_expiry, format_grants, parse_grants, parse_ttl_s
+from swarmpy.cli.access.grants import GrantChange, format_expiry, format_grants, new_grant, parse_grants, parse_ttl_s
 from swarmpy.cli.access.user import without_grants
 from swarmpy.cli.session import Session
 from swarmpy.manager.store.tables import NODES
@@ -17,9 +17,9 @@ from tests.support.store import put
 from tests.support.users import access_api
 
 GRANTS = (
-    *parse_grants("viewer", ["shop,blog"], []),
-    *parse_grants("deployer", ["shop"], ["port=80,host=Shop.Example"]),
-    *parse_grants("admin", [], []),
+    *parse_grants("viewer", ["shop,blog"], GrantChange()),
+    *parse_grants("deployer", ["shop"], GrantChange(["port=80,host=Shop.Example"])),
+    *parse_grants("admin", [], GrantChange()),
 )
 
 
@@ -40,7 +40,7 @@ async def test_a_deployer_gets_the_managers_only_while_there_is_no_worker():
     async def complete(grants):
         err = io.StringIO()
         session = Session(out=io.StringIO(), err=err, environ={}, state_dir=api.state_dir)
-        completed = [await asyncio.to_thread(allow_managers_if_needed, session, one) for one in grants]
+        completed = [await asyncio.to_thread(new_grant, session, one) for one in grants]
         return completed, err.getvalue().count("adding `--allow managers`")
 
     async with access_api() as api:
@@ -54,7 +54,7 @@ async def test_a_deployer_gets_the_managers_only_while_there_is_no_worker():
 
 def test_stacks_without_a_role_are_a_usage_error():
     with pytest.raises(click.UsageError, match="need --role"):
-        parse_grants(None, ["shop"], [])
+        parse_grants(None, ["shop"], GrantChange())
 
 
 def test_a_lifetime_may_be_days_or_never():

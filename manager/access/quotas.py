@@ -1,0 +1,43 @@
+"""The quota check on the services that a transaction changes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.access.caller import Principal
+from swarmpy.manager.access.rules import rule_for
+from swarmpy.manager.store.commit import RowChange
+from swarmpy.manager.store.tables import NODES, SERVICES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.access import NO_QUOTA
+from swarmpy.model.quota import check_quota, counted, quota_on
+from swarmpy.model.service import Service
+
+
+def check_quotas(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
+    """Raise PERMISSION_DENIED if the changes take a stack over the caller's quota. A `WriteHook`.
+
+    It compares rows, so it covers every call that can raise a stack's usage. `view` includes the changes.
+    """
+    changed: list[RowChange[Service]] = [change for change in changes if change.table is SERVICES]
+    changed_ids = {change.id for change in changed}
+    is_rollback = rule_for(caller.method).restores or all(map(_restores_previous_tasks, changed))
+    for stack in dict.fromkeys(change.after.stack for change in changed if change.after is not None):
+        if (quota := quota_on(caller.grants, stack)) == NO_QUOTA:
+            continue
+        services = [one for one in view.all(SERVICES) if one.stack == stack]
+        earlier = [one for one in services if one.id not in changed_ids]
+        earlier += (change.before for change in changed if change.before is not None and change.before.stack == stack)
+        before, after = ({one.name: counted(one) for one in side} for side in (earlier, services))
+        if violations := check_quota(quota, before, after, list(view.all(NODES)), is_rollback=is_rollback):
+            name = violations[0].service
+            reasons = "; ".join(one.problem.message for one in violations if one.service == name)
+            verb = "update" if name in before else "create"
+            raise SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not {verb} service {name}: {reasons}")
+
+
+def _restores_previous_tasks(change: RowChange[Service]) -> bool:
+    previous = change.before.previous_spec if change.before is not None else None
+    return previous is not None and change.after is not None and change.after.spec.task == previous.task
