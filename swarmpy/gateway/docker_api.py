@@ -19,6 +19,7 @@ from swarmpy.engine_api.server import RequestHandler, build_app, make_handler
 from swarmpy.errors import SwarmError
 from swarmpy.gateway.connections import ConnectionTable
 from swarmpy.gateway.manager_link import ManagerLink
+from swarmpy.gateway.registry_login import RegistryLogins
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME
 
 MAX_CERTIFICATES: Final = 1000
@@ -26,7 +27,7 @@ MAX_CERTIFICATES: Final = 1000
 
 # A trailing * matches the rest of a route's path. The manager authorizes what the handlers of these routes do.
 CLUSTER_ROUTES: Final = (
-    *("/_ping", "/version", "/info", "/events"),
+    *("/_ping", "/version", "/info", "/events", "/auth"),
     *("/services*", "/tasks*", "/configs*", "/secrets*", "/nodes*"),
     *("/networks", "/networks/", "/networks/create", "/networks/{id}"),
     *("/swarm", "/swarm/update", "/swarm/unlockkey"),
@@ -53,6 +54,8 @@ class DockerApi:
 
     def _make_handler(self, route: Route) -> RequestHandler:
         is_allowed = is_served(route)
+        if route.path == "/auth":  # its usual handler needs the node's API
+            route = route._replace(handler=RegistryLogins().handle)
 
         async def handle(request: web.Request) -> web.StreamResponse:
             engine = await self._log_in(request)

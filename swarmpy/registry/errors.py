@@ -34,11 +34,17 @@ class RegistryError(SwarmError):
         self.retry_after_s = retry_after_s
 
 
-class UntrustedCertificateError(RegistryError):
-    """A registry's TLS certificate is not trusted. The client must not fall back to plain HTTP."""
+class RegistryTlsError(RegistryError):
+    """TLS with `host` failed. `problem` is the message without its fix, which is a setting of the node."""
 
-    def __init__(self, message: str) -> None:
-        super().__init__(Code.FAILED_PRECONDITION, message)
+    def __init__(self, host: str, problem: str, fix: str) -> None:
+        super().__init__(Code.FAILED_PRECONDITION, f"{problem}: {fix}")
+        self.host = host
+        self.problem = problem
+
+
+class UntrustedCertificateError(RegistryTlsError):
+    """A registry's TLS certificate is not trusted. The client must not fall back to plain HTTP."""
 
 
 class _ErrorEntry(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.dns import is_unknown_host
-from swarmpy.registry.errors import RegistryError, UntrustedCertificateError, too_long_error
+from swarmpy.registry.errors import RegistryError, RegistryTlsError, UntrustedCertificateError, too_long_error
 from swarmpy.registry.proxies import redact_proxy_url
 
 if TYPE_CHECKING:
@@ -135,10 +135,10 @@ def _to_registry_error(host: str, what: str, error: Exception) -> RegistryError:
             cause = error.certificate_error
             reason = getattr(cause, "verify_message", "") or str(cause)
             hint = "add its CA certificate to the certificates directory, or list the registry as insecure"
-            return UntrustedCertificateError(f"the certificate of {host} is not trusted ({reason}): {hint}")
+            return UntrustedCertificateError(host, f"the certificate of {host} is not trusted ({reason})", hint)
         case aiohttp.ClientSSLError():
             hint = "if it uses plain HTTP, list it as insecure in the node's configuration"
-            return RegistryError(Code.FAILED_PRECONDITION, f"the TLS handshake with {host} failed: {hint}")
+            return RegistryTlsError(host, f"the TLS handshake with {host} failed", hint)
         case aiohttp.ConnectionTimeoutError():
             message = f"timed out connecting to {host} for {what}"
             return RegistryError(Code.DEADLINE_EXCEEDED, message, again=True)

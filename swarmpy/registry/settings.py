@@ -38,7 +38,7 @@ class RegistrySettings:
     Args:
         mirrors: for each registry, the mirror URLs to try first, in order.
         insecure: hosts (`10.0.0.5:5000`, `10.0.0.5`) and networks (`10.0.0.0/8`) that may use plain HTTP or an
-            unverified certificate. Loopback always may.
+            unverified certificate. See also `trusts_loopback`.
         certificates: a directory in Docker's certs.d layout, empty for none. It has a subdirectory per `host:port`,
             with CA certificates in `*.crt` and client certificates in `*.cert` and `*.key`.
         layers_at_once: the number of concurrent layer downloads per image.
@@ -47,6 +47,7 @@ class RegistrySettings:
         keep_versions: how many unused images that services pulled by digest are kept per repository.
         proxies: the HTTP proxies for registry requests.
         default_registry: the `host:port` that replaces Docker Hub; empty for none. Unlike a mirror it has no fallback.
+        trusts_loopback: whether loopback addresses count as insecure without being listed.
     """
 
     mirrors: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
@@ -58,6 +59,7 @@ class RegistrySettings:
     keep_versions: int = 5
     proxies: Proxies = NO_PROXIES
     default_registry: str = ""
+    trusts_loopback: bool = True
 
 
 _NO_ENVIRONMENT: Final[Mapping[str, str]] = MappingProxyType({})
@@ -115,8 +117,12 @@ def allows_plain_http(settings: RegistrySettings, endpoint: str) -> bool:
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
-        return host == "localhost" or endpoint in settings.insecure or host in settings.insecure
-    if address.is_loopback or endpoint in settings.insecure or host in settings.insecure:
+        return (
+            (settings.trusts_loopback and host == "localhost")
+            or endpoint in settings.insecure
+            or host in settings.insecure
+        )
+    if (settings.trusts_loopback and address.is_loopback) or endpoint in settings.insecure or host in settings.insecure:
         return True
     networks = (ipaddress.ip_network(entry) for entry in settings.insecure if "/" in entry)
     return any(address in network for network in networks)

@@ -18,6 +18,7 @@ from swarmpy.model.labels import PruneFilter
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
 from swarmpy.registry.manifests import Index, decode
+from swarmpy.registry.node_settings import read_registry_settings
 from swarmpy.registry.platforms import Platform, host_platform, parse_platform
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.search import search
@@ -30,7 +31,6 @@ from swarmpy.worker.image.catalog import ImageRemovalResult
 from swarmpy.worker.image.config import ImageConfig
 from swarmpy.worker.image.progress import run_with_progress
 from swarmpy.worker.image.rootfs_archive import RootfsImportOptions
-from swarmpy.worker.image.settings import read_registry_settings
 from swarmpy.worker.image.types import PullEvent
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

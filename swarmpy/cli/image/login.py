@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -34,7 +35,10 @@ _UNENCRYPTED_WARNING: Final = (
 @click.argument("registry", metavar="[REGISTRY]", default=DEFAULT_REGISTRY)
 @click.pass_obj
 def login(session: Session, username: str, password: str, password_stdin: bool, registry: str) -> None:
-    """Log in to a registry. The node verifies the credentials, and they are stored for the current user."""
+    """Log in to a registry. The credentials are verified, and stored for the current user.
+
+    The node verifies them. On the user port, or without a node, this machine does.
+    """
     registry = domain_of(registry)
     if password and password_stdin:
         raise invalid("--password and --password-stdin are mutually exclusive")
@@ -47,14 +51,13 @@ def login(session: Session, username: str, password: str, password_stdin: bool, 
     if not username or not password:
         raise invalid("a username and a password are required")
 
-    async def work(client: Client) -> str:
-        from swarmpy.registry.credentials import Credentials
+    auth = RegistryAuth(registry, username, password)
+    if _has_node(session):
+        place = session.run(lambda client: _log_in(session, auth, client))
+    else:
+        import asyncio
 
-        verified = await client.images.login(RegistryAuth(registry, username, password))
-        credentials = Credentials(verified.username or username, verified.password, verified.identity_token)
-        return await docker_config(session).store(registry, credentials)
-
-    place = session.run(work)
+        place = asyncio.run(_log_in(session, auth, None))
     _warn_about_env_override(session, registry)
     if "/" in place:
         session.warn(_UNENCRYPTED_WARNING.format(place=place))
@@ -74,6 +77,30 @@ def logout(session: Session, registry: str) -> None:
         return
     session.echo(f"Removing login credentials for {registry}")
     _warn_about_env_override(session, registry)
+
+
+def _has_node(session: Session) -> bool:
+    from swarmpy.client.contexts import RemoteContext
+    from swarmpy.client.paths import sockets, state_dir
+
+    if (context := session.remote_context()) is not None:
+        return isinstance(context, RemoteContext)
+    return os.access(sockets(state_dir(session.state_dir, session.environ)).node, os.W_OK)
+
+
+async def _log_in(session: Session, auth: RegistryAuth, client: Client | None) -> str:
+    """Verify and store credentials, and return where they are stored."""
+    from swarmpy.registry.credentials import Credentials
+
+    if client is not None:
+        verified = await client.images.login(auth)
+        credentials = Credentials(verified.username or auth.username, verified.password, verified.identity_token)
+    else:
+        from swarmpy.cli.image.local_registry import local_registry
+
+        async with local_registry(session) as registry:
+            credentials = await registry.login(auth.registry, Credentials(auth.username, auth.password))
+    return await docker_config(session).store(auth.registry, credentials)
 
 
 def _warn_about_env_override(session: Session, registry: str) -> None:

@@ -129,17 +129,13 @@ class ServiceImageResolver:
         """Have the node resolve a tag or, since users may not make it connect to a host, do so from this machine."""
         if self._client.has_node:
             return await self._client.images.resolve(tag, auth=auth)
-        from swarmpy.registry.client import RegistryClient
+        from swarmpy.cli.image.local_registry import local_registry
         from swarmpy.registry.credentials import Credentials, FixedKeychain
         from swarmpy.registry.reference import parse_reference
-        from swarmpy.registry.settings import read_settings
-        from swarmpy.registry.transport import RegistryRetryPolicy
 
-        name, settings = parse_reference(tag), read_settings({}, "the environment", self._session.environ)
+        name = parse_reference(tag)
         known = {name.domain: Credentials(auth.username, auth.password, auth.identity_token)} if auth else {}
-        async with RegistryClient(
-            settings, FixedKeychain(known), retry_policy=RegistryRetryPolicy(attempts=2)
-        ) as registry:
+        async with local_registry(self._session, FixedKeychain(known)) as registry:
             return dataclasses.replace(name, digest=(await registry.resolve(name)).digest).familiar()
 
 

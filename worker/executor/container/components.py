@@ -19,6 +19,7 @@ from swarmpy.docker_json.identifiers import layer_file
 from swarmpy.errors import SwarmError
 from swarmpy.model.node import VOLUME_DRIVER_PREFIX, NodeDescription
 from swarmpy.registry.credentials import Credentials
+from swarmpy.registry.node_settings import read_registry_settings
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.containerd.client import ContainerdConnection
@@ -38,7 +39,6 @@ from swarmpy.worker.executor.container.teardown import ContainerTeardown
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
 from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.image.components import ImageComponents, build_image_components
-from swarmpy.worker.image.settings import read_registry_settings
 from swarmpy.worker.image.store import ImageStore
 from swarmpy.worker.image.types import Image, ProgressCallback, RootfsSnapshot
 from swarmpy.worker.logs.store import LogStore

@@ -33,10 +33,11 @@ TOKEN = new_user_token(root_digest(ROOT.cert_pem), os.urandom)
 
 
 class FakeManager(grpc.GenericRpcHandler):
-    """Returns an empty message to the holders of `accepted` credentials, whatever the method."""
+    """Returns the method's entry in `responses`, or an empty message, to the holders of `accepted` credentials."""
 
     def __init__(self):
         self.calls = []
+        self.responses = {}
         self.accepted = {TOKEN_SCHEME + TOKEN.text}
 
     def service(self, details):
@@ -45,7 +46,7 @@ class FakeManager(grpc.GenericRpcHandler):
             self.calls.append((details.method.rpartition("/")[2], metadata))
             if metadata[CREDENTIAL_KEY] not in self.accepted:
                 raise SwarmError(Code.UNAUTHENTICATED, "unknown credential")
-            return b""
+            return self.responses.get(details.method.rpartition("/")[2], b"")
 
         return grpc.unary_unary_rpc_method_handler(respond)
 
@@ -73,7 +74,7 @@ class RunningGateway:
         self.clock = FakeClock()
 
     async def __aenter__(self):
-        state_dir = Path(self._stack.enter_context(tempfile.TemporaryDirectory()))
+        state_dir = self.state_dir = Path(self._stack.enter_context(tempfile.TemporaryDirectory()))
         (state_dir / "run").mkdir()
         server = grpc.aio.server(handlers=(self.manager,), interceptors=(AuthAndErrorInterceptor(),))
         server.add_insecure_port(f"unix:{state_dir}/run/control.sock")

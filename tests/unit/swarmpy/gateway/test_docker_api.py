@@ -8,6 +8,7 @@ import time
 import aiohttp
 import pytest
 
+from swarmpy.api.v1 import access_pb2
 from swarmpy.engine_api.routes import ROUTES
 from swarmpy.gateway.docker_api import is_served
 from swarmpy.model.states import NodeRole
@@ -16,10 +17,11 @@ from swarmpy.security import x509
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.tls_client import client_context
 from swarmpy.security.user_certificates import csr_key_digest, issue_user_certificate
+from tests.support.registries import ScriptedRegistry
 from tests.unit.swarmpy.gateway.conftest import ROOT
 
 NODE_ROUTES = (
-    *("/auth", "/system/df", "/plugins", "/containers/", "/commit", "/images/", "/build", "/grpc", "/session"),
+    *("/system/df", "/plugins", "/containers/", "/commit", "/images/", "/build", "/grpc", "/session"),
     *("/distribution/", "/volumes", "/networks/prune", "/networks/{id}/connect", "/networks/{id}/disconnect"),
     *("/swarm/init", "/swarm/join", "/swarm/leave", "/swarm/unlock"),
 )
@@ -101,3 +103,27 @@ async def test_revocation_ends_an_open_stream(gateway, docker):
         gateway.send()
         with pytest.raises(aiohttp.ClientError):
             await response.read()
+
+
+@pytest.mark.parametrize(
+    ("role", "is_listed", "password", "expected"),
+    [
+        ("deployer", True, "secret", "Login Succeeded"),
+        ("deployer", True, "wrong", "rejected the username or password"),
+        ("deployer", False, "wrong", "not verified"),
+        ("operator", True, "wrong", "not verified"),
+    ],
+)
+async def test_docker_login_asks_only_for_deployers_and_uses_plain_http_only_if_listed(
+    gateway, docker, role, is_listed, password, expected
+):
+    gateway.manager.accepted = {f"certificate:{DIGEST}"}
+    identity = access_pb2.WhoAmIResponse(identity={"user": "anna", "grants": [{"role": role}]})
+    gateway.manager.responses["WhoAmI"] = identity.SerializeToString()
+    async with ScriptedRegistry("bearer") as registry, docker(user_certificate()) as session:
+        (gateway.state_dir / "node.toml").write_text(f"[registry]\ninsecure = {[registry.host] * is_listed}\n")
+        body = {"serveraddress": registry.host, "username": "anna", "password": password}
+        async with session.post("/auth", json=body) as response:
+            assert expected in await response.text()
+            assert response.status == (401 if "rejected" in expected else 200)
+        assert bool(registry.requests) == (expected != "not verified")

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.daemon.node_file import NAME
+from swarmpy.registry.node_settings import read_registry_settings
 from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE, RegistrySettings, allows_plain_http
-from swarmpy.worker.image.settings import read_registry_settings
 
 DAEMON = {
     "registry-mirrors": ["http://10.0.0.6:5000/"],
