@@ -68,6 +68,7 @@ class ReleaseJudge:
         self._ready_s: float | None = None
         self._counted_since_s: float | None = None  # since when a new task is ready and all nodes report
         self._first_request_s: float | None = None
+        self._unknown = 0  # the new version's gRPC calls whose status could not be seen
 
     def step(
         self, policy: ReleasePolicy, contenders: Contenders, new: VersionCounts, old: VersionCounts, now_s: float
@@ -84,6 +85,7 @@ class ReleaseJudge:
         warm_up_s = min(WARM_UP_S, _shortened(PASS_AFTER_S, policy) / 3) if policy.max_latency_s else 0.0
         is_warm = self._first_request_s is not None and now_s - self._first_request_s >= warm_up_s
         is_alone = contenders.is_alone
+        self._unknown += new.unknown
         self._errors.add(now_s, _errors(new), _errors(old), is_alone=is_alone)
         self._latency.add(now_s, _slow(new) if is_warm else _NO_REQUESTS, _slow(old), is_alone=is_alone)
         return self._judge(policy, contenders, now_s)
@@ -99,6 +101,11 @@ class ReleaseJudge:
         if not policy.max_latency_s and not contenders.is_alone:
             noun = f"unanswered after {format_duration(HANGING_AFTER_S)}"
             yield _Metric(self._latency, policy.max_error_ratio, noun)
+
+    def _may_hide_errors(self, policy: ReleasePolicy) -> bool:
+        """Return whether the new version would be above the error limit if all its unseen statuses were errors."""
+        seen, limit = self._errors.total.new, policy.max_error_ratio
+        return bool(limit and self._unknown) and seen.bad + self._unknown > limit * seen.total
 
     def _judge(self, policy: ReleasePolicy, contenders: Contenders, now_s: float) -> Judgement:
         metrics, hanging = list(self._metrics(policy)), list(self._hanging_metric(policy, contenders))
@@ -119,6 +126,10 @@ class ReleaseJudge:
         if not is_due and waited_s < MAX_WAIT_S:
             return Judgement(AnalysisVerdict.PENDING)
         numbers = "; ".join(_quote(metric, metric.comparison.total, contenders) for metric in metrics)
+        if is_enough and self._may_hide_errors(policy):
+            unseen = f"{_requests(self._unknown)} ended with a status that routes cannot see"
+            message = f"{contenders.new_name}: its gRPC calls cannot be judged: {unseen}; going by health checks"
+            return Judgement(AnalysisVerdict.TOO_LITTLE_TRAFFIC, message)
         if is_enough:
             return Judgement(AnalysisVerdict.PASSED, f"{contenders.new_name}: {numbers}")
         missing = f", and no counts from node {contenders.silent_node}" if contenders.silent_node else ""

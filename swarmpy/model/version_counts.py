@@ -16,9 +16,10 @@ class VersionCounts(Model, frozen=True, array_like=True):
 
     Attributes:
         requests: the requests that ended. One that is retried on another task counts for both.
-        errors: those among them that got a 5xx status, or no complete response.
+        errors: those among them that got a 5xx status, a gRPC status that blames the server, or no complete response.
         timed: the requests that were compared with the latency limit, which a hanging one is before it ends.
         slow: those among them whose response did not start within the limit.
+        unknown: the gRPC calls among `requests` whose status could not be seen.
     """
 
     service_id: str
@@ -27,6 +28,7 @@ class VersionCounts(Model, frozen=True, array_like=True):
     errors: Count = 0
     timed: Count = 0
     slow: Count = 0
+    unknown: Count = 0
 
 
 VersionReport = Annotated[tuple[VersionCounts, ...], msgspec.Meta(max_length=MAX_ROWS)]
@@ -41,6 +43,7 @@ def add_counts(earlier: VersionCounts, row: VersionCounts) -> VersionCounts:
         earlier.errors + row.errors,
         earlier.timed + row.timed,
         earlier.slow + row.slow,
+        earlier.unknown + row.unknown,
     )
 
 
@@ -50,4 +53,4 @@ def merge_counts(rows: Iterable[VersionCounts]) -> tuple[VersionCounts, ...]:
     for row in rows:
         key = (row.service_id, row.spec_version)
         sums[key] = add_counts(sums[key], row) if key in sums else row
-    return tuple(row for row in sums.values() if row.requests or row.timed)[:MAX_ROWS]
+    return tuple(row for row in sums.values() if row.requests or row.timed or row.errors or row.unknown)[:MAX_ROWS]
