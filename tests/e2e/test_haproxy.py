@@ -2,9 +2,11 @@
 
 import asyncio
 import base64
+import contextlib
 import json
 import socket
 import ssl
+import struct
 import tempfile
 from collections import Counter
 from pathlib import Path
@@ -13,14 +15,16 @@ import aiohttp
 import grpc
 import pytest
 import pytest_asyncio
+from msgspec.structs import replace
 
 from scripts.cluster.polling import until
 from swarmpy.api.v1.edge_pb2 import EdgeCertificate
+from swarmpy.model.endpoints import Backend, HostPort
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.version_counts import VersionCounts
-from swarmpy.worker.edge.config import ADMIN_SOCKET
+from swarmpy.worker.edge.config import ADMIN_SOCKET, HEALTH_PATH
 from swarmpy.worker.edge.controller import DELETE_AFTER_S
-from tests.support.edge import LOCALHOST, TARGET, App, EdgeRig, backend, self_signed, trusting
+from tests.support.edge import LOCALHOST, TARGET, App, EdgeRig, backend, self_signed, serving, trusting, unverified
 
 pytestmark = [
     pytest.mark.e2e,
@@ -44,15 +48,21 @@ def login(credentials):
     return f"Authorization: Basic {base64.b64encode(credentials.encode()).decode()}"
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def shared_rig():
+@contextlib.asynccontextmanager
+async def new_rig(data_addr=LOCALHOST):
     with tempfile.TemporaryDirectory(prefix="edge $#'") as directory:
-        rig = EdgeRig(Path(directory))
+        rig = EdgeRig(Path(directory), data_addr)
         try:
             yield rig
         finally:
             await rig.stop_controller()
             await rig.kill_haproxy()
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def shared_rig():
+    async with new_rig() as rig:
+        yield rig
 
 
 @pytest_asyncio.fixture(loop_scope="module")
@@ -73,28 +83,115 @@ async def seen_by_task(rig, *args, **options):
     return json.loads(response.body)
 
 
+async def curl(rig, path, *options):
+    """Return curl's exit status and output for an HTTPS request, for which it prefers HTTP/2."""
+    address = f"{HOST}:{rig.https_port}"
+    connection = ("-sk", "--noproxy", "*", "--resolve", f"{address}:{LOCALHOST}")
+    process = await asyncio.create_subprocess_exec("curl", *connection, *options, f"https://{address}{path}", stdout=-1)
+    output, _ = await process.communicate()
+    return process.returncode, output
+
+
+@contextlib.asynccontextmanager
+async def grpc_task(rig, route=SECURE, **backend_fields):
+    """Serve `Echo`, and `Fail`, which ends with the status that its message names. Yield a channel to the route."""
+
+    async def echo(requests, _context):
+        async for request in requests:
+            yield request
+
+    async def fail(request, context):
+        await context.abort(grpc.StatusCode[request.decode()])
+
+    server = grpc.aio.server()
+    handlers = {"Echo": grpc.stream_stream_rpc_method_handler(echo), "Fail": grpc.unary_unary_rpc_method_handler(fail)}
+    server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("test.Test", handlers),))
+    if route.backend_tls:
+        own = grpc.ssl_server_credentials([(CERTIFICATE.key_pem, CERTIFICATE.chain_pem)])
+        port = server.add_secure_port(f"{LOCALHOST}:0", own)
+    else:
+        port = server.add_insecure_port(f"{LOCALHOST}:0")
+    await server.start()
+    await rig.set_backends(backend("rpc", port, **backend_fields))
+    await rig.set_routes(route, certificates=[CERTIFICATE])
+    credentials = grpc.ssl_channel_credentials(CERTIFICATE.chain_pem)
+    options = [("grpc.ssl_target_name_override", HOST)]
+    try:
+        async with grpc.aio.secure_channel(f"{LOCALHOST}:{rig.https_port}", credentials, options) as channel:
+            yield channel
+    finally:
+        await server.stop(None)
+
+
 async def test_https_is_served_and_http_redirects_except_for_acme_challenges(rig):
     route = RouteSpec(host=HOST, port=TARGET, redirect_from=("www.shop.test",), hsts_s=60)
     await rig.set_routes(route, plain("off.test"), certificates=[CERTIFICATE])
     response = await rig.get(HOST, tls=TLS)
     assert (response.status, response.headers["strict-transport-security"]) == (200, "max-age=60")
     for host in (HOST, "WWW.shop.test.:80"):
-        assert (await rig.get(host, "/a?b")).headers["location"] == f"https://{HOST}:{rig.https_port}/a?b"
-        assert (await rig.get(host, "/.well-known/acme-challenge/t-1")).body == b"t-1.thumb-print_"
+        assert (await rig.get(host, "/a?b")).headers["location"] == f"https://{HOST}/a?b"
+        for tls in (None, unverified()):  # the alias has no certificate yet
+            response = await rig.get(host, "/.well-known/acme-challenge/t-1", tls=tls, sni=host.partition(".:")[0])
+            assert response.body == b"t-1.thumb-print_"
     assert (await rig.get(HOST, "/.well-known/acme-challenge/<b>")).status == 308
     assert (await seen_by_task(rig, "off.test", "/.well-known/acme-challenge/t"))["task"] == "one"
     assert (await rig.get("other.test")).status == 404
     assert rig.controller.status[1] == ()
 
 
+async def test_a_redirect_names_a_port_only_if_the_request_did(rig):
+    routes = (replace(SECURE, redirect_from=("www.test",)), plain("off.test", redirect_from=("old.test",)))
+    await rig.set_routes(*routes, certificates=[CERTIFICATE])
+    expected = {
+        (f"{HOST}:{rig.http_port}", None): f"https://{HOST}:{rig.https_port}/",
+        (f"www.test:{rig.http_port}", None): f"https://{HOST}:{rig.https_port}/",
+        ("www.test", TLS): f"https://{HOST}/",
+        ("www.test:444", TLS): f"https://{HOST}:444/",
+        ("old.test", None): "http://off.test/",
+        ("old.test:81", None): "http://off.test:81/",
+    }
+    assert {key: (await rig.get(key[0], tls=key[1], sni=HOST)).headers["location"] for key in expected} == expected
+
+
+async def test_the_health_path_needs_no_host_name(rig):
+    await rig.set_routes(SECURE)
+    for port, tls in ((rig.http_port, None), (rig.https_port, unverified())):
+        reader, writer = await asyncio.open_connection(LOCALHOST, port, ssl=tls)
+        writer.write(f"GET {HEALTH_PATH} HTTP/1.0\r\n\r\n".encode())
+        assert b" 200 " in await reader.readline()
+        writer.close()
+    assert (await rig.get(HOST, HEALTH_PATH)).status == 200
+    assert (await rig.get(HOST, tls=unverified())).body == b"This host has no certificate.\n"
+
+
 async def test_the_longest_path_wins_at_segment_boundaries(rig):
     await rig.set_routes(
         plain(), plain(path="/v1.0", strip_prefix=True), plain(path="/v1.0/old", maintenance=True), plain("*.wild.test")
     )
-    expected = {"/v1.0": "/", "/v1.0/": "/", "/v1.0/a%20B?c": "/a%20B?c", "/v1.0x": "/v1.0x", "/v1.0/older": "/older"}
+    expected = {"/v1.0/": "/", "/v1.0/a%20B?c": "/a%20B?c", "/v1.0x": "/v1.0x", "/v1.0/older": "/older"}
     assert {path: (await seen_by_task(rig, HOST, path))["path"] for path in expected} == expected
     assert (await rig.get(HOST, "/v1.0/old/x")).status == 503
     assert [(await rig.get(host)).status for host in ("a.wild.test", "a.b.wild.test", "wild.test")] == [200, 404, 404]
+
+
+async def test_redirects_stay_below_a_stripped_prefix(rig):
+    await rig.set_routes(
+        plain(path="/docs", strip_prefix=True), plain(path="/api", strip_prefix=True, keep_redirects=True)
+    )
+    assert [(await rig.get(HOST, path)).headers["location"] for path in ("/docs", "/docs?a")] == ["/docs/", "/docs/?a"]
+    expected = {
+        "/login?next=/": "/docs/login?next=/",
+        f"http://{HOST}/sub/": "/docs/sub/",
+        f"http://{HOST}:{TARGET}": "/docs/",
+        f"https://{HOST}/x": f"https://{HOST}/docs/x",
+        "/docs/docs/": "/docs/docs/docs/",  # the request's path, as the task saw it, with a slash
+    }
+    unchanged = ("/docs", "/docs/x", "relative", "//other.test/x", f"http://{HOST}.other/", f"http://{HOST}:9/")
+    expected |= {location: location for location in unchanged}
+    responses = {one: await rig.get(HOST, "/docs/docs/docs", f"X-Reply-Location: {one}") for one in expected}
+    assert {one: response.headers["location"] for one, response in responses.items()} == expected
+    kept = await rig.get(HOST, "/api", "X-Reply-Location: /login")
+    assert (json.loads(kept.body)["path"], kept.headers["location"]) == ("/", "/login")
 
 
 async def test_forwarded_headers_are_accepted_only_from_trusted_proxies(rig):
@@ -119,6 +216,35 @@ async def test_allow_lists_match_the_client_address(rig):
     expected = {"10.1.127.9": 200, "10.1.128.0": 403, "2001:db8::1": 200, "2001:db8:8000::": 403, "a01::": 403}
     expected["10.1.0.1, 10.9.9.9"] = 403
     assert {one: (await rig.get(HOST, "/", f"X-Forwarded-For: {one}")).status for one in expected} == expected
+
+
+async def test_the_client_is_the_last_address_that_is_not_a_trusted_proxy(rig):
+    route = plain(allow=("10.0.0.0/8", "127.0.0.0/8", "fd00::/8"))
+    await rig.set_routes(route, trusted_proxies=("127.0.0.1/32", "10.0.9.0/24", "fd00:9::/32"))
+    admitted = ["10.1.1.1, 10.0.9.1", "x, 10.1.1.1:80,[fd00:9::1]:80", "[fd00::1]:4711", "::ffff:10.1.1.1", "10.0.9.7"]
+    refused = ["203.0.113.7, 10.0.9.1", "10.1.1.1, 203.0.113.7, fd00:9::1", "[2001:db8::1]:4711", '10.1.1.1 ", 1.1.1.1']
+    refused += ["", "unknown", "10.1.1.1, unknown, 10.0.9.1", "10.1.1.1x", "10.1.1.999", "fd00:::1"]
+    refused += ["10.1.1.1\r\nX-Forwarded-For: 203.0.113.7\r\nX-Forwarded-For: 10.0.9.1"]
+    expected = dict.fromkeys(admitted, 200) | dict.fromkeys(refused, 403)
+    assert {one: (await rig.get(HOST, "/", f"X-Forwarded-For: {one}")).status for one in expected} == expected
+
+
+async def test_odd_paths_are_refused_only_if_they_could_get_past_a_restriction(rig):
+    await rig.set_routes(
+        plain("open.test"),
+        plain("open.test", path="/public"),
+        plain("whole.test", allow=("127.0.0.1/32",)),
+        *(plain(), plain(path="/admin", allow=("127.0.0.1/32",)), plain(path="/staff", basic_auth="users")),
+    )
+    fine = [(host, path) for host in ("open.test", "whole.test") for path in ("/100%", "/files/.%2FREADME", "/a/../b")]
+    fine += [("open.test", "/public/100%"), (HOST, "/Admin")]
+    assert [(await seen_by_task(rig, *request))["path"] for request in fine] == [path for _, path in fine]
+    expected = {
+        ("open.test", "/public/%2E./private"): b"The path has a dot segment.\n",
+        (HOST, "/100%"): b"The path has an invalid percent-encoding.\n",
+        (HOST, "/Staff"): b"The path is another spelling of a restricted path.\n",
+    }
+    assert {request: (await rig.get(*request)).body for request in expected} == expected
 
 
 async def test_other_spellings_of_a_restricted_path_do_not_reach_the_task(rig):
@@ -151,15 +277,45 @@ async def test_a_route_timeout_gives_504(rig):
 
 
 @pytest.mark.needs("curl")
-async def test_http2(rig, tmp_path):
+async def test_http2(rig):
     await rig.set_routes(SECURE, certificates=[CERTIFICATE])
-    (tmp_path / "ca.pem").write_bytes(CERTIFICATE.chain_pem)
-    address = f"{HOST}:{rig.https_port}"
-    options = ("-s", "--noproxy", "*", "--cacert", tmp_path / "ca.pem", "--resolve", f"{address}:{LOCALHOST}")
-    curl = await asyncio.create_subprocess_exec(
-        "curl", *options, "-d", "body", "-w", " %{http_version}", f"https://{address}/echo", stdout=-1
-    )
-    assert (await curl.communicate())[0] == b"body 2"
+    assert await curl(rig, "/echo", "-d", "body", "-w", " %{http_version}") == (0, b"body 2")
+    await rig.set_routes(replace(SECURE, basic_auth="users"), certificates=[CERTIFICATE], htpasswd=HTPASSWD + "#\n")
+    assert await curl(rig, "/echo", "-d", "body", "-u", "ann:secret") == (0, b"body")
+
+
+@pytest.mark.needs("curl")
+async def test_without_http2_a_client_notices_a_truncated_response(rig):
+    await rig.set_routes(SECURE, replace(SECURE, path="/export", http2=False), certificates=[CERTIFICATE])
+    assert await curl(rig, "/truncated", "-w", " %{http_version}") == (18, b"part 1.1")
+    await rig.set_routes(SECURE, replace(SECURE, host="other.test", http2=False), certificates=[CERTIFICATE])
+    reused = await curl(rig, "/", "-H", "Host: other.test", "-o", "/dev/null", "-w", "%{http_code} %{http_version}")
+    assert reused == (0, b"421 2")
+
+
+async def test_an_http2_client_may_upload_a_megabyte_per_round_trip(rig):
+    await rig.set_routes(SECURE, certificates=[CERTIFICATE])
+    (tls := trusting(CERTIFICATE)).set_alpn_protocols(["h2"])
+    reader, writer = await asyncio.open_connection(LOCALHOST, rig.https_port, ssl=tls, server_hostname=HOST)
+    empty_settings = bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
+    writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + empty_settings)
+    frame_header = await reader.readexactly(9)
+    settings = dict(struct.iter_unpack("!HI", await reader.readexactly(int.from_bytes(frame_header[:3]))))
+    writer.close()
+    initial_window_size = 4
+    assert settings[initial_window_size] == 2**20
+
+
+@pytest.mark.needs("curl")
+async def test_large_headers_pass_in_both_directions(rig):
+    await rig.set_routes(SECURE, certificates=[CERTIFICATE])
+    value = "a=" + "x" * 65_000
+    response = await rig.get(HOST, "/", f"X-Reply-Set-Cookie: {value}", tls=TLS)
+    assert response.headers["set-cookie"] == value
+    many = [f"X-{number}: x" for number in range(120)]
+    assert len((await seen_by_task(rig, HOST, "/", *many, tls=TLS))["headers"]) > 120
+    cookies = "; ".join(f"c{number}={'x' * 4000}" for number in range(15))
+    assert json.loads((await curl(rig, "/", "--http2", "-H", f"Cookie: {cookies}"))[1])["headers"]["cookie"] == cookies
 
 
 async def test_bodies_are_streamed_in_both_directions(rig):
@@ -172,29 +328,122 @@ async def test_bodies_are_streamed_in_both_directions(rig):
     writer.close()
 
 
-async def test_grpc_streams(rig):
-    async def echo(requests, _context):
-        async for request in requests:
-            yield request
-
-    server = grpc.aio.server()
-    handlers = {"Echo": grpc.stream_stream_rpc_method_handler(echo)}
-    server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("test.Test", handlers),))
-    await rig.set_tasks(rpc=server.add_insecure_port(f"{LOCALHOST}:0"))
-    await server.start()
-    await rig.set_routes(SECURE, certificates=[CERTIFICATE])
-    credentials, options = (
-        grpc.ssl_channel_credentials(CERTIFICATE.chain_pem),
-        [("grpc.ssl_target_name_override", HOST)],
-    )
-    async with grpc.aio.secure_channel(f"{LOCALHOST}:{rig.https_port}", credentials, options) as channel:
+@pytest.mark.parametrize("backend_tls", [False, True])
+async def test_grpc_streams(rig, backend_tls):
+    async with grpc_task(rig, replace(SECURE, backend_tls=backend_tls)) as channel:
         call = channel.stream_stream("/test.Test/Echo")()
         for message in (b"one", b"two"):
             await call.write(message)
             assert await call.read() == message
         await call.done_writing()
         assert await call.code() is grpc.StatusCode.OK
-    await server.stop(None)
+
+
+async def test_a_grpc_status_counts_as_an_error_or_as_unknown(rig):
+    async with grpc_task(rig, analyzed_version=2) as channel:
+        await rig.controller.take_version_counts()
+        for status in (b"INTERNAL", b"UNAVAILABLE", b"NOT_FOUND"):
+            assert (await channel.unary_unary("/test.Test/Fail")(status).code()).name == status.decode()
+        assert [message async for message in channel.stream_stream("/test.Test/Echo")(iter([b"one"]))] == [b"one"]
+        assert await rig.controller.take_version_counts() == (VersionCounts("web", 2, requests=4, errors=2, unknown=1),)
+
+
+async def test_a_task_that_speaks_https_gets_the_host_as_its_server_name(rig, app):
+    names, tls = [], serving(self_signed("task.internal"))
+    tls.sni_callback = lambda _socket, name, _context: names.append(name)
+    async with App("secure").serve(tls) as secure:
+        await rig.set_tasks(secure=secure.port)
+        await rig.set_routes(plain())
+        await rig.set_routes(plain(backend_tls=True))
+        await rig.restart_controller()
+        await rig.set_tasks(secure=secure.port)
+        assert ((await seen_by_task(rig, HOST))["task"], names) == ("secure", [HOST])
+
+
+async def visit(rig, cookie="", path="/"):
+    """Return the task that responds, and the cookie that it sets, if any."""
+    response = await rig.get(HOST, path, f"Cookie: other=1; {cookie}")
+    return json.loads(response.body)["task"], response.headers.get("set-cookie", "").partition(";")[0]
+
+
+async def test_a_cookie_keeps_a_client_on_its_task_on_every_node(rig, app):
+    routes = (plain(sticky=True), plain(path="/chat", sticky=True), plain(path="/free"))
+    async with App("two").serve() as two, new_rig() as other_node:
+        for node in (rig, other_node):
+            await node.set_tasks(one=app.port, two=two.port)
+            await node.set_routes(*routes)
+        cookies = dict([await visit(rig), await visit(rig)])
+        for task in ("one", "two"):
+            assert {await visit(node, cookies[task]) for node in (rig, other_node) * 3} == {(task, "")}
+        assert "; Path=/chat; " in (await rig.get(HOST, "/chat/x")).headers["set-cookie"]
+        both = f"swarmpy_task=stale; {cookies['two']}; {cookies['one']}"  # a browser sends the longest path's first
+        assert {await visit(rig, both, "/chat") for _ in range(3)} == {("two", "")}
+        assert {await visit(rig, cookies["one"], "/free") for _ in range(2)} == {("one", ""), ("two", "")}
+
+
+async def test_a_sticky_client_moves_only_when_its_task_is_withdrawn_or_gone(rig, app):
+    await rig.set_routes(plain(sticky=True))
+    _, of_one = await visit(rig)
+    async with App("two").serve() as two:
+        await rig.set_backends(backend("one", app.port), backend("two", two.port, canary=True, canary_weight=0.9))
+        assert {await visit(rig, of_one) for _ in range(5)} == {("one", "")}
+        await rig.set_tasks(two=two.port)
+        task, of_two = await visit(rig, of_one)
+        assert (task, await visit(rig, of_two)) == ("two", ("two", ""))
+        await rig.set_tasks(one=app.port, two=two.port)
+    assert await visit(rig, of_two) == ("one", of_one)
+
+
+async def test_a_request_that_crashes_its_task_is_repeated_only_once(rig, app):
+    await rig.set_routes(plain())
+    await rig.set_tasks(**dict.fromkeys(("a", "b", "c", "d"), app.port))
+    assert ((await rig.get(HOST, "/crash")).status, app.crashes) == (502, 2)
+
+
+async def test_an_idle_connection_to_a_task_is_closed_before_the_task_would_close_it(rig):
+    closed = asyncio.Event()
+
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        with contextlib.suppress(ConnectionError), contextlib.closing(writer):
+            await reader.read()
+        closed.set()
+
+    async with await asyncio.start_server(respond, LOCALHOST) as server:
+        await rig.set_routes(plain())
+        await rig.set_tasks(idle=server.sockets[0].getsockname()[1])
+        assert (await rig.get(HOST)).status == 204
+        await asyncio.wait_for(closed.wait(), 2)
+
+
+@pytest.mark.needs("curl")
+@pytest.mark.parametrize("protocol", ["--http1.1", "--http2"])
+async def test_a_request_ends_when_its_client_leaves(rig, app, protocol):
+    async def is_idle():
+        return not any(row.stats.active for row in await rig.controller.read_route_traffic())
+
+    await rig.set_routes(SECURE, certificates=[CERTIFICATE])
+    await rig.set_backends(backend("one", app.port, analyzed_version=2))
+    await rig.controller.take_version_counts()
+    await curl(rig, "/hold", protocol, "--max-time", "0.3")
+    await app.holding.wait()
+    await until(is_idle, what="the request has ended", deadline_s=5)
+    assert not any(row.errors for row in await rig.controller.take_version_counts())
+
+
+@pytest.mark.needs("ipv6")
+async def test_the_data_address_may_be_ipv6():
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        writer.close()
+
+    async with new_rig("::1") as rig, await asyncio.start_server(respond, "::1") as server:
+        ports = (HostPort(TARGET, server.sockets[0].getsockname()[1]),)
+        await rig.set_backends(Backend("one", "web", 1, "node", "::1", ports))
+        await rig.set_routes(plain())
+        assert (await rig.get(HOST)).status == 204
 
 
 async def test_a_websocket_outlasts_a_renewal_a_new_route_and_the_controller(rig, app):
@@ -319,6 +568,15 @@ async def test_errors_and_retries_are_counted_by_version(rig, app):
         of_old, of_new = sorted(await rig.controller.take_version_counts(), key=lambda row: row.spec_version)
         assert of_old == VersionCounts("web", 1, requests=4)
         assert 2 <= of_new.errors == of_new.requests <= 4
+
+
+async def test_broken_off_responses_and_timeouts_are_counted_once(rig, app):
+    await rig.set_routes(plain(timeout_s=0.2))
+    await rig.set_backends(backend("failing", app.port, analyzed_version=2))
+    await rig.controller.take_version_counts()
+    for path in ("/truncated", "/hold"):
+        await rig.get(HOST, path)
+        assert [row.errors for row in await rig.controller.take_version_counts()] == [1]
 
 
 async def test_late_and_hanging_responses_are_slow(rig, app):

@@ -7,6 +7,7 @@ import contextlib
 import datetime
 import os
 import ssl
+import tempfile
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -52,22 +53,39 @@ def trusting(certificate: edge_pb2.EdgeCertificate) -> ssl.SSLContext:
     return ssl.create_default_context(cadata=certificate.chain_pem.decode())
 
 
+def serving(certificate: edge_pb2.EdgeCertificate) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with tempfile.NamedTemporaryFile() as file:
+        file.write(certificate.chain_pem + certificate.key_pem)
+        file.flush()
+        context.load_cert_chain(file.name)
+    return context
+
+
+def unverified() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
 class App:
     """A task. `/ws` echoes WebSocket messages, `/echo` streams the body back, and `/hold` waits for `release`.
 
-    `/fail/NAME` is a 500 and `/drop/NAME` closes the connection, in the task with that name.
-    Other paths respond with the task's name, the path and the request headers, as JSON.
+    `/fail/NAME` is a 500 and `/drop/NAME` closes the connection, in the task with that name; `/crash` closes it in
+    any task, and `/truncated` does so in the middle of the body. Other paths respond with the task's name, the path and
+    the request headers, as JSON, and send each request header `X-Reply-NAME` back as NAME.
     """
 
     def __init__(self, name: str) -> None:
         self.name, self.port = name, free_port()
         self.holding, self.release = asyncio.Event(), asyncio.Event()
+        self.crashes = 0
 
     @contextlib.asynccontextmanager
-    async def serve(self) -> AsyncIterator[App]:
-        runner = web.ServerRunner(web.Server(self._handle), shutdown_timeout=0.1)
+    async def serve(self, tls: ssl.SSLContext | None = None) -> AsyncIterator[App]:
+        runner = web.ServerRunner(web.Server(self._handle, max_field_size=70_000), shutdown_timeout=0.1)
         await runner.setup()
-        await web.TCPSite(runner, LOCALHOST, self.port).start()
+        await web.TCPSite(runner, LOCALHOST, self.port, ssl_context=tls).start()
         try:
             yield self
         finally:
@@ -86,6 +104,15 @@ class App:
             async for chunk in request.content.iter_any():
                 await response.write(chunk)
             return response
+        if request.path == "/truncated":
+            response = web.StreamResponse()
+            await response.prepare(request)
+            await response.write(b"part")
+            request.transport.close()
+            return response
+        if request.path == "/crash":
+            self.crashes += 1
+            request.transport.close()
         if request.path == f"/fail/{self.name}":
             return web.Response(status=500)
         if request.path == f"/drop/{self.name}":
@@ -94,7 +121,8 @@ class App:
             self.holding.set()
             await self.release.wait()
         headers = {name.lower(): ", ".join(request.headers.getall(name)) for name in request.headers}
-        return web.json_response({"task": self.name, "path": request.raw_path, "headers": headers})
+        reply = {name.removeprefix("x-reply-"): text for name, text in headers.items() if name.startswith("x-reply-")}
+        return web.json_response({"task": self.name, "path": request.raw_path, "headers": headers}, headers=reply)
 
 
 def backend(name: str, port: int, **fields: object) -> Backend:
@@ -119,7 +147,8 @@ class SkippingClock(SystemClock):
 class EdgeRig:
     """Plays swarmpyd and the leader for one controller. All routes belong to the service `web`."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, data_addr: str = LOCALHOST) -> None:
+        self._data_addr = data_addr
         self.http_port, self.https_port = free_port(), free_port()
         self.haproxy: asyncio.subprocess.Process | None = None
         self.saved_endpoints = EndpointsUpdate(revision=0, complete=True)
@@ -133,7 +162,7 @@ class EdgeRig:
         self._running = asyncio.create_task(self.controller.run())
 
     def _new_controller(self) -> EdgeController:
-        process = HaproxyProcess(self.directory, [LOCALHOST], LOCALHOST, self.sync)
+        process = HaproxyProcess(self.directory, [LOCALHOST], self._data_addr, self.sync)
         api, state_path = RuntimeApi(process.admin_socket), self.directory / "routes"
         controller = EdgeController(
             process, api, state_path, lambda: self.saved_endpoints, lambda: None, self.clock, self.woken.append

@@ -19,6 +19,7 @@ from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.stats_report import RouteSample, Traffic
 from swarmpy.model.version_counts import VersionCounts
 from swarmpy.worker.dataplane.endpoints import EndpointTable
+from swarmpy.worker.edge.config import COUNTER_TABLES
 from swarmpy.worker.edge.maps import build_table
 from swarmpy.worker.edge.passwords import PasswordChecker
 from swarmpy.worker.edge.plan import Contents, Server, desired_contents, plan_commands
@@ -26,7 +27,7 @@ from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
 from swarmpy.worker.edge.state import EMPTY, EdgeState, apply_update, load_state, short_digest
 from swarmpy.worker.edge.traffic import RouteTraffic, route_counts_between, traffic_between
-from swarmpy.worker.edge.versions import VersionCounter
+from swarmpy.worker.edge.versions import ResponseCounts, VersionCounter
 from swarmpy.worker.edge.wake import listen_for_wake_requests
 
 log = structlog.get_logger()
@@ -34,7 +35,9 @@ log = structlog.get_logger()
 IDLE_POLL_S: Final = 1.0
 BUSY_POLL_S: Final = 0.1
 START_TIMEOUT_S: Final = 5.0
-"""How long HAProxy may be unavailable before that is reported as a problem."""
+"""How long HAProxy may be unavailable before endpoints no longer wait for it, and that is reported as a problem."""
+SLOW_START_S: Final = 30.0
+"""How long HAProxy may take to start, as on a busy machine that is booting, before that is reported as a problem."""
 DELETE_AFTER_S: Final = 60.0
 """How long an unused server is kept. A request between two retries refers to it without being counted."""
 
@@ -80,6 +83,7 @@ class EdgeController:
         self._rejected: dict[str, str] = {}  # the problem with each certificate that HAProxy refused, by name
         self._idle_since_s: dict[Server, float] = {}
         self._available_s = clock.monotonic()
+        self._is_starting = True  # HAProxy has not responded since it was configured
         self._reported_stats: dict[Server, ServerStats] | None = None
         self._route_reading: tuple[float, dict[Server, ServerStats]] | None = None  # with its monotonic time
         self._versions = VersionCounter()
@@ -151,12 +155,11 @@ class EdgeController:
         backends = {server: tasks[server.task_id] for server in servers if server.task_id in tasks}
         try:
             stats = await self._api.read_stats({server.backend for server in backends})
-            has_limit = any(one.max_latency_s for one in backends.values())
-            fast = await self._api.read_fast_responses() if has_limit else {}
+            counts = ResponseCounts(*[await self._api.read_counters(name) if stats else {} for name in COUNTER_TABLES])
         except SwarmError as error:
             log.warning("haproxy_stats_unavailable", error=error.message)
             return ()
-        return self._versions.take(backends, stats, fast, self._clock.monotonic())
+        return self._versions.take(backends, stats, counts, self._clock.monotonic())
 
     async def read_route_traffic(self) -> list[RouteTraffic]:
         """Return the counters of the current routes' tasks."""
@@ -203,29 +206,40 @@ class EdgeController:
         state, revision = self._state, self._revision
         endpoints_revision = self._endpoints.revision if self._has_endpoints else 0
         problems, busy = list(self._table.problems), frozenset[str]()
-        try:
-            if state is not None:
-                problems += await self._process.configure(state.settings if state.routes else None)
-        except SwarmError as error:
-            problems.append(f"cannot start or stop HAProxy: {error.message}")
+        if state is not None:
+            problems += await self._configure(state)
         try:
             if state is not None and self._process.is_listening:
                 busy = await self._drain(await self._reconcile())
                 problems += self._rejected.values()
             else:
                 self._contents = None
-            self._available_s = self._clock.monotonic()
+            self._available_s, self._is_starting = self._clock.monotonic(), False
         except SwarmError as error:
             self._contents = None
-            if self._clock.monotonic() - self._available_s < START_TIMEOUT_S:
+            if (unavailable_s := self._clock.monotonic() - self._available_s) < START_TIMEOUT_S:
                 return
-            problems.append(f"{error.message}; swarmpyd's log has HAProxy's output")
+            if self._is_starting and error.code is Code.UNAVAILABLE and unavailable_s < SLOW_START_S:
+                revision = 0  # no routes are in effect yet
+            else:
+                problems.append(f"{error.message}; swarmpyd's log has HAProxy's output")
         if (endpoints_revision, busy) != (self.applied, self.busy) and self._on_applied is not None:
             self.applied, self.busy = endpoints_revision, busy
             self._on_applied()
         problems += await self._save(state)
         is_pending = revision != self._revision or (self._contents is not None and self._loaded is not state)
         self._set_status(self.status[0] if is_pending else revision, tuple(problems))
+
+    async def _configure(self, state: EdgeState) -> list[str]:
+        """Have HAProxy run on the right ports, or stop it if there are no routes. Return the problems."""
+        before = self._process.configured_listeners
+        try:
+            problems = await self._process.configure(state.settings if state.routes else None)
+        except SwarmError as error:
+            return [f"cannot start or stop HAProxy: {error.message}"]
+        if self._process.configured_listeners != before:
+            self._available_s, self._is_starting = self._clock.monotonic(), True
+        return problems
 
     def _set_status(self, revision: int, problems: tuple[str, ...]) -> None:
         for problem in set(problems) - set(self.status[1]):
@@ -249,20 +263,26 @@ class EdgeController:
                 endpoints.apply(await asyncio.to_thread(self._saved_endpoints))
             scaling_to_zero = {key for key, service in endpoints.services.items() if service.scales_to_zero}
             desired = desired_contents(table, endpoints.backends, current, scaling_to_zero)
+            await self._sync_certificates(state)  # first, because the maps make the health check pass
             await self._api.execute(plan_commands(current, desired))
-            await self._sync_certificates(state)
             current, self._loaded = desired, state
         self._contents = current
         return current
 
     async def _sync_certificates(self, state: EdgeState) -> None:
         """Add new certificates before removing old ones, so that a renewed host always has one."""
-        wanted = {f"{short_digest(host)}-{short_digest(pem)}": host for host, pem in state.certificates.items()}
+        http1_hosts = (
+            state.http1_hosts
+        )  # the protocols are a setting of the certificate's entry, so they are in its name
+        wanted = {
+            f"{short_digest(host)}-{short_digest(pem)}{'-http1' if host in http1_hosts else ''}": host
+            for host, pem in state.certificates.items()
+        }
         self._rejected = {name: problem for name, problem in self._rejected.items() if name in wanted}
         for name in wanted.keys() - self._certificates - self._rejected.keys():
             host = wanted[name]
             try:
-                await self._api.add_certificate(name, host, state.certificates[host])
+                await self._api.add_certificate(name, host, state.certificates[host], http2=host not in http1_hosts)
                 self._certificates.add(name)
             except SwarmError as error:
                 if error.code is Code.UNAVAILABLE:

@@ -8,31 +8,33 @@
 | slots | route ID | the number of its backends |
 | waiting | ID of a route without a ready task | the service's ID if it scales to zero, or `1` |
 | latency | ID of a route whose release has a latency limit | the limit (ms) |
-| guards | lower-case `host/path/`, for hosts with a restricted route | route ID if that route is restricted, or `-` |
-| options | route ID, if it has any | allow, maintenance, htpasswd digest, HSTS (s), timeout (ms), prefix to strip |
+| sticky | the cookie of a task that gets requests, and its route's ID | the name of the task's servers |
+| guards | lower-case `host/path/` and `host/`, for guarded hosts | route ID if that route is restricted, or `-` |
+| options | route ID, if it has any | `RouteOptions` |
 | routes | `host/path/` | route ID |
-| hosts | host | host, acme, scheme and, for a redirect, the target host and `alias` |
+| hosts | host | `Site` |
 
-The fields of a value are separated by `|`.
+The fields of a value are separated by `|`. A host is guarded if it has several routes, of which one is restricted.
 """
 
 from __future__ import annotations
 
 import math
 import re
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import Final
 
 from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.worker.edge.config import MAX_ROUTES
+from swarmpy.worker.edge.config import MAX_ROUTES, RouteOptions, Site
 from swarmpy.worker.edge.state import EdgeState, Route, short_digest
 
 Maps = dict[str, dict[str, str]]
 
 MAP_NAMES: Final = (
-    *("trusted", "allow", "waiting", "latency", "guards"),
+    *("trusted", "allow", "waiting", "latency", "sticky", "guards"),
     *("options", "slots", "routes", "hosts", "settings"),
 )
 """Entries are added in this order and removed in reverse, so that a request never finds half a route."""
@@ -64,20 +66,27 @@ def build_table(state: EdgeState) -> RouteTable:
     # Routes beyond the limit stay in the maps and get a 503. Otherwise a shorter path would take their requests.
     routes = {route.id: route for route in valid}
     maps: Maps = {name: {} for name in MAP_NAMES}
-    guarded_hosts = {route.spec.host for route in valid if _is_restricted(route.spec)}
+    route_counts = Counter(route.spec.host for route in valid)
+    guarded = {route.spec.host for route in valid if _is_restricted(route.spec) and route_counts[route.spec.host] > 1}
+    maps["guards"] = {f"{host}/": "-" for host in guarded}
+    http1_hosts = state.http1_hosts
     for route_id, route in sorted(routes.items(), key=lambda item: _is_restricted(item[1].spec)):
         spec, key = route.spec, route.spec.address + "/"
         maps["routes"][key] = route_id
         if any(options := _option_fields(route)):
             maps["options"][route_id] = "|".join(options)
         maps["allow"].update((f"{route_id}/{prefix}", PRESENT) for cidr in spec.allow for prefix in hex_prefixes(cidr))
-        if spec.host in guarded_hosts:
+        if spec.host in guarded:
             maps["guards"][key.lower()] = route_id if _is_restricted(spec) else "-"
-        acme = "acme" if spec.tls is TlsMode.ACME and state.thumbprint else ""
-        scheme = "http" if spec.tls is TlsMode.OFF else "https"
+        site = Site(
+            host=spec.host,
+            acme="acme" if spec.tls is TlsMode.ACME and state.thumbprint else "",
+            https_only="" if spec.tls is TlsMode.OFF else "https",
+            http1_only="http1" if spec.host in http1_hosts else "",
+        )
         for alias in spec.redirect_from:
-            maps["hosts"].setdefault(alias, f"{alias}|{acme}|{scheme}|{spec.host}|alias")
-        maps["hosts"][spec.host] = f"{spec.host}|{acme}|{scheme}"
+            maps["hosts"].setdefault(alias, "|".join(site._replace(host=alias, http1_only="", redirect_to=spec.host)))
+        maps["hosts"][spec.host] = "|".join(site)
     maps["trusted"] = {str(ip_network(cidr, strict=False)): PRESENT for cidr in state.settings.trusted_proxies}
     maps["settings"]["ready"] = PRESENT
     if _ID.fullmatch(state.thumbprint):
@@ -99,15 +108,18 @@ def hex_prefixes(cidr: str) -> Iterator[str]:
         yield f"{len(text)}/{text[:digits]}"
 
 
-def _option_fields(route: Route) -> tuple[str, ...]:
+def _option_fields(route: Route) -> RouteOptions:
     spec = route.spec
-    return (
-        "allow" if spec.allow else "",
-        "maintenance" if spec.maintenance else "",
-        short_digest(route.htpasswd) if spec.basic_auth else "",
-        str(math.ceil(spec.hsts_s)) if spec.hsts_s else "",
-        str(min(_MAX_TIMEOUT_MS, math.ceil(spec.timeout_s * 1000))) if spec.timeout_s else "",
-        spec.path if spec.strip_prefix and spec.path != "/" else "",
+    strips = spec.strip_prefix and spec.path != "/"
+    return RouteOptions(
+        allow="allow" if spec.allow else "",
+        maintenance="maintenance" if spec.maintenance else "",
+        users=short_digest(route.htpasswd) if spec.basic_auth else "",
+        hsts_s=str(math.ceil(spec.hsts_s)) if spec.hsts_s else "",
+        timeout_ms=str(min(_MAX_TIMEOUT_MS, math.ceil(spec.timeout_s * 1000))) if spec.timeout_s else "",
+        prefix=spec.path if strips else "",
+        redirect_port=str(spec.port) if strips and not spec.keep_redirects else "",
+        cookie_path=spec.path if spec.sticky else "",
     )
 
 

@@ -12,11 +12,16 @@ from swarmpy.model.weights import task_weights
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.edge.config import MAX_ROUTES, backend_names
 from swarmpy.worker.edge.maps import MAP_NAMES, PRESENT, Maps, RouteTable
+from swarmpy.worker.edge.state import short_digest
 
 Command = tuple[str, ...]
 
-# Without these, a server that is added at run time opens a connection for each request.
-_POOL_OPTIONS: Final = ("pool-max-conn", "-1", "pool-purge-delay", "5s")
+# Without a pool, a server that is added at run time opens a connection for each request. HAProxy closes half of the
+# unneeded ones after each delay. They must be gone before the task closes them, which can take as little as a second:
+# a request that is sent at that moment is lost. All servers share one timer, so they need the same delay.
+_POOL_OPTIONS: Final = ("pool-max-conn", "-1", "pool-purge-delay", "100ms")
+_TLS_OPTIONS: Final = ("ssl", "verify", "none", "sni", "var(txn.host)")
+_TLS_MARK: Final = "s"
 
 
 class Server(NamedTuple):
@@ -29,22 +34,35 @@ class Server(NamedTuple):
     task_id: str
     address: str
     port: int
+    tls: bool = False
 
     @property
     def backend(self) -> str:
         return backend_names(self.slot)[self.grpc]
 
     @property
+    def name(self) -> str:
+        port = f"{self.port}{_TLS_MARK if self.tls else ''}"
+        return f"{self.route_id}:{self.service_id}:{self.task_id}:{port}:{self.address}"
+
+    @property
     def path(self) -> str:
         """The server's name in commands."""
-        return f"{self.backend}/{self.route_id}:{self.service_id}:{self.task_id}:{self.port}:{self.address}"
+        return f"{self.backend}/{self.name}"
+
+    @property
+    def options(self) -> Command:
+        """The arguments of `add server` that follow the address."""
+        tls = (*_TLS_OPTIONS, "alpn", "h2" if self.grpc else "http/1.1") if self.tls else ()
+        return (*_POOL_OPTIONS, *(("proto", "h2") if self.grpc else ()), *tls)
 
     @classmethod
     def parse(cls, backend: str, name: str) -> Server:
         """Return the server with these names. Raises ValueError if they are not ours."""
         route_id, service_id, task_id, port, address = name.split(":", 4)
         slot = int(backend[4:])
-        return cls(slot, backend == backend_names(slot)[True], route_id, service_id, task_id, address, int(port))
+        grpc, tls = backend == backend_names(slot)[True], port.endswith(_TLS_MARK)
+        return cls(slot, grpc, route_id, service_id, task_id, address, int(port.removesuffix(_TLS_MARK)), tls)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,17 +92,19 @@ def desired_contents(
     """
     slots = _assign_slots(table, current)
     servers = dict.fromkeys(current.servers, False)
-    waiting, latency, weights = {}, {}, {}
+    waiting, latency, sticky, weights = {}, {}, {}, {}
     for route_id, slot in slots.items():
         route = table.routes[route_id]
         ready = backends_for(backends(route.service_id), TargetPort(route.spec.port))
         targets = [(one, address) for one in ready if (address := backend_address(one, route.spec.port))]
         for (one, address), weight in zip(targets, _weights([one for one, _ in targets]), strict=True):
             for grpc in (False, True):
-                server = Server(slot, grpc, route_id, route.service_id, one.task_id, *address)
+                server = Server(slot, grpc, route_id, route.service_id, one.task_id, *address, route.spec.backend_tls)
                 servers[server] = True
                 if weight != 1:
                     weights[server] = weight
+            if route.spec.sticky:  # the cookie depends only on the task, so that every node understands it
+                sticky[f"{short_digest(one.task_id)}/{route_id}"] = server.name
             if one.max_latency_s:
                 latency[route_id] = str(math.ceil(one.max_latency_s * 1000))
         if not targets:
@@ -93,7 +113,8 @@ def desired_contents(
     # enabled until it has new ones; new requests wait in the frontend and do not reach them.
     servers.update((server, on) for server, on in current.servers.items() if server.route_id in waiting)
     slot_map = {route_id: str(slot) for route_id, slot in slots.items()}
-    return Contents({**table.maps, "slots": slot_map, "waiting": waiting, "latency": latency}, servers, weights)
+    maps = {**table.maps, "slots": slot_map, "waiting": waiting, "latency": latency, "sticky": sticky}
+    return Contents(maps, servers, weights)
 
 
 def _weights(backends: Sequence[Backend]) -> list[int]:
@@ -122,8 +143,9 @@ def plan_commands(current: Contents, desired: Contents) -> Iterator[Command]:
     yield from _put_entries("latency", current.maps["latency"], desired.maps["latency"])
     for server in desired.servers:
         if server not in current.servers:
-            protocol = ("proto", "h2") if server.grpc else ()
-            yield ("add", "server", server.path, f"{server.address}:{server.port}", *_POOL_OPTIONS, *protocol)
+            yield ("add", "server", server.path, f"{server.address}:{server.port}", *server.options)
+    # Before a server is enabled and hands out its cookie.
+    yield from _put_entries("sticky", current.maps["sticky"], desired.maps["sticky"])
     # Raise weights before enabling and lower them after disabling, so that a canary never exceeds a small share.
     weights = [(s, current.weights.get(s, 1), desired.weights.get(s, 1)) for s in current.weights | desired.weights]
     yield from (("set", "weight", server.path, str(new)) for server, old, new in weights if new > old)
@@ -136,7 +158,7 @@ def plan_commands(current: Contents, desired: Contents) -> Iterator[Command]:
             yield ("disable", "server", server.path)
     yield from (("set", "weight", server.path, str(new)) for server, old, new in weights if new < old)
     for name in MAP_NAMES:
-        if name not in ("waiting", "latency"):
+        if name not in ("waiting", "latency", "sticky"):
             yield from _put_entries(name, current.maps[name], desired.maps[name])
     for name in reversed(MAP_NAMES):
         for key in sorted(current.maps[name].keys() - desired.maps[name].keys(), key=len):

@@ -8,16 +8,20 @@ import os
 import pwd
 import resource
 import socket
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final
 
 import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from swarmpy.daemon import haproxy
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import json_lines
 from swarmpy.model.route import EdgeSpec
+from swarmpy.security.x509 import ROOT_LIFETIME_S, certificate_builder, load_root_key, new_key_pem
 from swarmpy.worker.edge import config
 from swarmpy.worker.edge.config import Listener
 from swarmpy.worker.edge.maps import MAP_NAMES
@@ -99,6 +103,11 @@ class HaproxyProcess:
     def is_listening(self) -> bool:
         return bool(self._listeners)
 
+    @property
+    def configured_listeners(self) -> Sequence[Listener] | None:
+        """The listeners with which HAProxy was last started, or None before the first `configure`."""
+        return self._configured
+
     def create_directories(self) -> None:
         make_directory(self._directory, mode=0o700)
         make_directory(self.auth_socket.parent)
@@ -140,6 +149,7 @@ class HaproxyProcess:
         self.create_directories()
         files = dict.fromkeys((config.CERTIFICATE_LIST, *(f"{name}.map" for name in MAP_NAMES)), "")
         files[config.SCRIPT_FILE] = config.render_script(is_jailed=self._user is not None)
+        files[config.PLACEHOLDER_FILE] = _new_placeholder_pem(time.time())
         files[_LISTENERS_FILE] = msgspec.json.encode(listeners).decode()
         files[self._config_path.name] = config.render_config(
             listeners,
@@ -149,6 +159,19 @@ class HaproxyProcess:
         )
         for name, text in files.items():
             write_atomic(self._directory / name, text.encode(), durable=False)
+
+
+def _new_placeholder_pem(now: float) -> str:
+    """Return a self-signed certificate with its key. No client trusts it, but health checks and ACME CAs accept it."""
+    key_pem = new_key_pem()
+    key, name = (
+        load_root_key(key_pem),
+        x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, config.PLACEHOLDER_NAME)]),
+    )
+    certificate = certificate_builder(name, name, key.public_key(), now, now + ROOT_LIFETIME_S).sign(
+        key, hashes.SHA256()
+    )
+    return (certificate.public_bytes(serialization.Encoding.PEM) + key_pem).decode()
 
 
 def _find_user() -> tuple[int, int] | None:

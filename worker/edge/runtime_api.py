@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.edge.config import CERTIFICATE_LIST, FAST_TABLE
+from swarmpy.worker.edge.config import CERTIFICATE_LIST
 from swarmpy.worker.edge.maps import MAP_NAMES
 from swarmpy.worker.edge.plan import Command, Contents, Server
 
 TIMEOUT_S: Final = 10.0
-MAX_REQUEST_BYTES: Final = 15_000  # a request must fit in one of HAProxy's 16 kB buffers
-_WORD: Final = re.compile(r"[A-Za-z0-9._~/:*|-]+")
+MAX_REQUEST_BYTES: Final = 15_000  # a request must fit in one of HAProxy's buffers
+_WORD: Final = re.compile(r"[A-Za-z0-9._~/:*|()-]+")
 _PEM_LINE: Final = re.compile(r"-----[A-Z ]+-----|[A-Za-z0-9+/=]+")
 _TABLE_ENTRY: Final = re.compile(r"\S+ key=(\S+) .*http_req_cnt=(\d+)")
 _CONFIRMATIONS: Final = frozenset({"", "New server registered."})
@@ -29,6 +29,7 @@ class ServerStats(NamedTuple):
 
     `responses` counts those with status 1xx to 5xx. `latency_s` is the mean response time of the last 1,024 requests.
     `requests` counts those sent to the server, and `retries` those that were sent again because it failed.
+    `broken_off` counts the responses that it did not finish.
     """
 
     active: int = 0
@@ -39,6 +40,7 @@ class ServerStats(NamedTuple):
     latency_s: float = 0.0
     requests: int = 0
     retries: int = 0
+    broken_off: int = 0
 
 
 def format_command(command: Command) -> str:
@@ -89,9 +91,9 @@ class RuntimeApi:
         lines = await self._query(*(("show", "stat", backend, *_SERVERS_ONLY) for backend in backends))
         return await asyncio.to_thread(_parse_stats, lines) if lines else {}
 
-    async def read_fast_responses(self) -> dict[str, int]:
-        """Return the number of responses that started within their route's latency limit, by `Server.path`."""
-        lines = await self._query(("show", "table", FAST_TABLE))
+    async def read_counters(self, table: str) -> dict[str, int]:
+        """Return the responses that one of `COUNTER_TABLES` has counted, by `Server.path`."""
+        lines = await self._query(("show", "table", table))
         return {entry[1]: int(entry[2]) for line in lines if (entry := _TABLE_ENTRY.match(line))}
 
     async def delete_servers(self, servers: Iterable[Server]) -> None:
@@ -103,7 +105,7 @@ class RuntimeApi:
         lines = await self._query(("show", "ssl", "crt-list", CERTIFICATE_LIST))
         return {line.split(" ")[0] for line in lines if not line.startswith("#")}
 
-    async def add_certificate(self, name: str, host: str, pem: str) -> None:
+    async def add_certificate(self, name: str, host: str, pem: str, *, http2: bool) -> None:
         """Serve a chain and key for one host, whatever other names the certificate has."""
         lines = [line for line in pem.splitlines() if line]
         if len(pem) > MAX_REQUEST_BYTES or not all(map(_PEM_LINE.fullmatch, lines)):
@@ -112,9 +114,8 @@ class RuntimeApi:
         output = await self._send_payload(("set", "ssl", "cert", name), lines)
         output += await self._request(format_command(("commit", "ssl", "cert", name)))
         if "Success!" in output:
-            output = await self._send_payload(
-                ("add", "ssl", "crt-list", CERTIFICATE_LIST), [format_command((name, host))]
-            )
+            words = (format_command((name,)), *(() if http2 else ("[alpn http/1.1]",)), format_command((host,)))
+            output = await self._send_payload(("add", "ssl", "crt-list", CERTIFICATE_LIST), [" ".join(words)])
         if "Success!" not in output:
             await self._query(("abort", "ssl", "cert", name), ("del", "ssl", "cert", name))
             raise SwarmError(Code.INVALID_ARGUMENT, " ".join(output.split()))
@@ -160,5 +161,6 @@ def _parse_stats(lines: list[str]) -> dict[Server, ServerStats]:
                 latency_s=int(row["rtime"]) / 1000,
                 requests=int(row["stot"]),
                 retries=max(int(row["wretr"]), int(row["wredis"])),  # a retry after an empty response is in both
+                broken_off=int(row["srv_abrt"]),
             )
     return stats

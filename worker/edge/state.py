@@ -43,6 +43,11 @@ class EdgeState(Model, frozen=True):
     routes: dict[str, Route] = msgspec.field(default_factory=dict)
     certificates: dict[str, str] = msgspec.field(default_factory=dict)
 
+    @property
+    def http1_hosts(self) -> set[str]:
+        """The hosts without HTTP/2. A client chooses the protocol before it sends a path, so one route decides."""
+        return {route.spec.host for route in self.routes.values() if not route.spec.http2}
+
 
 EMPTY: Final = EdgeState()
 

@@ -16,6 +16,20 @@ from swarmpy.worker.edge.plan import Server
 from swarmpy.worker.edge.runtime_api import ServerStats
 
 
+class ResponseCounts(NamedTuple):
+    """The contents of `COUNTER_TABLES`, each by `Server.path`.
+
+    Attributes:
+        fast: the responses that started within the latency limit.
+        grpc_error: the gRPC calls whose status blames the server.
+        grpc_unknown: the gRPC calls whose status is in trailers, which HAProxy cannot read.
+    """
+
+    fast: Mapping[str, int]
+    grpc_error: Mapping[str, int]
+    grpc_unknown: Mapping[str, int]
+
+
 class _Reading(NamedTuple):
     """A server's cumulative counters."""
 
@@ -23,16 +37,23 @@ class _Reading(NamedTuple):
     ended: int = 0
     errors: int = 0
     fast: int = 0
+    unknown: int = 0
+    failed: int = 0
 
 
-def _reading(stats: ServerStats, fast: int) -> _Reading:
-    failed = stats.failures + stats.retries
-    return _Reading(stats.requests, sum(stats.responses) + failed, stats.responses[-1] + failed, fast)
+def _reading(server: Server, stats: ServerStats, counts: ResponseCounts, last: _Reading) -> _Reading:
+    fast, grpc_errors, unknown = (table.get(server.path, 0) for table in counts)
+    # HAProxy may count one lost response as a failure and as a retry, so cap them at the requests without a complete
+    # response. Those include the ones in flight, so the cap can fall, while the failures must not.
+    incomplete = stats.requests - sum(stats.responses[1:]) + stats.broken_off
+    failed = max(min(stats.failures + stats.retries, incomplete), last.failed if stats.requests >= last.started else 0)
+    errors = stats.responses[-1] + failed + grpc_errors
+    return _Reading(stats.requests, sum(stats.responses) + failed, errors, fast, unknown, failed)
 
 
 class _ServerCounter:
     def __init__(self, first: _Reading, max_latency_s: float) -> None:
-        self._last = first
+        self.last = first
         self._max_latency_s = max_latency_s
         self._unended = first.started - first.ended  # includes all that clients have ever abandoned
         self._recent: deque[tuple[float, int]] = deque()  # the requests started, by monotonic time
@@ -41,12 +62,12 @@ class _ServerCounter:
 
     def can_advance(self, backend: Backend, now: _Reading) -> bool:
         """Return whether a reading is comparable with the last. Counters go back when HAProxy is restarted."""
-        has_grown = all(new >= old for new, old in zip(now, self._last, strict=True))
+        has_grown = all(new >= old for new, old in zip(now, self.last, strict=True))
         return has_grown and backend.max_latency_s == self._max_latency_s
 
     def advance(self, backend: Backend, now: _Reading, now_s: float) -> VersionCounts:
         """Return the increments up to a new reading."""
-        before, self._last = self._last, now
+        before, self.last = self.last, now
         fast = slow = 0
         if backend.max_latency_s:
             self._recent.append((now_s, now.started - self._unended))
@@ -56,7 +77,8 @@ class _ServerCounter:
             slow = max(0, max(now.ended, self._due) - now.fast - self._missed)
             self._missed += slow
         requests, errors = now.ended - before.ended, now.errors - before.errors
-        return VersionCounts(backend.service_id, backend.analyzed_version, requests, errors, fast + slow, slow)
+        unknown = now.unknown - before.unknown
+        return VersionCounts(backend.service_id, backend.analyzed_version, requests, errors, fast + slow, slow, unknown)
 
 
 class VersionCounter:
@@ -69,19 +91,18 @@ class VersionCounter:
         self,
         backends: Mapping[Server, Backend],
         stats: Mapping[Server, ServerStats],
-        fast: Mapping[str, int],
+        counts: ResponseCounts,
         now_s: float,
     ) -> tuple[VersionCounts, ...]:
         """Return the counts since the previous call.
 
         Args:
             backends: the task of each server under analysis.
-            fast: the responses within the latency limit, by `Server.path`.
         """
         previous, self._servers, rows = self._servers, {}, []
         for server in backends.keys() & stats.keys():
-            now = _reading(stats[server], fast.get(server.path, 0))
             counter = previous.get(server)
+            now = _reading(server, stats[server], counts, _Reading() if counter is None else counter.last)
             if counter is None or not counter.can_advance(backends[server], now):
                 counter = _ServerCounter(now, backends[server].max_latency_s)
             rows.append(counter.advance(backends[server], now, now_s))

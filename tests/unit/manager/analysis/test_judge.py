@@ -1,8 +1,8 @@
 """Verdicts on releases, as text scenarios and on random traffic.
 
 In a scenario, `release` starts a release with these limits. `60s new=1/10 old=0/90` is a minute in which 1 of 10 and 0
-of 90 requests fail each second or, with `slow`, are slow. With `hanging`, the slow ones never end. `unknown=9` is the number
-of the new version's requests whose status cannot be seen. The output has the time of each change of the verdict.
+of 90 requests fail each second or, with `slow`, are slow. With `hanging`, the slow ones never end. With `unknown=9`,
+the status of 9 of the new version's requests cannot be seen. The output has the time of each change of the verdict.
 """
 
 import random

@@ -3,7 +3,7 @@
 from swarmpy.model.endpoints import Backend
 from swarmpy.worker.edge.plan import Server
 from swarmpy.worker.edge.runtime_api import ServerStats
-from swarmpy.worker.edge.versions import VersionCounter
+from swarmpy.worker.edge.versions import ResponseCounts, VersionCounter
 
 SERVER = Server(0, False, "route", "web", "task", "10.0.0.1", 80)
 
@@ -14,7 +14,7 @@ def timed_and_slow(*readings):
     for now_s, (limit_s, started, answered, fast) in enumerate(readings):
         backend = Backend("task", "web", 1, "node", "10.0.0.1", analyzed_version=2, max_latency_s=limit_s)
         stats = ServerStats(requests=started, responses=(0, answered, 0, 0, 0))
-        rows = counter.take({SERVER: backend}, {SERVER: stats}, {SERVER.path: fast}, now_s)
+        rows = counter.take({SERVER: backend}, {SERVER: stats}, ResponseCounts({SERVER.path: fast}, {}, {}), now_s)
         counts.append((sum(row.timed for row in rows), sum(row.slow for row in rows)))
     return counts[1:]
 
