@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, affinity_with, has_affinity
+from swarmpy.manager.policy.volume_affinity import VolumeNodeAffinity, affinity_with, data_left_behind, has_affinity
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.hook import is_hook_job
@@ -41,7 +41,8 @@ class ReplicaData:
             return f"{self.replica} will not run, because {where}"
         has_older = any(c.source == self.claim.source and c != self.claim for c in self.affinity.claims)
         copy = "an older copy or no data" if has_older else "no data"
-        return f"{self.replica} will start on another node with {copy}, because {where}"
+        unless = " (unless the nodes share that directory)" if self.claim.is_directory else ""
+        return f"{self.replica} will start on another node with {copy}, because {where}{unless}"
 
 
 def replica_data(view: StoreView, spec: ServiceSpec) -> Iterator[ReplicaData]:
@@ -107,7 +108,13 @@ def node_warnings(view: StoreView, node: Node, changed: Node | None) -> list[str
             warnings.append(f"{service.name} will not run, because no node but {node.name} can take it{kept}")
         else:
             warnings += (data.consequence() for data in here)
-        if is_drain and service.id in running:
+        if service.spec.mode.kind is ModeKind.GLOBAL and service.id in running:
+            volumes = (mount.source for mount in local_mounts(service.spec.task) if mount.type is MountType.VOLUME)
+            warnings += (f"{service.name} will stop on node {node.name}, which keeps volume {one}" for one in volumes)
+        if changed is None:
+            left = (claim for claim in data_left_behind(view, service.name) if claim.node_id == node.id)
+            warnings += (f"{service.name}.{claim.slot} has left earlier data in {claim.location}" for claim in left)
+        elif is_drain and service.id in running:
             warnings += _drain_wait_warnings(view, service, node)
     return _bounded(warnings)
 
@@ -134,7 +141,7 @@ def _placement_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec 
     for data in replica_data(view, spec):
         replicas = slots_by_node.setdefault(data.claim.node_id, set())
         replicas.add(data.replica)
-        if (data.claim.slot, data.claim.node_id) in undisturbed or data.claim not in data.affinity.reported:
+        if (data.claim.slot, data.claim.node_id) in undisturbed:
             continue
         if obstacle := _obstacle(spec.task, view.get(NODES, data.claim.node_id), len(replicas)):
             yield f"{data.consequence()}: {obstacle}"

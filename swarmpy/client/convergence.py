@@ -12,6 +12,7 @@ from swarmpy.client.completion import run_progress, run_to_wait_for
 from swarmpy.client.progress import OUTDATED, Progress, SlotProgress, state_word, trouble
 from swarmpy.client.release_reports import awaits_verdict, hook_output, release_lines, rollback_message
 from swarmpy.client.results import Change
+from swarmpy.model.members import describe_wait
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import (
@@ -130,8 +131,8 @@ class Convergence:
             converged=converged,
             verified=converged and (completed or self._status.state in _FINISHED),
             failure=self._failure_message() or (self._given_up_message(shown) if at_rest else ""),
-            note=self._service.allocation_problem,
-            held_up=self._service.allocation_problem or trouble(shown),
+            note=self._service.allocation_problem or describe_wait(self._service),
+            held_up=self._service.allocation_problem or describe_wait(self._service) or trouble(shown),
             release=release_lines(self._service),
             awaits=self._awaited_action(has_all_slots=len(shown) >= wanted),
             awaits_hook=awaits_hook(self._service),

@@ -142,6 +142,10 @@ async def test_a_move_stops_the_writer_first_and_reports_its_data(tmp_path):
         moved = await cli("service", "update", "--constraint-add", f"node.hostname=={new.name}", "db")
         warning = f"its data is on node {old.name} (volume db)"
         assert f"Warning: db.1: {warning}" in moved.err
+        assert "Warning: db.1 will start on another node with no data" in moved.err
+        assert "has left data behind" in (await cli("alert", "issues", check=False)).out
+        assert f"volume db on node {old.name}" in (await cli("service", "acknowledge", "db")).out
+        assert "has left data behind" not in (await cli("alert", "issues", check=False)).out
         assert warning in (await cli("service", "ps", "--no-trunc", "db")).out
 
         await cli("service", "update", "--constraint-rm", f"node.hostname=={new.name}", "db")
@@ -164,3 +168,41 @@ async def test_a_move_stops_the_writer_first_and_reports_its_data(tmp_path):
         await new.cli("container", "prune", "--force")
         await new.cli("volume", "rm", "db")
         assert "data is on" not in (await cli("service", "update", "--force", "db")).err
+
+
+async def test_a_restart_waits_for_a_missing_member_whose_volume_can_be_replaced():
+    async with OverlaySwarm(2) as swarm:
+        cli, (worker,) = swarm.manager.cli, swarm.workers
+        member = ("--replicas", "2", "--replicas-max-per-node", "1", "--mount", "src=q-{{.Task.Slot}},dst=/d")
+        await cli("service", "create", "--name", "q", *member, *QUICK, IMAGE, "sh", "-c", UNTIL_STOPPED)
+        nodes = await swarm.client.nodes.list()
+        away, stays = sorted(await swarm.running("q", 2), key=lambda task: swarm.node_of(task, nodes) is not worker)
+
+        drained = await cli("node", "update", "--availability", "drain", worker.name)
+        assert f"q.{away.slot} will not run, because its data (volume q-{away.slot}) stays on" in drained.err
+
+        async def only_one_serves():
+            return [task.id for task in await swarm.tasks("q") if task.is_endpoint] == [stays.id]
+
+        await swarm.until(only_one_serves, what="the drain has stopped a member")
+        assert "stops no other member" in (await cli("service", "restart", "--detach", "q")).err
+
+        async def shows_wait():
+            return f"waits for q.{away.slot} to be ready" in (await cli("service", "ps", "--no-trunc", "q")).out
+
+        await swarm.until(shows_wait, what="the restart waits")
+        assert await only_one_serves()
+        assert (await cli("service", "proceed", "q")).out == f"q no longer waits for q.{away.slot}\n"
+
+        async def holders():
+            listed = await worker.cli("ps", "-aq", "--filter", f"volume=q-{away.slot}")
+            return not (await worker.cli("ps", "-q")).out and listed.out.split()
+
+        await worker.cli("rm", *await swarm.until(holders, what="the member has stopped"))
+        await worker.cli("volume", "rm", f"q-{away.slot}")
+        await cli("node", "update", "--availability", "active", worker.name)
+
+        async def restarted():
+            return [task.spec_version for task in await swarm.tasks("q") if task.is_endpoint] == [2, 2]
+
+        await swarm.until(restarted, what="both members are restarted")

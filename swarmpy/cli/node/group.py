@@ -24,7 +24,7 @@ from swarmpy.model.cluster import RootCA
 from swarmpy.model.labels import has_labels, parse_label_filters
 from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.rotation import issuing_digest
-from swarmpy.model.states import Availability, NodeRole, enum_name
+from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.parsing.pairs import parse_labels
 from swarmpy.template.optional_fields import sorted_by_key
@@ -158,7 +158,7 @@ def update(
 
     async def work(client: Client) -> None:
         one = await _get_node(client, ref)
-        await client.nodes.update(one, changed(one.spec))
+        await _update_node(session, client, one, changed(one.spec))
 
     session.run(work)
     session.echo(ref)
@@ -188,7 +188,10 @@ def rm(session: Session, refs: Sequence[str], force: bool) -> int:
     """Remove nodes that are down."""
 
     async def remove(client: Client, ref: str) -> str:
-        return await client.nodes.remove(await _resolve_self(client, ref), force=force)
+        one = await _get_node(client, ref)
+        if one.role is NodeRole.WORKER and (force or one.state is NodeState.DOWN):  # or the managers refuse it
+            _warn(session, await client.nodes.impact(one.id))
+        return await client.nodes.remove(one.id, force=force)
 
     return apply_to_each(session, refs, remove)
 
@@ -200,11 +203,21 @@ def _set_role(session: Session, refs: Sequence[str], role: NodeRole) -> None:
             if one.spec.role is role:
                 session.echo(f"Node {ref} is already a {enum_name(role)}.")
                 continue
-            await client.nodes.update(one, msgspec.structs.replace(one.spec, role=role))
+            await _update_node(session, client, one, msgspec.structs.replace(one.spec, role=role))
             done = "promoted to a manager in" if role is NodeRole.MANAGER else "demoted in"
             session.echo(f"Node {ref} {done} the swarm.")
 
     session.run(work)
+
+
+async def _update_node(session: Session, client: Client, one: Node, spec: NodeSpec) -> None:
+    _warn(session, await client.nodes.impact(one.id, spec))
+    await client.nodes.update(one, spec)
+
+
+def _warn(session: Session, warnings: Sequence[str]) -> None:
+    for warning in warnings:
+        session.warn(f"Warning: {warning}")
 
 
 async def _get_node(client: Client, ref: str) -> Node:

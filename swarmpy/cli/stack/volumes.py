@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.stack.plan import DeployAction, DeployStep
 from swarmpy.stack.volume_switch import check_no_switch
 
 if TYPE_CHECKING:
@@ -26,3 +28,20 @@ async def check_volumes(client: Client, name: str, desired: ConvertedStack, exis
         on_node = []  # this node runs no containers
     specs, deployed = [one.spec for one in desired.services], [one.spec for one in existing]
     check_no_switch(name, desired.ambiguous_volumes, specs, deployed, on_node)
+
+
+async def data_warnings(client: Client, steps: Sequence[DeployStep]) -> list[str]:
+    """Return the managers' warnings about what the steps of a deploy would mean for the services' data."""
+    warnings: list[str] = []
+    for step in steps:
+        if step.spec is None or step.action not in (DeployAction.CREATE, DeployAction.UPDATE):
+            continue
+        if writable_mounts(step.spec.task) or (step.service is not None and writable_mounts(step.service.spec.task)):
+            try:
+                check = await client.services.check(step.spec)
+            except SwarmError as error:
+                if error.code is not Code.NOT_SUPPORTED:
+                    raise
+                return []  # the managers run 0.2.0
+            warnings += (f"{step.name}: {warning}" for warning in check.warnings)
+    return warnings

@@ -104,6 +104,7 @@ async def test_data_left_behind_is_an_issue_until_it_is_acknowledged():
         await move_to_b(swarm)
         for number in range(2, 6):
             await swarm.deploy(database(image=f"db:{number}"))
+        assert impact(swarm, "a") == ["db.1 has left earlier data in volume db on node a"]
         await swarm.remove_node("a")
         await swarm.settle()
         found = issue(swarm, "data_left_behind")
