@@ -16,8 +16,11 @@ if TYPE_CHECKING:
 CONFIG = "edge/haproxy.cfg"
 """The configuration file in `run/`."""
 OUTPUT = "haproxy.output"
-NOISE_MARKERS = (b"[NOTICE] ", b" : Server ", b"has no server available", b"no SSL certificate specified")
-"""Parts of the lines that HAProxy prints at each start and each change of a task."""
+NOISE_MARKERS = (
+    *(b"[NOTICE] ", b" : Server ", b"has no server available", b"no SSL certificate specified"),
+    *(b"': aborting Lua processing on expired timeout", b"': yield not allowed"),
+)
+"""Parts of the lines that HAProxy prints at each start, at each change of a task, and when a waiting client leaves."""
 
 
 def find_program(environ: Mapping[str, str]) -> str:
