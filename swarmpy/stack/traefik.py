@@ -9,7 +9,7 @@ from typing import Final
 from swarmpy.stack.order import StackService
 
 _RULE_LABEL: Final = re.compile(r"traefik\.http\.routers\.([^.]+)\.rule")
-_PORT_LABEL: Final = re.compile(r"traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port")
+_SERVICE_LABEL: Final = re.compile(r"traefik\.http\.services\.([^.]+)\.loadbalancer\.(.+)")
 _MATCHERS: Final = re.compile(r"Host\(([^()]*)\)(?:&&PathPrefix\(`(/[\w./~-]*)`\))?")
 _HOST: Final = re.compile(r"`([\w.-]+)`")
 
@@ -23,21 +23,52 @@ def route_suggestions(services: Iterable[StackService]) -> Iterator[str]:
             continue
         if routes := dict.fromkeys(_routes(labels)):
             hint = f"services.{service.short} can do without Traefik: x-swarmpy: {{routes: [{', '.join(routes)}]}}"
-            has_middlewares = any(key.startswith("traefik.") and key.endswith(".middlewares") for key in labels)
-            yield hint + ("; its middlewares, such as authentication, are not included" if has_middlewares else "")
+            yield "; ".join((hint, *_differences(labels)))
+
+
+def _differences(labels: Mapping[str, str]) -> Iterator[str]:
+    """Yield what Traefik does for a service, and the suggested routes would not."""
+    settings = [setting for backend in _backends(labels).values() for setting in backend.items()]
+    if any(key.startswith("sticky.cookie.") for key, _ in settings):
+        yield "the sticky cookie's name and attributes cannot be set"
+    if ("server.scheme", "h2c") in settings:
+        yield "only gRPC requests reach the tasks over HTTP/2"
+    if any(key == "serverstransport" for key, _ in settings):
+        yield "routes do not verify the tasks' certificates"
+    if any(key.startswith("traefik.") and key.endswith(".middlewares") for key in labels):
+        yield "its middlewares, such as authentication, are not included"
+
+
+def _backends(labels: Mapping[str, str]) -> dict[str, dict[str, str]]:
+    """Return the load balancer settings of each Traefik service, in lower case."""
+    backends: dict[str, dict[str, str]] = {}
+    for key, value in labels.items():
+        if match := _SERVICE_LABEL.fullmatch(key):
+            backends.setdefault(match[1], {})[match[2]] = value.lower()
+    return backends
+
+
+def _target(settings: Mapping[str, str]) -> str:
+    """Return the `PORT[,OPTION...]` for a Traefik service. The port is `PORT` if its settings have none."""
+    port = settings.get("server.port", "")
+    has_cookie = any(key.startswith("sticky") for key in settings)
+    is_sticky = has_cookie and "false" not in (settings.get("sticky"), settings.get("sticky.cookie"))
+    scheme = ",scheme=https" if settings.get("server.scheme") == "https" else ""
+    return f"{port if port.isdecimal() else 'PORT'}{',sticky' if is_sticky else ''}{scheme}"
 
 
 def _routes(labels: Mapping[str, str]) -> Iterator[str]:
-    """Yield quoted routes. The port is `PORT` if the labels do not determine it."""
-    ports = {value for key, value in labels.items() if _PORT_LABEL.fullmatch(key)}
-    default_port = ports.pop() if len(ports) == 1 else ""
+    """Yield quoted routes."""
+    targets = {name: _target(settings) for name, settings in _backends(labels).items()}
+    distinct = set(targets.values())
+    default_target = distinct.pop() if len(distinct) == 1 else "PORT"
     for key, rule in labels.items():
         if router := _RULE_LABEL.fullmatch(key):
             backend = labels.get(f"traefik.http.routers.{router[1]}.service", "").lower()
             if backend.endswith("@internal"):  # Traefik's own dashboard or API
                 continue
-            port = labels.get(f"traefik.http.services.{backend}.loadbalancer.server.port", default_port)
-            yield from (f'"{address}:{port if port.isdecimal() else "PORT"}"' for address in _addresses(rule))
+            target = targets.get(backend.partition("@")[0], default_target)
+            yield from (f'"{address}:{target}"' for address in _addresses(rule))
 
 
 def _addresses(rule: str) -> list[str]:
