@@ -15,7 +15,7 @@ JOBS ?= 6
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help dev demo test check format docs reference proto sim sim-planted ci-faults faults bench e2e wheel clean
+.PHONY: help dev demo test check format docs reference proto sim sim-planted ci-faults faults trial bench e2e wheel clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -80,6 +80,9 @@ ci-faults: $(STAMP) ## Run ten rounds of fault injection on real managers and ch
 
 faults: $(STAMP) ## Run fault injection for MINUTES=60 (SEED=7 sets the first seed)
 	@$(BIN)/python -m scripts.faults --minutes $(or $(MINUTES),60) $(if $(SEED),--seed $(SEED))
+
+trial: $(STAMP) ## As root, run examples/production through releases and failures (EVENTS="drain power-loss" selects some)
+	@$(BIN)/python -m scripts.trial $(EVENTS)
 
 bench: $(STAMP) ## Run all benchmarks in scripts/bench (lists the Debian packages of missing comparison tools)
 	@$(BIN)/python -m scripts.bench

@@ -126,6 +126,20 @@ class Namespaces:
         for one, other in sorted(self._cut):
             self.restore(one, other)
 
+    def unplug(self, number: int) -> None:
+        """Drop all of a node's traffic at the switch. Its own link stays up."""
+        _ip(self._hub, f"link set node{number} nomaster")
+
+    def plug_in(self, number: int) -> None:
+        _ip(self._hub, f"link set node{number} master bridge")
+
+    def reset(self, number: int) -> None:
+        """Give a stopped node a new, connected namespace, as a reboot does."""
+        _ip(self._hub, f"link delete node{number}")
+        subprocess.run(["ip", "netns", "delete", self._namespace(number)], check=True)
+        self._created.remove(self._namespace(number))
+        self._connect(number)
+
     def close(self) -> None:
         """Delete the namespaces and their interfaces."""
         while self._created:
@@ -142,7 +156,8 @@ class Namespaces:
         port = f"node{number}"
         _ip(
             self._hub,
-            f"link add {port} type veth peer name eth0 netns {namespace}",
+            # A fixed MAC address, so that the peers' ARP entries stay valid after `reset`.
+            f"link add {port} type veth peer name eth0 address 02:83:00:00:00:{number:02x} netns {namespace}",
             f"link set {port} master bridge up",
         )
         _ip(namespace, f"address add {self.address(number)}/24 dev eth0", "link set eth0 up")

@@ -1,0 +1,90 @@
+"""The command line of the trial."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import shutil
+import signal
+import sys
+from collections.abc import Sequence
+from typing import Final
+
+from scripts.cluster import ROOT
+from scripts.cluster.sandbox import isolated_run
+from scripts.trial import accounting, images
+from scripts.trial.accounting import Result
+from scripts.trial.events import EVENTS, Event
+from scripts.trial.production import TrialError
+from scripts.trial.runner import run_trial
+
+OUTPUT: Final = ROOT / "build" / "trial"
+EXIT_INTERRUPTED: Final = 130
+PACKAGES: Final = {
+    "containerd": "containerd",
+    "haproxy": "haproxy",
+    "ip": "iproute2",
+    "mmdebstrap": "mmdebstrap",
+    "nft": "nftables",
+    "nsenter": "util-linux",
+    "runc": "runc",
+}
+"""The Debian package of each program that the trial needs."""
+
+
+def main() -> int:
+    """Run the trial. Return 0 only if all selected events ran and broke no rule."""
+    events = _parse_args()
+    if os.geteuid() != 0:
+        sys.exit("the trial needs root, for containers and network namespaces")
+    if missing := [package for program, package in PACKAGES.items() if not shutil.which(program)]:
+        sys.exit(f"the trial needs more programs: apt-get install {' '.join(missing)}")
+    if OUTPUT.exists():
+        shutil.rmtree(OUTPUT)
+    OUTPUT.mkdir(parents=True)
+    results: list[Result] = []
+    status = 0
+    try:
+        with isolated_run():
+            images.base_layer()
+            asyncio.run(_run(events, results))
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        status = EXIT_INTERRUPTED
+    except TrialError as error:
+        print(f"FAILED: {error}")
+    finally:
+        print(f"\n{accounting.table(results)}\n\nThe commands, logs and clients' records are in {OUTPUT}.")
+    failures = [f"{result.event}: {line}" for result in results for line in accounting.violations(result)]
+    failures += [f"{event.name}: did not finish" for event in events[len(results) :]]
+    for line in failures:
+        print(f"FAILED: {line}")
+    return status or int(bool(failures))
+
+
+async def _run(events: Sequence[Event], results: list[Result]) -> None:
+    """Run the trial, cancelling it cleanly on SIGTERM as well as SIGINT."""
+    task = asyncio.current_task()
+    assert task is not None, "a coroutine runs in a task"
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    await run_trial(events, OUTPUT, results)
+
+
+def _parse_args() -> Sequence[Event]:
+    by_name = {event.name: event for event in EVENTS}
+    listing = "\n".join(f"  {event.name:26}{event.run.__doc__}" for event in EVENTS)
+    parser = argparse.ArgumentParser(
+        prog="python -m scripts.trial",
+        description="Run examples/production on three hosts, under load, through releases and failures.",
+        epilog=f"events:\n{listing}\n\nIt needs root, and: apt-get install {' '.join(PACKAGES.values())}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("events", nargs="*", metavar="EVENT", help="the events to run, in this order (default: all)")
+    names = [name for word in parser.parse_args().events for name in word.split(",")]
+    if unknown := [name for name in names if name not in by_name]:
+        parser.error(f"unknown event {unknown[0]!r}; choose from {', '.join(by_name)}")
+    return [by_name[name] for name in names] or EVENTS
+
+
+if __name__ == "__main__":
+    sys.exit(main())

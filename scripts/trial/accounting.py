@@ -1,0 +1,140 @@
+"""Turns the clients' records into each event's figures and verdict. Pure functions."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from scripts.trial.load.records import Operation
+
+WEB_CLIENTS: Final = ("page", "order", "upload")
+CLIENTS: Final = (*WEB_CLIENTS, "patroni", "redis")
+MAX_HANG_S: Final = 5.0
+
+
+@dataclass(frozen=True)
+class Period:
+    start_s: float
+    end_s: float
+
+    def overlap_s(self, operation: Operation) -> float:
+        """Return for how long an operation was in flight during this period; negative if it never was."""
+        return min(operation.end_s, self.end_s) - max(operation.start_s, self.start_s)
+
+
+@dataclass(frozen=True)
+class Traffic:
+    """What some clients experienced. `outage_s` is the longest time in which one of them had no successful request."""
+
+    sent: int
+    failed: int
+    outage_s: float
+
+
+@dataclass(frozen=True)
+class Hang:
+    client: str
+    duration_s: float
+
+
+@dataclass(frozen=True)
+class Result:
+    """The figures of one event.
+
+    Args:
+        keeps_serving: whether the event must not fail any request to the web application.
+        acknowledged: the number of writes that were acknowledged during the event.
+        lost: the number of acknowledged writes, of this event or an earlier one, that were first missed after it. None
+            if the data could not be read.
+        hang: the longest wait while a node was marked down; None if the event loses no single node.
+        errors: the event's own checks that failed.
+    """
+
+    event: str
+    keeps_serving: bool
+    web: Traffic
+    patroni: Traffic
+    acknowledged: int
+    lost: int | None
+    hang: Hang | None = None
+    errors: tuple[str, ...] = ()
+
+
+def traffic(operations: Iterable[Operation], clients: Collection[str], period: Period) -> Traffic:
+    """Summarize the operations that ended in a period.
+
+    The period's bounds count as successes, so a client that never succeeds has an outage as long as the period.
+    """
+    ended = [each for each in operations if each.client in clients and period.start_s <= each.end_s <= period.end_s]
+    outage_s = 0.0
+    for client in clients:
+        successes = sorted(each.end_s for each in ended if each.client == client and not each.error)
+        gaps = itertools.pairwise([period.start_s, *successes, period.end_s])
+        outage_s = max(outage_s, *(later - earlier for earlier, later in gaps))
+    return Traffic(len(ended), sum(bool(each.error) for each in ended), outage_s)
+
+
+def longest_hang(operations: Iterable[Operation], down: Period) -> Hang:
+    """Return the longest time that any request stayed in flight while a node was marked down.
+
+    Requests that start after the mark count too: a pooled connection hangs only when it is next used.
+    """
+    hangs = (Hang(each.client, down.overlap_s(each)) for each in operations if down.overlap_s(each) > 0)
+    return max(hangs, key=lambda hang: hang.duration_s, default=Hang("", 0.0))
+
+
+def lost_writes(operations: Iterable[Operation], stored: Mapping[str, Collection[str]], read_at_s: float) -> set[str]:
+    """Return the keys that were acknowledged before `read_at_s`, but are not among their client's stored keys."""
+    return {
+        each.key
+        for each in operations
+        if each.client in stored and not each.error and each.end_s < read_at_s and each.key not in stored[each.client]
+    }
+
+
+def unsteady_clients(operations: Sequence[Operation], since_s: float) -> dict[str, str]:
+    """Return the clients that have failed, or have not both started and finished a request, since then, and why."""
+    reasons = dict.fromkeys(CLIENTS, "no response")
+    for each in operations:
+        if each.start_s >= since_s:
+            reasons.pop(each.client, None)
+    return reasons | {each.client: each.error for each in operations if each.error and each.end_s >= since_s}
+
+
+def violations(result: Result) -> list[str]:
+    """Return the rules that an event broke."""
+    found = list(result.errors)
+    if result.lost is None:
+        found.append("the stored data could not be checked")
+    elif result.lost:
+        found.append(f"{result.lost} acknowledged writes were lost")
+    if result.keeps_serving and result.web.failed:
+        found.append(f"{result.web.failed} requests to the web application failed")
+    if result.hang and result.hang.duration_s > MAX_HANG_S:
+        hang = result.hang
+        found.append(f"the {hang.client} client hung for {hang.duration_s:.1f} s after the node was marked down")
+    return found
+
+
+def table(results: Iterable[Result]) -> str:
+    """Format results as a Markdown table."""
+    header = ("Event", "Web: failed", "Web: outage", "Patroni: failed", "Patroni: outage", "Lost writes", "Hang")
+    rows = [header, *map(_cells, results)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = [f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows]
+    lines.insert(1, f"|{'|'.join('-' * (width + 2) for width in widths)}|")
+    return "\n".join(lines)
+
+
+def _cells(result: Result) -> tuple[str, ...]:
+    return (
+        result.event,
+        f"{result.web.failed} of {result.web.sent}",
+        f"{result.web.outage_s:.1f} s",
+        f"{result.patroni.failed} of {result.patroni.sent}",
+        f"{result.patroni.outage_s:.1f} s",
+        f"{'?' if result.lost is None else result.lost} of {result.acknowledged}",
+        f"{result.hang.duration_s:.1f} s" if result.hang else "",
+    )

@@ -1,0 +1,265 @@
+"""The events of the trial. To add one, write a function and add a row to `EVENTS`.
+
+An event starts with a healthy production under load. It returns once it has repaired what it broke; the runner then
+waits for the recovery and does the accounting. It raises `TrialError` if something that it checks is wrong.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+from scripts.cluster import Node, until
+from scripts.trial import images
+from scripts.trial.accounting import Period
+from scripts.trial.production import RECOVERY_TIMEOUT_S, Production, TrialError
+from swarmpy.errors import SwarmError
+from swarmpy.model.node import Node as NodeRow
+from swarmpy.model.states import NodeRole, NodeState, TaskState
+
+FAULT_S: Final = 20.0
+"""How long a disk stays full, a member stays away, or a lost node stays lost once it is marked down."""
+_MEMBERS: Final = ("pg_etcd", "pg_patroni")
+
+
+@dataclass(frozen=True)
+class Event:
+    """A row of the table.
+
+    Args:
+        run: causes the event. If it loses a node, it returns the period during which that node was marked down.
+        keeps_serving: the event is planned and does not restart the shop's database, so no web request may fail.
+        primary_on: selects the host to which Patroni's primary is moved beforehand, to make the event hit it.
+    """
+
+    name: str
+    run: Callable[[Production], Awaitable[Period | None]]
+    keeps_serving: bool = False
+    primary_on: Callable[[Production], Node] | None = None
+
+
+async def release(production: Production) -> None:
+    """Deploy a new image with a migration."""
+    await production.deploy_shop(images.NEXT_RELEASE)
+    production.release = images.NEXT_RELEASE
+    await _expect_release(production)
+    await production.shop_sql("SELECT note FROM shop_order LIMIT 1")
+
+
+async def bad_migration(production: Production) -> None:
+    """Deploy an image whose migration fails. No service may move to it."""
+    deploy = await production.deploy_shop(images.BROKEN_RELEASE, check=False)
+    if deploy.status == 0 or "contains null values" not in deploy.out + deploy.err:
+        raise TrialError(f"the deploy did not report the migration's error: {deploy.err.strip()[-500:]}")
+    await _expect_release(production)
+
+
+async def _expect_release(production: Production) -> None:
+    for service in ("shop_web", "shop_worker", "shop_nightly"):
+        spec = (await production.control_host.client.services.get(service)).service.spec
+        found = {spec.task.container.image, *await production.running_images(service)}
+        if found != {production.release}:
+            raise TrialError(f"{service} has {', '.join(sorted(found))} instead of {production.release}")
+
+
+async def password_rotation(production: Production) -> None:
+    """Switch the application to its other database role, and disable the first."""
+    await production.run_script(images.EXAMPLE / "shop" / "rotate-password.sh")
+    await asyncio.sleep(10.0)  # until pooled connections have been replaced, which needs the new password
+
+
+async def restart_with_member_away(production: Production) -> None:
+    """Restart etcd and Patroni while a host is drained. The restarts must wait for its members to return."""
+
+    async def members() -> set[str]:
+        return {task.id for service in _MEMBERS for task in await production.ready_tasks(service)}
+
+    async with _drained(production, production.spare_host):
+        before = await members()
+        for service in _MEMBERS:
+            await production.cli("service", "restart", "--detach", service)
+        await asyncio.sleep(FAULT_S)
+        if stopped := before - await members():
+            raise TrialError(f"{len(stopped)} more members were stopped while one of each service was away")
+    await production.wait_until_healthy()
+    if before & await members():
+        raise TrialError("the restart did not replace all members")
+
+
+async def replace_etcd_member(production: Production) -> None:
+    """Discard an etcd member's data, and let it join again as a new member."""
+
+    async def etcdctl(*args: str) -> str:
+        return await production.exec("pg_etcd.1", "etcdctl", *args)
+
+    await production.deploy_postgres_ha("existing")
+    await production.wait_until_healthy()
+    (task,) = [task for task in await production.ready_tasks("pg_etcd") if task.slot == 2]
+    (member_id,) = [row.split(",")[0] for row in (await etcdctl("member", "list")).splitlines() if "etcd-2" in row]
+    await etcdctl("member", "remove", member_id)
+    wipe = ("run", "--rm", "--volume=pg_etcd-2:/member", images.BASE, "rm", "-r", "/member/data")
+    await production.cli(*wipe, on=await production.host_of(task))
+    await etcdctl("member", "add", "etcd-2", "--peer-urls=http://etcd-2:2380")
+    await production.wait_until_healthy()
+    if (members := await etcdctl("member", "list")).count(", started,") != 3:
+        raise TrialError(f"etcd does not have three members: {members}")
+
+
+async def drain(production: Production) -> None:
+    """Drain a host that has Patroni's primary and a web replica, and bring it back."""
+    async with _drained(production, production.spare_host):
+        await asyncio.sleep(10.0)
+
+
+async def drain_database(production: Production) -> None:
+    """Drain the host of the shop's database, and bring it back at once."""
+    async with _drained(production, production.data_host):
+        pass
+
+
+@contextlib.asynccontextmanager
+async def _drained(production: Production, host: Node) -> AsyncIterator[None]:
+    client = production.control_host.client
+    node_id = (await client.nodes.get(host.name)).id
+
+    async def is_empty() -> bool:
+        return not any(t.node_id == node_id and t.state <= TaskState.RUNNING for t in await client.tasks.list())
+
+    await production.cli("node", "update", "--availability=drain", host.name)
+    try:
+        await until(is_empty, what=f"{host.name} has no tasks", deadline_s=RECOVERY_TIMEOUT_S)
+        yield
+    finally:
+        await production.cli("node", "update", "--availability=active", host.name)
+
+
+async def power_loss(production: Production) -> Period:
+    """Cut the power of the host with the shop's database, Redis and Patroni's primary."""
+    await production.hosts.power_off(production.data_host)
+    try:
+        return await _stay_down(production, production.data_host)
+    finally:
+        await production.hosts.power_on(production.data_host)
+
+
+async def network_cut(production: Production) -> Period:
+    """Disconnect a host with Patroni's primary and a web replica. Its tasks keep running."""
+    production.hosts.unplug(production.spare_host)
+    try:
+        return await _stay_down(production, production.spare_host)
+    finally:
+        production.hosts.plug_in(production.spare_host)
+
+
+async def _stay_down(production: Production, host: Node) -> Period:
+    async def marked_down() -> NodeRow | None:
+        try:
+            row = await production.control_host.client.nodes.get(host.name, timeout_s=2.0)
+        except SwarmError as error:  # the host may have been the leader
+            production.note(f"waiting: {error}")
+            return None
+        return row if row.state is NodeState.DOWN else None
+
+    row = await until(marked_down, what=f"{host.name} is marked down", deadline_s=RECOVERY_TIMEOUT_S)
+    production.note(f"{host.name} was marked down {time.time() - row.updated_at:.1f} s ago")
+    await asyncio.sleep(row.updated_at + FAULT_S - time.time())
+    return Period(row.updated_at, time.time())
+
+
+async def full_disk(production: Production) -> None:
+    """Fill the disk of the host with the shop's database, Redis and Patroni's primary."""
+    with production.hosts.full_disk(production.data_host):
+        await asyncio.sleep(FAULT_S)
+
+
+async def cold_start(production: Production) -> None:
+    """Cut the power of all hosts, and boot them together."""
+    await production.hosts.power_off(*production.hosts.nodes)
+    await production.hosts.power_on(*production.hosts.nodes)
+
+
+async def snapshot_restore(production: Production) -> None:
+    """Rebuild the swarm from a snapshot on the same hosts, as docs/databases.md describes."""
+    hosts, first = production.hosts, production.control_host
+    others = [node for node in hosts.nodes if node is not first]
+    snapshot = str(hosts.root / "swarm.snap")
+    old_ids = [row.id for row in await first.client.nodes.list()]
+    slots: dict[Node, list[tuple[str, int]]] = {node: [] for node in hosts.nodes}
+    for service in ("shop_db", "shop_redis", *_MEMBERS):
+        for task in await production.ready_tasks(service):
+            slots[await production.host_of(task)].append((service, task.slot))
+    await production.cli("swarm", "snapshot", "save", snapshot)
+    await asyncio.gather(*(production.cli("swarm", "leave", "--force", on=node) for node in hosts.nodes))
+    await production.cli("swarm", "snapshot", "restore", snapshot)
+    token = (await production.cli("swarm", "join-token", "--quiet", "manager", quiet=True)).out.strip()
+    for node in others:
+        await production.cli("swarm", "join", "--token", token, f"{first.address}:2377", on=node, quiet=True)
+
+    async def all_are_back() -> bool:
+        rows = [row for row in await first.client.nodes.list() if row.id not in old_ids]
+        return sum(row.state is NodeState.READY and row.role is NodeRole.MANAGER for row in rows) == len(hosts.nodes)
+
+    await until(all_are_back, what="all hosts have rejoined")
+    await production.cli("node", "rm", "--force", *old_ids)
+    # The hosts have new ids, and a released slot may start on any of them. Leave it no choice.
+    for node in hosts.nodes:
+        await production.cli("node", "update", "--availability=pause", node.name)
+    for node in hosts.nodes:
+        await production.cli("node", "update", "--availability=active", node.name)
+        for service, slot in slots[node]:
+            await _release_to(production, service, slot, node)
+        await production.cli("node", "update", "--availability=pause", node.name)
+    for node in hosts.nodes:
+        await production.cli("node", "update", "--availability=active", node.name)
+
+
+async def _release_to(production: Production, service: str, slot: int, host: Node) -> None:
+    client = production.control_host.client
+    place = ((await client.services.get(service)).service.id, slot, (await client.nodes.get(host.name)).id)
+
+    async def is_assigned() -> bool:
+        return any((task.service_id, task.slot, task.node_id) == place for task in await client.tasks.list())
+
+    await production.cli("service", "release", f"{service}.{slot}")
+    await until(is_assigned, what=f"{service}.{slot} is assigned to {host.name}")
+
+
+async def nightly_job(production: Production) -> None:
+    """Run the scheduled job now. It must make up for every background job that earlier events lost."""
+    orders = set(await production.shop_sql("SELECT reference FROM shop_order"))
+    await production.cli("service", "update", "--force", "shop_nightly")
+
+    async def all_confirmed() -> bool:
+        await asyncio.sleep(1.0)
+        return orders.isdisjoint(await production.shop_sql("SELECT reference FROM shop_order WHERE NOT confirmed"))
+
+    await until(all_confirmed, what="all orders are confirmed")
+
+
+def _data_host(production: Production) -> Node:
+    return production.data_host
+
+
+def _spare_host(production: Production) -> Node:
+    return production.spare_host
+
+
+EVENTS: Final = (
+    Event("release", release, keeps_serving=True),
+    Event("bad-migration", bad_migration, keeps_serving=True),
+    Event("password-rotation", password_rotation, keeps_serving=True),
+    Event("restart-with-member-away", restart_with_member_away, keeps_serving=True),
+    Event("replace-etcd-member", replace_etcd_member, keeps_serving=True),
+    Event("drain", drain, keeps_serving=True, primary_on=_spare_host),
+    Event("drain-database", drain_database),
+    Event("power-loss", power_loss, primary_on=_data_host),
+    Event("network-cut", network_cut, primary_on=_spare_host),
+    Event("full-disk", full_disk, primary_on=_data_host),
+    Event("cold-start", cold_start),
+    Event("snapshot-restore", snapshot_restore),
+    Event("nightly-job", nightly_job, keeps_serving=True),
+)

@@ -1,0 +1,160 @@
+"""Builds the images of examples/production from Debian's packages.
+
+    python -m scripts.trial.images images.tar
+
+All images share one base layer, which mmdebstrap builds from this machine's apt sources. It is cached in .cache/trial.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import json
+import subprocess
+import sys
+import tarfile
+import tempfile
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from scripts.cluster import ROOT
+
+EXAMPLE: Final = ROOT / "examples" / "production"
+BASE: Final = "production-base:12"
+FIRST_RELEASE: Final = "shop:1"
+NEXT_RELEASE: Final = "shop:2"
+BROKEN_RELEASE: Final = "shop:3"
+
+_CACHE: Final = ROOT / ".cache" / "trial"
+_APT_SOURCES: Final = (Path("/etc/apt/sources.list"), Path("/etc/apt/sources.list.d/debian.sources"))
+# Half of the installed size: documentation, translations, Perl, and PostgreSQL's optional JIT compiler.
+_UNUSED: Final = (
+    "usr/share/doc usr/share/man usr/share/locale usr/share/i18n usr/share/zoneinfo/right usr/lib/*/gconv",
+    "usr/share/perl* usr/lib/*/perl* usr/lib/*/libperl* usr/bin/perl* var/lib/dpkg/info",
+    "usr/lib/*/libLLVM* usr/lib/*/libz3* usr/lib/postgresql/*/lib/bitcode usr/lib/postgresql/*/lib/llvmjit*",
+    "usr/lib/python3/dist-packages/setuptools usr/lib/python3/dist-packages/django/contrib/*/locale",
+)
+_PRIVATE: Final = "etc/apt/apt.conf.d/99mmdebstrap etc/ssl/private/*"
+"""This machine's proxy settings, and the key that the ssl-cert package generates."""
+_HOOKS: Final = (
+    '--essential-hook=mkdir "$1/etc/postgresql-common"',
+    '--essential-hook=echo "create_main_cluster = false" > "$1/etc/postgresql-common/createcluster.conf"',
+    f'--customize-hook=cd "$1" && rm -rf {" ".join(_UNUSED)} {_PRIVATE}',
+)
+_ENVIRONMENT: Final = ("PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin", "LANG=C.UTF-8", "PYTHONUNBUFFERED=1")
+_MIGRATION: Final = """from django.db import migrations
+
+class Migration(migrations.Migration):
+    dependencies = [("shop", "{after}")]
+    operations = [migrations.RunSQL("{sql}")]
+"""
+_ADD_COLUMN: Final = {
+    "app/shop/migrations/0002_note.py": _MIGRATION.format(
+        after="0001_initial", sql="ALTER TABLE shop_order ADD COLUMN note text"
+    ).encode()
+}
+# It fails only on a table that has rows, like a migration that passed on a developer's empty database.
+_ADD_REQUIRED_COLUMN: Final = {
+    "app/shop/migrations/0003_customer.py": _MIGRATION.format(
+        after="0002_note", sql="ALTER TABLE shop_order ADD COLUMN customer text NOT NULL"
+    ).encode()
+}
+_LAYER: Final = "application/vnd.oci.image.layer.v1.tar"
+_CONFIG: Final = "application/vnd.oci.image.config.v1+json"
+_MANIFEST: Final = "application/vnd.oci.image.manifest.v1+json"
+_Descriptor = dict[str, Any]
+
+
+def base_layer() -> Path:
+    """Return the path of the base file system as a tar file, building it unless it is cached."""
+    packages = (EXAMPLE / "packages.txt").read_text().split()
+    options = ["--variant=essential", f"--include={','.join(packages)}", "--dpkgopt=force-confold", *_HOOKS]
+    path = _CACHE / f"base-{hashlib.sha256(repr(options).encode()).hexdigest()[:12]}.tar"
+    if path.exists():
+        return path
+    print(f"Building the base image into {path}; this takes a few minutes, once.", flush=True)
+    _CACHE.mkdir(parents=True, exist_ok=True)
+    partial = path.with_suffix(".partial.tar")
+    sources = [str(source) for source in _APT_SOURCES if source.exists()]
+    with tempfile.NamedTemporaryFile() as download_settings:
+        subprocess.run(["apt-config", "dump", "Acquire"], stdout=download_settings, check=True)
+        command = ["mmdebstrap", "--quiet", f"--aptopt={download_settings.name}", *options]
+        # In its own mount namespace, so that an interrupted build leaves nothing mounted.
+        subprocess.run(["unshare", "--mount", *command, "bookworm", str(partial), *sources], check=True)
+    return partial.rename(path)
+
+
+def write_archive(path: Path) -> None:
+    """Write all images as an OCI layout, for `swarmpy image import`."""
+    source = EXAMPLE / "shop" / "app"
+    app = {f"app/{file.relative_to(source)}": file.read_bytes() for file in sorted(source.rglob("*.py"))}
+    releases = {
+        FIRST_RELEASE: app,
+        NEXT_RELEASE: app | _ADD_COLUMN,
+        BROKEN_RELEASE: app | _ADD_COLUMN | _ADD_REQUIRED_COLUMN,
+    }
+    with tarfile.open(path, "w") as archive:
+        layout = _Layout(archive)
+        base = layout.add_file(base_layer())
+        manifests = [layout.add_image(BASE, [base], {})]
+        for name, files in releases.items():
+            layer = layout.add_blob(_tar(files), _LAYER)
+            manifests.append(layout.add_image(name, [base, layer], {"WorkingDir": "/app", "User": "www-data"}))
+        _add(archive, "oci-layout", b'{"imageLayoutVersion": "1.0.0"}')
+        _add(archive, "index.json", json.dumps({"schemaVersion": 2, "manifests": manifests}).encode())
+
+
+@dataclass(frozen=True)
+class _Layout:
+    """Adds blobs to an OCI layout. Each method returns the descriptor of what it added."""
+
+    archive: tarfile.TarFile
+
+    def add_file(self, layer: Path) -> _Descriptor:
+        with layer.open("rb") as file:
+            digest = hashlib.file_digest(file, "sha256").hexdigest()
+        self.archive.add(layer, f"blobs/sha256/{digest}")
+        return {"mediaType": _LAYER, "digest": f"sha256:{digest}", "size": layer.stat().st_size}
+
+    def add_blob(self, data: bytes, media_type: str) -> _Descriptor:
+        digest = hashlib.sha256(data).hexdigest()
+        _add(self.archive, f"blobs/sha256/{digest}", data)
+        return {"mediaType": media_type, "digest": f"sha256:{digest}", "size": len(data)}
+
+    def add_image(self, name: str, layers: list[_Descriptor], settings: Mapping[str, str]) -> _Descriptor:
+        config = {
+            "architecture": subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip(),
+            "os": "linux",
+            "config": {"Env": _ENVIRONMENT, **settings},
+            "rootfs": {"type": "layers", "diff_ids": [layer["digest"] for layer in layers]},
+        }
+        manifest = {
+            "schemaVersion": 2,
+            "mediaType": _MANIFEST,
+            "config": self.add_blob(json.dumps(config).encode(), _CONFIG),
+            "layers": layers,
+        }
+        annotations = {"io.containerd.image.name": f"docker.io/library/{name}"}
+        return self.add_blob(json.dumps(manifest).encode(), _MANIFEST) | {"annotations": annotations}
+
+
+def _tar(files: Mapping[str, bytes]) -> bytes:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as archive:
+        for name, data in files.items():
+            _add(archive, name, data)
+    return buffer.getvalue()
+
+
+def _add(archive: tarfile.TarFile, name: str, data: bytes) -> None:
+    entry = tarfile.TarInfo(name)
+    entry.size = len(data)
+    archive.addfile(entry, io.BytesIO(data))
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2:
+        sys.exit("usage: python -m scripts.trial.images FILE")
+    write_archive(Path(sys.argv[1]))

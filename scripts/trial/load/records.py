@@ -1,0 +1,63 @@
+"""Runs clients at a steady rate, and records each of their operations as a line of JSON."""
+
+from __future__ import annotations
+
+import json
+import signal
+import threading
+import time
+import uuid
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final
+
+GIVE_UP_S: Final = 20.0
+"""How long a client waits for a response. It is far above the limit on hangs, so that it cannot hide one."""
+
+
+@dataclass(frozen=True)
+class Operation:
+    """One request. Times are Unix times. A write stores `key`, and was acknowledged if `error` is empty."""
+
+    client: str
+    key: str
+    start_s: float
+    end_s: float
+    error: str = ""
+
+
+@dataclass(frozen=True)
+class LoadClient:
+    """A client with one request in flight at a time. `send` takes a unique key, and raises if the request fails."""
+
+    name: str
+    interval_s: float
+    send: Callable[[str], None]
+
+
+def run(clients: Sequence[LoadClient], directory: Path) -> None:
+    """Run clients until SIGTERM. Each appends to its own file in `directory`."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+    for client in clients:
+        threading.Thread(target=_repeat, args=(client, directory / f"{client.name}.jsonl"), daemon=True).start()
+    signal.sigwait({signal.SIGTERM})
+
+
+def _repeat(client: LoadClient, path: Path) -> None:
+    with path.open("ab", buffering=0) as records:
+        while True:
+            key, start_s, error = uuid.uuid4().hex, time.time(), ""
+            try:
+                client.send(key)
+            except Exception as failure:  # noqa: BLE001 - every failure is a result
+                error = f"{type(failure).__name__}: {' '.join(str(failure).split())}"
+            operation = Operation(client.name, key, start_s, time.time(), error)
+            records.write(json.dumps(asdict(operation)).encode() + b"\n")
+            time.sleep(max(0.0, start_s + client.interval_s - time.time()))
+
+
+def read(directory: Path) -> list[Operation]:
+    """Return the recorded operations, without a last line that is still being written."""
+    lines = (line for path in sorted(directory.glob("*.jsonl")) for line in path.read_text().split("\n")[:-1])
+    return [Operation(**json.loads(line)) for line in lines]

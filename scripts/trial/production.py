@@ -1,0 +1,271 @@
+"""The two example stacks on the trial's hosts, with their load."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import secrets
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator, Mapping
+from pathlib import Path
+from types import MappingProxyType
+from typing import Final
+
+from scripts.cluster import ROOT, Node
+from scripts.cluster.command_line import Output
+from scripts.trial import accounting, images
+from scripts.trial.hosts import Hosts
+from scripts.trial.load import records
+from scripts.trial.load.web import upload_content
+from swarmpy.errors import SwarmError
+from swarmpy.model.states import NodeState, UpdateState
+from swarmpy.model.task import Task
+
+SHOP_HOST: Final = "shop.internal"
+COMMAND_TIMEOUT_S: Final = 300.0
+RECOVERY_TIMEOUT_S: Final = 180.0
+_STEADY_S: Final = 5.0
+_REPLICAS: Final = {"shop_web": 3, "shop_worker": 1, "shop_db": 1, "shop_redis": 1, "pg_etcd": 3, "pg_patroni": 3}
+
+
+class TrialError(Exception):
+    """A command failed, or the production is not in the state that it should be in."""
+
+
+class Production:
+    """Deploys, inspects and operates the stacks, with the commands that their owner would use.
+
+    The hosts have roles, which `deploy` assigns: `data_host` has the shop's database and Redis; `control_host` runs the
+    commands and the clients inside the swarm, so no event takes it away alone; `spare_host` is the third.
+    """
+
+    def __init__(self, hosts: Hosts, output: Path) -> None:
+        """`output` receives the clients' records, a transcript of the commands, and the logs."""
+        self.hosts = hosts
+        self.data_host, self.control_host, self.spare_host = hosts.nodes
+        self.release = images.FIRST_RELEASE
+        self._output = output
+        self._records = output / "records"
+        self._uploads = hosts.root / "uploads"
+
+    # Commands.
+
+    def note(self, text: str) -> None:
+        """Add to the transcript."""
+        with (self._output / "transcript.txt").open("a") as transcript:
+            transcript.write(f"{time.strftime('%T')} {text.rstrip()}\n")
+
+    async def cli(
+        self,
+        *args: str,
+        on: Node | None = None,
+        check: bool = True,
+        stdin: str = "",
+        environ: Mapping[str, str] = MappingProxyType({}),
+        quiet: bool = False,
+    ) -> Output:
+        """Run a swarmpy command on a host, by default the control host. `quiet` omits it from the transcript."""
+        node = on or self.control_host
+        program = (sys.executable, "-m", "swarmpy")
+        return await self._run(node, (*program, *args), check=check, stdin=stdin, environ=environ, quiet=quiet)
+
+    async def run_script(self, script: Path) -> None:
+        await self._run(self.control_host, (str(script),), check=True, stdin="", environ={}, quiet=False)
+
+    async def _run(
+        self, node: Node, command: tuple[str, ...], *, check: bool, stdin: str, environ: Mapping[str, str], quiet: bool
+    ) -> Output:
+        shown = " ".join(command).removeprefix(f"{sys.executable} -m ")
+        if not quiet:
+            self.note(f"[{node.name}]# {shown}")
+        path = f"{Path(sys.executable).parent}:{node.environ['PATH']}"
+        process = await asyncio.create_subprocess_exec(
+            *node.location.nsenter,
+            *command,
+            env={**node.environ, "SWARMPY_STATE_DIR": str(node.state_dir), "PATH": path, **environ},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
+        try:
+            out, err = await asyncio.wait_for(process.communicate(stdin.encode()), COMMAND_TIMEOUT_S)
+        except TimeoutError:
+            raise TrialError(f"`{shown}` did not return within {COMMAND_TIMEOUT_S:g} s") from None
+        finally:
+            if process.returncode is None:
+                process.kill()
+            status = await process.wait()
+        done = Output(status, out.decode(errors="replace"), err.decode(errors="replace"))
+        if not quiet:
+            self.note(f"`{shown[:50]}` exited with {status}\n{done.out}{done.err}")
+        if check and status:
+            raise TrialError(f"`{shown}` failed: {done.err.strip()[-500:]}")
+        return done
+
+    async def exec(self, service: str, *command: str) -> str:
+        return (await self.cli("service", "exec", service, "--", *command, quiet=True)).out
+
+    async def shop_sql(self, query: str) -> list[str]:
+        return (await self.exec("shop_db", "psql", "-Atc", query, "shop")).split()
+
+    async def patroni_sql(self, query: str) -> list[str]:
+        slot = (await self.patroni_members())["leader"].removeprefix("pg-")
+        return (await self.exec(f"pg_patroni.{slot}", "psql", "-h", "/tmp", "-Atc", query)).split()
+
+    # Deployment.
+
+    async def deploy(self) -> None:
+        """Follow the README of the examples."""
+        archive = self.hosts.root / "images.tar"
+        await asyncio.to_thread(images.write_archive, archive)
+        await asyncio.gather(*(self.cli("image", "import", str(archive), on=node) for node in self.hosts.nodes))
+        archive.unlink()
+        for directory in (self._uploads, self._records):
+            directory.mkdir()
+            directory.chmod(0o777)
+        login = f"shop_a:{secrets.token_hex()}"
+        values = {"shop_db_first_login": login, "shop_db_login": login}
+        for name in ("shop_django_key", "pg_superuser_password", "pg_replication_password"):
+            values[name] = secrets.token_hex()
+        for name, value in values.items():
+            await self.cli("secret", "create", name, "-", stdin=value)
+        await asyncio.gather(self.deploy_postgres_ha("new"), self.deploy_shop(self.release))
+        (database,) = await self.ready_tasks("shop_db")
+        self.data_host = await self.host_of(database)
+        self.control_host, self.spare_host = (node for node in self.hosts.nodes if node is not self.data_host)
+        await self.wait_until_healthy(with_load=False)
+        await self.patroni_sql("CREATE TABLE ledger (key text PRIMARY KEY)")
+
+    async def deploy_postgres_ha(self, etcd_cluster_state: str) -> None:
+        await self._deploy_stack("postgres-ha", "pg", {"ETCD_CLUSTER_STATE": etcd_cluster_state})
+
+    async def deploy_shop(self, image: str, *, check: bool = True) -> Output:
+        settings = {"SHOP_IMAGE": image, "SHOP_HOST": SHOP_HOST, "SHOP_UPLOADS": str(self._uploads)}
+        return await self._deploy_stack("shop", "shop", settings, check=check)
+
+    async def _deploy_stack(
+        self, directory: str, name: str, settings: Mapping[str, str], *, check: bool = True
+    ) -> Output:
+        file = str(images.EXAMPLE / directory / "compose.yaml")
+        return await self.cli(
+            "stack", "deploy", "--resolve-image=never", "-c", file, name, environ=settings, check=check
+        )
+
+    @contextlib.asynccontextmanager
+    async def load(self) -> AsyncIterator[None]:
+        """Run the clients: the shop's visitors on a machine of their own, and the others as a service."""
+        await self.cli(
+            *("service", "create", "--detach", "--name=load", "--no-resolve-image", "--volume-affinity=none"),
+            f"--constraint=node.hostname=={self.control_host.name}",
+            *("--network=shop_default", "--network=pg_clients", "--secret=pg_superuser_password"),
+            f"--mount=type=bind,src={ROOT / 'scripts'},dst=/scripts,readonly",
+            f"--mount=type=bind,src={self._records},dst=/records",
+            *("--workdir=/", images.BASE, "python3", "-m", "scripts.trial.load.overlay", "/records"),
+        )
+        ca_file = self.hosts.root / "ca.pem"
+        ca_file.write_text((await self.cli("route", "ca", quiet=True)).out)
+        visitors = await asyncio.create_subprocess_exec(
+            *self.hosts.visitors.nsenter,
+            *(sys.executable, "-m", "scripts.trial.load.web", str(self._records), SHOP_HOST, str(ca_file)),
+            *(node.address for node in self.hosts.nodes),
+            cwd=ROOT,
+        )
+        try:
+            yield
+        finally:
+            if visitors.returncode is None:
+                visitors.kill()
+            await visitors.wait()
+
+    # State.
+
+    def operations(self) -> list[records.Operation]:
+        return records.read(self._records)
+
+    async def ready_tasks(self, service: str) -> list[Task]:
+        client = self.control_host.client
+        service_id = (await client.services.get(service)).service.id
+        return [task for task in await client.tasks.list() if task.service_id == service_id and task.is_endpoint]
+
+    async def host_of(self, task: Task) -> Node:
+        name = (await self.control_host.client.nodes.get(task.node_id)).description.hostname
+        return next(node for node in self.hosts.nodes if node.name == name)
+
+    async def running_images(self, service: str) -> set[str]:
+        listed = await self.cli("service", "ps", "--filter=desired-state=running", "--format={{.Image}}", service)
+        return set(listed.out.split())
+
+    async def patroni_members(self) -> dict[str, str]:
+        """Return the names of the running members by role: leader, sync_standby and replica."""
+        script = r"exec 3<>/dev/tcp/127.0.0.1/8008; printf 'GET /cluster HTTP/1.0\r\n\r\n' >&3; tail -1 <&3"
+        response = await self.exec("pg_patroni", "bash", "-c", script)
+        try:
+            members = json.loads(response)["members"]
+        except (ValueError, KeyError):
+            raise TrialError(f"Patroni does not list its members: {response[:200]!r}") from None
+        timelines = {member.get("timeline") for member in members}
+        found = {member["role"]: member["name"] for member in members if member.get("state") == "running"}
+        if set(found) != {"leader", "sync_standby", "replica"} or len(timelines) > 1:
+            raise TrialError(f"Patroni does not have a primary with two replicas: {members}")
+        return found
+
+    async def stored_keys(self) -> dict[str, set[str]]:
+        """Return the keys that are stored, for each client that writes."""
+        uploads = {file.name for file in self._uploads.iterdir() if file.read_bytes() == upload_content(file.name)}
+        return {
+            "upload": uploads,
+            "order": set(await self.shop_sql("SELECT reference FROM shop_order")),
+            "patroni": set(await self.patroni_sql("SELECT key FROM ledger")),
+        }
+
+    async def wait_until_healthy(self, *, with_load: bool = True) -> None:
+        """Wait until everything runs, and all clients have been succeeding for a few seconds."""
+        start_s = time.time()
+        while True:
+            await asyncio.sleep(1.0)
+            try:
+                await self._check_services()
+                if with_load:
+                    await self._check_load(max(start_s, time.time() - _STEADY_S))
+                await self.patroni_members()
+            except (TrialError, SwarmError) as error:
+                self.note(f"waiting: {error}")
+                if time.time() > start_s + RECOVERY_TIMEOUT_S:
+                    raise TrialError(f"not healthy after {RECOVERY_TIMEOUT_S:g} s: {error}") from error
+            else:
+                if time.time() > start_s + _STEADY_S:
+                    return
+
+    async def _check_services(self) -> None:
+        client = self.control_host.client
+        if away := [node.name for node in await client.nodes.list() if node.state is not NodeState.READY]:
+            raise TrialError(f"nodes are not ready: {', '.join(away)}")
+        tasks = await client.tasks.list()
+        for listed in await client.services.list():
+            service, name = listed.service, listed.service.spec.name
+            ready = sum(task.service_id == service.id and task.is_endpoint for task in tasks)
+            if ready != _REPLICAS.get(name, ready):
+                raise TrialError(f"{name} has {ready} of {_REPLICAS[name]} ready tasks")
+            if name in _REPLICAS and service.update_status.state in (UpdateState.UPDATING, UpdateState.PAUSED):
+                raise TrialError(f"the update of {name} has not finished: {service.update_status.message}")
+
+    async def _check_load(self, since_s: float) -> None:
+        operations = self.operations()
+        if unsteady := accounting.unsteady_clients(operations, since_s):
+            raise TrialError(f"clients are failing: {unsteady}")
+        recent = ",".join(f"'{each.key}'" for each in operations if each.client == "order" and each.start_s >= since_s)
+        if not await self.shop_sql(f"SELECT 1 FROM shop_order WHERE confirmed AND reference IN ({recent}) LIMIT 1"):
+            raise TrialError("the background worker does not confirm new orders")
+
+    async def save_logs(self) -> None:
+        """Copy the hosts' logs, and whatever the swarm can report about its services."""
+        for node in self.hosts.nodes:
+            (self._output / f"{node.name}.log").write_text(node.log())
+        await self.cli("service", "ps", "--no-trunc", *_REPLICAS, check=False)
+        await self.cli("alert", "issues", check=False)
+        for service in _REPLICAS:
+            logs = await self.cli("service", "logs", "--timestamps", service, check=False, quiet=True)
+            (self._output / f"{service}.log").write_text(logs.out + logs.err)

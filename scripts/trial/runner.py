@@ -1,0 +1,101 @@
+"""Runs events one after another on one production, and measures each."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from scripts.cluster import Node
+from scripts.trial import accounting
+from scripts.trial.accounting import Period, Result
+from scripts.trial.events import Event
+from scripts.trial.hosts import Hosts
+from scripts.trial.production import Production, TrialError
+from swarmpy.errors import SwarmError
+
+_FAILURES: Final = (TrialError, SwarmError, TimeoutError)
+_SWITCHOVER_ATTEMPTS: Final = 4
+_WRITERS: Final = ("order", "upload", "patroni")
+
+
+async def run_trial(events: Sequence[Event], output: Path, results: list[Result]) -> None:
+    """Append each event's result to `results`. Stop after an event from which the production does not recover."""
+    async with Hosts() as hosts:
+        production = Production(hosts, output)
+        try:
+            print("Deploying the stacks.", flush=True)
+            await production.deploy()
+            async with production.load():
+                await production.wait_until_healthy()
+                async for result in _run_events(production, events):
+                    results.append(result)
+                    print(f"{result.event}: {'; '.join(accounting.violations(result)) or 'ok'}", flush=True)
+        finally:
+            await production.save_logs()
+
+
+async def _run_events(production: Production, events: Sequence[Event]) -> AsyncIterator[Result]:
+    missed: set[str] = set()
+    for event in events:
+        await _prepare(production, event)
+        production.note(f"===== {event.name}")
+        start_s, errors, down, lost = time.time(), [], None, None
+        try:
+            down = await event.run(production)
+        except _FAILURES as error:
+            errors.append(str(error))
+        try:
+            await production.wait_until_healthy()
+            read_at_s = time.time()
+            stored = await production.stored_keys()
+            lost = accounting.lost_writes(production.operations(), stored, read_at_s) - missed
+        except _FAILURES as error:
+            errors.append(str(error))
+        period, operations = Period(start_s, time.time()), production.operations()
+        writes = accounting.traffic(operations, _WRITERS, period)
+        yield Result(
+            event.name,
+            event.keeps_serving,
+            web=accounting.traffic(operations, accounting.WEB_CLIENTS, period),
+            patroni=accounting.traffic(operations, ["patroni"], period),
+            acknowledged=writes.sent - writes.failed,
+            lost=None if lost is None else len(lost),
+            hang=accounting.longest_hang(operations, down) if down else None,
+            errors=tuple(errors),
+        )
+        if lost is None:
+            return
+        missed |= lost
+
+
+async def _prepare(production: Production, event: Event) -> None:
+    """Give every host a web replica, and move Patroni's primary, so that an event hits the same things in each run."""
+    if len({task.node_id for task in await production.ready_tasks("shop_web")}) < len(production.hosts.nodes):
+        await production.cli("service", "rebalance", "shop_web")
+        await production.wait_until_healthy()
+    if event.primary_on:
+        await _move_primary(production, event.primary_on(production))
+
+
+async def _move_primary(production: Production, host: Node) -> None:
+    """Switch over to the member on a host."""
+    tasks = await production.ready_tasks("pg_patroni")
+    (wanted,) = [f"pg-{task.slot}" for task in tasks if await production.host_of(task) is host]
+    members = await production.patroni_members()
+    if members["leader"] == wanted:
+        return
+    patronictl = ("service", "exec", "pg_patroni", "--", "patronictl", "-c", "/patroni.yml")
+    # Only the synchronous replica can take over. Restarting it passes that role to the other replica.
+    for _ in range(_SWITCHOVER_ATTEMPTS):
+        if members["sync_standby"] == wanted:
+            await production.cli(*patronictl, "switchover", "--force", f"--candidate={wanted}")
+            await production.wait_until_healthy()
+            if (await production.patroni_members())["leader"] == wanted:
+                return
+        else:
+            await production.cli(*patronictl, "restart", "--force", "pg", members["sync_standby"])
+            await production.wait_until_healthy()
+        members = await production.patroni_members()
+    raise TrialError(f"could not move Patroni's primary to {wanted}: {members}")
