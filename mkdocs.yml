@@ -43,6 +43,7 @@ nav:
           - networks.md
       - Data:
           - volumes.md
+          - databases.md
           - secrets.md
           - images.md
       - Tools:
