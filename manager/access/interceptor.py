@@ -12,6 +12,7 @@ import grpc
 import grpc.aio
 
 from swarmpy.aio.race import race
+from swarmpy.api.v1.access_pb2 import WhoAmIRequest
 from swarmpy.api.v1.control_pb2 import CheckSpecResponse
 from swarmpy.clock import Clock, next_poll_time_s
 from swarmpy.errors import Code, SwarmError
@@ -78,6 +79,8 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
                 check_rule(caller)
                 if self._audit is not None and method in SENSITIVE_READS:
                     await self._audit.record_access(caller)
+                if self._audit is not None and isinstance(request, WhoAmIRequest) and request.is_sign_in:
+                    await self._audit.record_sign_in(caller)
                 response = await handle(caller, request, context)
                 if self._audit is not None and isinstance(response, CheckSpecResponse):
                     await self._audit.record_dry_run(caller, request, response)

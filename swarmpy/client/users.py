@@ -44,9 +44,13 @@ class Users:
         self._stub = stub
         self._call = call
 
-    async def whoami(self, *, timeout_s: float | None = None) -> CallerIdentity:
-        """Return who this client is to the cluster, with its grants and its token."""
-        response = await self._call(self._stub.WhoAmI, pb.WhoAmIRequest(), timeout_s)
+    async def whoami(self, *, timeout_s: float | None = None, is_sign_in: bool = False) -> CallerIdentity:
+        """Return who this client is to the cluster, with its grants and its token.
+
+        Args:
+            is_sign_in: record the call in the audit log as a sign-in to the dashboard.
+        """
+        response = await self._call(self._stub.WhoAmI, pb.WhoAmIRequest(is_sign_in=is_sign_in), timeout_s)
         return from_proto(response.identity, CallerIdentity)
 
     async def create(self, name: str, grants: Sequence[Grant] = (), *, timeout_s: float | None = None) -> User:

@@ -36,7 +36,7 @@ UNAUDITED_NODE_CALLS: Final = frozenset(
 
 _DIAL: Final = f"{PACKAGE}TaskAccess/Dial"
 DIAL_INTERVAL_S: Final = 60.0
-"""A forwarded port makes one call per connection. Those of one caller to one task get one record in this time."""
+"""A forwarded port makes one call per connection. Those of one caller to one port get one record in this time."""
 
 FAILURE_BURST: Final = 30
 FAILURES_PER_S: Final = 0.1
@@ -62,7 +62,7 @@ class AuditTrail:
             if targets:
                 audit_log.append(tx, call_record(caller, self._clock.now(), targets))
 
-    async def record_access(self, caller: Principal, targets: Sequence[AuditTarget] = ()) -> None:
+    async def record_access(self, caller: Principal, targets: Sequence[AuditTarget] = (), detail: str = "") -> None:
         """Record a sensitive call that changes no row, such as an exec, before it runs.
 
         Raises:
@@ -71,11 +71,11 @@ class AuditTrail:
         """
         if not audit_log.is_enabled(self._store.view()):
             return
-        now_s, key = self._clock.monotonic(), call_record(caller, 0.0, targets)
+        now_s, key = self._clock.monotonic(), call_record(caller, 0.0, targets, detail=detail)
         self._recent_dials = {one: at_s for one, at_s in self._recent_dials.items() if now_s < at_s + DIAL_INTERVAL_S}
         if key in self._recent_dials:
             return
-        is_stored = await self._store_or_log(call_record(caller, self._clock.now(), targets))
+        is_stored = await self._store_or_log(call_record(caller, self._clock.now(), targets, detail=detail))
         if not is_stored and caller.token_id:
             raise SwarmError(
                 Code.UNAVAILABLE, "this call must be audited, but the audit log cannot be written: try again"
@@ -96,6 +96,16 @@ class AuditTrail:
             await self._store_or_log(record)
         else:
             _log_unstored(record, "too many failed calls")
+
+    async def record_sign_in(self, caller: Principal) -> None:
+        """Record a dashboard sign-in. It is rate-limited like a failure, and does not fail without a quorum."""
+        if not audit_log.is_enabled(self._store.view()):
+            return
+        record = call_record(caller, self._clock.now(), detail="dashboard sign-in")
+        if self._failure_limit.allows(caller.user):
+            await self._store_or_log(record)
+        else:
+            _log_unstored(record, "too many sign-ins and failed calls")
 
     async def record_dry_run(self, caller: Principal, request: CheckSpecRequest, response: CheckSpecResponse) -> None:
         """Record the refusals that a dry run found, since `stack deploy` then never attempts the write."""

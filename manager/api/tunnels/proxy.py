@@ -19,7 +19,7 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.rules import service_of
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
-from swarmpy.manager.api.tunnels.task_calls import audit_targets, authorize_task_call
+from swarmpy.manager.api.tunnels.task_calls import audit_detail, audit_targets, authorize_task_call
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.node import Node
@@ -96,7 +96,8 @@ class NodeCallProxy(grpc.GenericRpcHandler):
         if not caller.is_admin:
             _, first = authorize_task_call(self._store.view(), method, first, node.id)
         if method not in UNAUDITED_NODE_CALLS:
-            await self._audit.record_access(caller, audit_targets(self._store.view(), method, first, node))
+            targets = audit_targets(self._store.view(), method, first, node)
+            await self._audit.record_access(caller, targets, audit_detail(method, first))
         yield first
         async for data in requests:
             yield data

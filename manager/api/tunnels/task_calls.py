@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -68,6 +69,22 @@ def audit_targets(view: StoreView, method: str, data: bytes, node: Node) -> list
         return [AuditTarget("container", ref), on_node]
     stack = service.stack
     return [AuditTarget("service", service.name, stack), AuditTarget("task", ref, stack), on_node]
+
+
+def audit_detail(method: str, data: bytes) -> str:
+    """Return what a call to a task is for: its program, path or port. Arguments are left out, as they may be secret."""
+    try:
+        target = _decode(method, data)[1] if method in _TARGETS else None
+    except SwarmError:
+        return ""  # the node rejects the request
+    match target:
+        case containers_pb2.ExecBegin(command=command) if command and command[0].strip():
+            return f"program {command[0].split()[0]}"
+        case containers_pb2.CopyInBegin(path=path) | containers_pb2.CopyOutRequest(path=path):
+            return f"path {posixpath.normpath(path)}"
+        case task_access_pb2.DialTarget(port=port):
+            return f"port {port}"
+    return ""
 
 
 def _decode(method: str, data: bytes) -> tuple[Any, Any, str]:

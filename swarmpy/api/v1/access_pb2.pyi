@@ -204,12 +204,17 @@ Global___CallerIdentity: _TypeAlias = CallerIdentity  # noqa: Y015
 class WhoAmIRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    IS_SIGN_IN_FIELD_NUMBER: _builtins.int
+    is_sign_in: _builtins.bool
+    """the caller starts a dashboard session, which is audited"""
     def __init__(
         self,
+        *,
+        is_sign_in: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_sign_in", b"is_sign_in"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

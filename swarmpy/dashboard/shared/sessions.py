@@ -96,6 +96,8 @@ class SessionStore:
 
     async def _serve(self, key: str, entry: _Entry) -> None:
         state = entry.session.state
+        if not entry.owns_token:  # a single sign-on already has its record
+            await state.client.users.whoami(is_sign_in=True)
         await state.identify()  # before taking a slot, so that wrong tokens cannot fill them
         self._enforce_session_limits(state.identity.user)
         self._entries[key] = entry

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api.v1 import audit_pb2
+from swarmpy.api.v1 import audit_pb2, containers_pb2, task_access_pb2
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.client.audit import Audit
 from swarmpy.client.call import Caller
@@ -17,6 +17,7 @@ from swarmpy.manager.access.audit.records import changed_keys
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.audit import AuditServicer
+from swarmpy.manager.api.tunnels.task_calls import audit_detail
 from swarmpy.manager.store.tables import AUDIT_RECORDS, SERVICES, TOKENS, USERS
 from swarmpy.model.access import Grant, Role, Token, User
 from swarmpy.model.audit import AuditRecord, AuditTarget
@@ -155,6 +156,28 @@ async def test_connections_of_a_forwarded_port_get_one_record_a_minute(audited):
     await audited.clock.advance(trail.DIAL_INTERVAL_S)
     await audited.trail.record_access(dialing, [AuditTarget("task", "a")])
     assert [record.targets[0].name for record in audited.records[1:]] == ["a", "b", "a"]
+
+
+@pytest.mark.parametrize(
+    ("method", "first", "detail"),
+    [
+        ("TaskAccess/Exec", containers_pb2.StreamRequest(exec={"command": ["psql", "-psecret"]}), "program psql"),
+        ("TaskAccess/Exec", containers_pb2.StreamRequest(exec={"command": ["psql -psecret"]}), "program psql"),
+        ("TaskAccess/Exec", containers_pb2.StreamRequest(exec={"command": [" "]}), ""),
+        ("Containers/CopyOut", containers_pb2.CopyOutRequest(path=f"/tmp{'/.' * 500}/dump"), "path /tmp/dump"),
+        ("Containers/CopyIn", containers_pb2.CopyInRequest(begin={"path": "/etc"}), "path /etc"),
+        ("TaskAccess/Dial", task_access_pb2.DialMessage(target={"port": 5432}), "port 5432"),
+    ],
+)
+def test_a_call_to_a_task_is_recorded_with_its_program_path_or_port(method, first, detail):
+    assert audit_detail(f"/swarmpy.api.v1.{method}", first.SerializeToString()) == detail
+
+
+async def test_sign_ins_are_recorded_but_cannot_fill_the_log(audited):
+    await audited.start()
+    for _ in range(2 * trail.FAILURE_BURST):
+        await audited.trail.record_sign_in(ADA)
+    assert [record.detail for record in audited.records[1:]] == ["dashboard sign-in"] * trail.FAILURE_BURST
 
 
 async def test_following_continues_when_the_manager_restores_a_snapshot(audited):

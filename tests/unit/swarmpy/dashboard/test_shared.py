@@ -41,7 +41,7 @@ class UserClient(FakeClient):
         self.tokens = SimpleNamespace(revoke=self._revoke, list=returning([Token("t", MARKUP, user_id="u")]))
         self.audit = SimpleNamespace(read=self._audit)
 
-    async def _whoami(self, timeout_s=None):
+    async def _whoami(self, timeout_s=None, is_sign_in=False):
         if not self.stack:
             raise SwarmError(Code.UNAUTHENTICATED, "the token is wrong")
         return CallerIdentity(f"user-{self.stack}", (grant(self.role, self.stack),), Token("own", "own"))
