@@ -48,6 +48,7 @@ Row: TypeAlias = Service | Network | Secret | Config
 MAX_REPORTED: Final = 5
 """An error travels in gRPC metadata, which is limited to a few kilobytes."""
 _MAX_REPORTED_LENGTH: Final = 400
+_MAX_LISTED_LENGTH: Final = 1000
 _TABLES: Final[Mapping[ExceptionKind, Table[Any]]] = {
     ExceptionKind.NETWORK: NETWORKS,
     ExceptionKind.SECRET: SECRETS,
@@ -110,7 +111,9 @@ def check_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> No
     access = _access(view, caller, stack)
     needs = access.refusals(access.confine(spec)) if before is None else _added(access, spec, before.spec)
     action = f"{'update' if before else 'create'} service {spec.name}"
-    if (needs or before is None) and not caller.may(Role.DEPLOYER, stack):
+    if before is None and not caller.may(Role.DEPLOYER, stack):
+        raise caller.denied_creation("service", spec.name, stack)
+    if needs and not caller.may(Role.DEPLOYER, stack):
         raise caller.denied(action, Role.DEPLOYER, stack)
     if needs:
         raise _denied(caller, action, needs)
@@ -126,7 +129,7 @@ def check_creation(view: StoreView, table: Table[Any], spec: Spec) -> None:
         return
     stack, action = spec.labels.get(STACK_LABEL, ""), f"create {table.noun} {spec.name}"
     if not caller.may(Role.DEPLOYER, stack):
-        raise caller.denied(action, Role.DEPLOYER, stack)
+        raise caller.denied_creation(table.noun, spec.name, stack)
     if needs := review(view, caller, spec, None):
         raise _denied(caller, action, needs)
 
@@ -237,6 +240,12 @@ def _denied(caller: Principal, action: str, needs: Sequence[Need]) -> SwarmError
     reasons = list(dict.fromkeys(describe(need)[:_MAX_REPORTED_LENGTH] for need in needs))
     if len(reasons) > MAX_REPORTED:
         reasons[MAX_REPORTED:] = [f"and {len(reasons) - MAX_REPORTED} more"]
+    missing = dict.fromkeys(need.exception for need in needs if need.is_grantable)
+    if len(missing) > 1:
+        listed = ",".join(missing)
+        if len(listed) > _MAX_LISTED_LENGTH:
+            listed = f"{listed[:_MAX_LISTED_LENGTH].rpartition(',')[0]},..."
+        reasons.append(f"in all, ask an admin for `--allow {listed}`")
     return SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not {action}: {'; '.join(reasons)}")
 
 

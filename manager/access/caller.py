@@ -60,6 +60,23 @@ class Principal:
             f"{self.user} may not {action}: that needs the {role} role{where}; see `swarmpy whoami`, and ask an admin",
         )
 
+    def denied_creation(self, noun: str, name: str, stack: str) -> SwarmError:
+        """Return the error for creating an object without the deployer role on its stack.
+
+        If a deployer has only left out the stack's label, the error gives that option instead of a wider role.
+        """
+        patterns = [one for grant in self.grants if grant.role is Role.DEPLOYER for one in grant.stacks]
+        if stack or not patterns:
+            return self.denied(f"create {noun} {name}", Role.DEPLOYER, stack)
+        prefixes = (name[:end] for end, character in enumerate(name) if character == "_" and end)
+        own = next((one for one in prefixes if self.may(Role.DEPLOYER, one)), "")
+        example = own or next((one for one in patterns if not one.endswith("*")), "STACK")
+        return SwarmError(
+            Code.PERMISSION_DENIED,
+            f"{self.user} may not create {noun} {name} outside a stack: add `--label {STACK_LABEL}={example}`"
+            + ("" if own else f", and start the name with {example}_"),
+        )
+
 
 LOCAL_ADMIN: Final = Principal(LOCAL_USER, (Grant(role=Role.ADMIN),))
 ANONYMOUS_USER: Final = "(anonymous)"

@@ -95,8 +95,8 @@ class NetworksApi:
             if containers:
                 raise SwarmError(
                     Code.FAILED_PRECONDITION,
-                    f"network {network.name} is in use by {_format_containers(tx, containers)}: remove them, or run "
-                    f"`swarmpy network disconnect {network.name} CONTAINER` on their nodes",
+                    f"network {network.name} is in use by {_format_containers(tx, containers)}: an admin can remove "
+                    f"them, or run `swarmpy network disconnect {network.name} CONTAINER` on their nodes",
                     about="container",
                 )
             tx.delete(NETWORKS, network.id)

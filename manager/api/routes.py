@@ -89,7 +89,7 @@ def _check_new_ports(view: StoreView, spec: ServiceSpec, before: ServiceSpec | N
         raise SwarmError(
             Code.ALREADY_EXISTS,
             f"port {min(taken)}/tcp is used by routes: publish another port, give the service a route instead, or "
-            "change --route-http-port and --route-https-port with `swarmpy swarm update`",
+            "have an admin change --route-http-port and --route-https-port with `swarmpy swarm update`",
         )
 
 
@@ -164,8 +164,8 @@ def route_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     edge = get_cluster(view).spec.edge
     if not edge.acme_email and any(route.tls is TlsMode.ACME for route in spec.routes):
         yield (
-            "ACME is off, so no certificate is ordered: run `swarmpy swarm update --acme-email ADDRESS`, or set the "
-            "route's TLS to internal, secret:NAME or off"
+            "ACME is off, so no certificate is ordered: have an admin run `swarmpy swarm update --acme-email ADDRESS`, "
+            "or set the route's TLS to internal, secret:NAME or off"
         )
     for other in (service.spec for service in view.all(SERVICES)) if spec.routes else (spec,):
         for port in other.endpoint.ports:
@@ -173,7 +173,8 @@ def route_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
             if is_edge_port and any(_all_routes(view)):
                 yield (
                     f"service {other.name} publishes port {port.published}, which routes also need: publish another "
-                    "port, or change --route-http-port and --route-https-port with `swarmpy swarm update`"
+                    "port, or have an admin change --route-http-port and --route-https-port with `swarmpy swarm "
+                    "update`"
                 )
 
 

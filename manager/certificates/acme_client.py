@@ -32,11 +32,11 @@ MAX_ORDER_PAGES: Final = 20
 MAX_ORDERS_SEARCHED: Final = 50
 
 _POINT_DNS: Final = "point the name's A and AAAA records at nodes that serve routes, and open their port 80 to the CA"
-_CHECK_EMAIL: Final = "set another address with `swarmpy swarm update --acme-email`"
+_CHECK_EMAIL: Final = "have an admin set another address with `swarmpy swarm update --acme-email`"
 _OTHER_NAME: Final = "use a public host name that the CA accepts, or `--tls internal` or `--tls secret:NAME`"
 _FIXES: Final[Mapping[str | None, str]] = {
     "caa": "allow this CA in the domain's CAA records",
-    "externalAccountRequired": "set `--acme-eab-kid` and `--acme-eab-secret` with `swarmpy swarm update`",
+    "externalAccountRequired": "have an admin run `swarmpy swarm update` with `--acme-eab-kid` and `--acme-eab-secret`",
     "invalidContact": _CHECK_EMAIL,
     "invalidEmail": _CHECK_EMAIL,
     "rateLimited": "wait: the order is retried when the CA allows it",
@@ -44,7 +44,7 @@ _FIXES: Final[Mapping[str | None, str]] = {
     "unsupportedContact": _CHECK_EMAIL,
     "unsupportedIdentifier": _OTHER_NAME,
 }
-_CHECK_SETTINGS: Final = "check the `--acme-*` settings of `swarmpy swarm update`"
+_CHECK_SETTINGS: Final = "have an admin check the `--acme-*` settings of `swarmpy swarm update`"
 _CHECK_CA: Final = "check that the CA is up and that every manager can reach it; the order is retried automatically"
 
 
@@ -198,7 +198,7 @@ class AcmeClient:
         try:
             yield
         except requests.exceptions.SSLError as error:
-            fix = "if the CA is private, pass its root certificate to `swarmpy swarm update --acme-ca`"
+            fix = "if the CA is private, have an admin pass its root certificate to `swarmpy swarm update --acme-ca`"
             raise IssuanceError(f"TLS to the CA failed: {_root_cause(error)}", fix, is_transient=True) from error
         except (requests.ConnectionError, requests.Timeout) as error:
             problem = f"cannot reach the CA at {self._settings.directory}: {_root_cause(error)}"

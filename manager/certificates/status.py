@@ -62,7 +62,7 @@ def _status(row: Certificate, need: Need, now: float) -> CertificateStatus:
 def _standing_problem(row: Certificate, need: Need, now: float) -> tuple[str, str]:
     """Return the problem and fix of a host without a failed attempt, or empty strings."""
     if not need.source and need.tls is TlsMode.ACME:
-        return "ACME is off", "run `swarmpy swarm update --acme-email ADDRESS`, or use `--tls internal`"
+        return "ACME is off", "have an admin run `swarmpy swarm update --acme-email ADDRESS`, or use `--tls internal`"
     if not need.source:
         return f"secret {need.secret_name} does not exist", f"run `swarmpy secret create {need.secret_name} FILE`"
     if row.source != need.source or now < row.renew_at:

@@ -14,11 +14,12 @@ from swarmpy.client import Client
 from swarmpy.engine_api.caches import ServiceDocumentCache, TaskSpecCache
 from swarmpy.engine_api.call import EngineState
 from swarmpy.engine_api.errors import ApiError
-from swarmpy.engine_api.routes import Route
+from swarmpy.engine_api.routes import Handler, Route
 from swarmpy.engine_api.server import RequestHandler, build_app, make_handler
 from swarmpy.errors import SwarmError
 from swarmpy.gateway.connections import ConnectionTable
 from swarmpy.gateway.manager_link import ManagerLink
+from swarmpy.gateway.networks import inspect_network
 from swarmpy.gateway.registry_login import RegistryLogins
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME
 
@@ -48,14 +49,17 @@ class DockerApi:
         self._manager = manager
         self._state_dir = state_dir
         self._engines: OrderedDict[str, EngineState] = OrderedDict()
+        self._own_handlers: dict[tuple[str, str], Handler] = {
+            ("POST", "/auth"): RegistryLogins().handle,
+            ("GET", "/networks/{id}"): inspect_network,
+        }
 
     def make_app(self) -> web.Application:
         return build_app(self._make_handler)
 
     def _make_handler(self, route: Route) -> RequestHandler:
         is_allowed = is_served(route)
-        if route.path == "/auth":  # its usual handler needs the node's API
-            route = route._replace(handler=RegistryLogins().handle)
+        route = route._replace(handler=self._own_handlers.get((route.method, route.path), route.handler))
 
         async def handle(request: web.Request) -> web.StreamResponse:
             engine = await self._log_in(request)

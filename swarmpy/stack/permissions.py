@@ -31,8 +31,8 @@ def drop_forbidden_privileges(
             required = required_permission(needed)
             assert required is not None, "a denied capability always maps to a permission"
             warnings.append(
-                f"no node allows {required.thing}, so the containers run without it: to change that, set "
-                f"{required.setting} in [containers] of a node's node.toml, and deploy again"
+                f"no node allows {required.thing}, so the containers run without it: to change that, have an admin "
+                f"set {required.setting} in [containers] of a node's node.toml, and deploy again"
             )
         isolation = _without(isolation, denied)
     if not warnings:

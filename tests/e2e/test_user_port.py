@@ -24,6 +24,7 @@ from swarmpy.security import identity
 from swarmpy.security.names import role_name
 from tests.support.docker_cli import Docker
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
+from tests.support.registries import ScriptedRegistry
 from tests.support.swarm import process_spec
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
@@ -34,6 +35,14 @@ services:
   web:
     command: sleep SECONDS
     deploy: {update_config: {monitor: 100ms}}
+"""
+QUOTA_STACK = """
+x-swarmpy: {runtime: process}
+services:
+  a: {command: sleep 1000, deploy: {resources: {limits: {memory: 1g}}}}
+  b: {command: sleep 1000, secrets: [small_key]}
+secrets:
+  small_key: {external: true}
 """
 # These nodes run no containers, so the tasks stay pending and no image is pulled.
 DOCKER_STACK = """
@@ -84,11 +93,43 @@ async def test_dockers_cli_deploys_with_a_bundle_and_gets_only_its_role(cluster,
     assert "anna may not" in (await docker("swarm update --task-history-limit 1")).err
     assert "bind" in (await docker("service update -d --mount-add type=bind,src=/,dst=/host blog_web")).err
     assert "not served on the user port" in (await docker("ps")).err
+    await cluster.manager.cli("network", "create", "backend")
+    for name in ("backend", "missing"):
+        assert f"`--allow network={name}`" in (await docker(f"service update -d --network-add {name} blog_web")).err
+    await cluster.manager.cli("user", "grant", "--role", "deployer", "--stack", "blog", "--quota", "replicas=2", "anna")
+    assert "exceeds the quota replicas=2" in (await docker("service scale -d blog_web=3")).err
+    async with ScriptedRegistry("basic") as registry:
+        node_file = cluster.manager.state_dir / "node.toml"
+        with node_file.open("a") as file:
+            file.write(f"\n[registry]\ninsecure = {[registry.host]}\n")
+        assert "rejected the username" in (await docker(f"login -u anna -p wrong {registry.host}")).err
+        assert "Login Succeeded" in (await docker(f"login -u anna -p secret {registry.host}")).out
+        await docker(f"logout {registry.host}")
 
     await cluster.client.users.update(await cluster.client.users.get("anna"), [Grant(Role.VIEWER, ("blog",))])
     shown = (await docker("service inspect blog_web")).out
     assert "MODE" in shown
     assert "private" not in shown
+
+
+async def test_a_deploy_over_the_quota_changes_nothing(cluster, tmp_path):
+    grant = ("--role", "deployer", "--stack", "small", "--allow", "process", "--quota", "replicas=1,memory=1g")
+    token = (await cluster.manager.cli("token", "create", *grant, "small")).out.strip()
+    environ, file = {"SWARMPY_HOST": cluster.manager.address, "SWARMPY_TOKEN": token}, tmp_path / "compose.yaml"
+    file.write_text(QUOTA_STACK)
+    deploy = f"stack deploy -d --prune -c {file} small"
+    refused = await remote(environ, deploy, status=1)
+    assert refused.out == ""
+    assert f"{file}:5: services.b.deploy.replicas: the stack would use replicas=2" in refused.err
+    assert "services.b.deploy.resources.limits.memory: the quota memory=1GiB needs a limit" in refused.err
+
+    await cluster.manager.cli("token", "update", "--quota", "replicas=2,memory=none", "small")
+    missing = (await remote(environ, deploy, status=1)).err
+    await remote(environ, missing.split("`")[1].removeprefix("swarmpy ").replace("FILE", str(file)))
+    await remote(environ, deploy)
+    file.write_text(QUOTA_STACK.replace("  b:", "  c:"))
+    assert "Removing service small_b" in (await remote(environ, deploy)).out
+    await remote(environ, "stack rm small")
 
 
 async def test_a_failed_bundle_leaves_nothing(cluster, tmp_path):
@@ -159,6 +200,7 @@ async def test_a_deploy_needs_only_two_variables_and_survives_the_leaders_death(
         ("TaskAccess.Exec", "ok", "127.0.0.1"),
         ("Control.GetJoinTokens", "permission_denied", "127.0.0.1"),
     }
+    assert [one.detail for one in records if one.call == "TaskAccess.Exec"] == ["program echo"]
 
     file.write_text(PROCESS_STACK.replace("SECONDS", "2000").replace("100ms", "2s"))
     deploy = asyncio.ensure_future(remote(environ, f"stack deploy --detach=false -c {file} shop"))

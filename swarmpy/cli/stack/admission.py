@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from swarmpy.cli.stack.data import ConfigOrSecretVersion, Payloads, apply_data, list_data, with_payloads
 from swarmpy.cli.stack.images import resolve_images
 from swarmpy.cli.stack.networks import with_network_ids
+from swarmpy.errors import not_found
 from swarmpy.model.access import NO_QUOTA, Role, is_granted
 from swarmpy.model.quota import quota_on
 from swarmpy.model.spec import STACK_LABEL
@@ -66,7 +67,31 @@ async def admit_stack(
         refusals += await _check_quota(client, name, admitted, existing, prune=prune)
     if refusals:
         raise refusal_error(checks[0][1].user, name, refusals)
+    await _check_external(
+        client, name, [one.name for one in desired.networks if one.spec is None and one.name not in ids], data
+    )
     return replace(desired, services=admitted)
+
+
+async def _check_external(
+    client: Client, stack: str, missing_networks: Sequence[str], data: Sequence[StackConfigOrSecret]
+) -> None:
+    """Raise NOT_FOUND for a missing external object, with a command that a deployer of the stack may run."""
+    known = await list_data(client, [one for one in data if one.spec is None])
+    missing = [("network", name, "") for name in missing_networks]
+    missing += (
+        (one.kind.noun, one.name, " FILE")
+        for one in data
+        if one.spec is None and (one.kind.noun, one.name) not in known
+    )
+    if not missing:
+        return
+    noun, name, argument = missing[0]
+    if name.startswith(f"{stack}_"):
+        fix = f"create it first with `swarmpy {noun} create --label {STACK_LABEL}={stack} {name}{argument}`"
+    else:
+        fix = f"an admin can create it with `swarmpy {noun} create {name}{argument}`, and grant `--allow {noun}={name}`"
+    raise not_found(f"{noun} {name} is declared as external but does not exist: {fix}")
 
 
 async def _check_quota(

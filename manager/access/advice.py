@@ -1,0 +1,26 @@
+"""Issues as a user sees them: the fix says who must act if the user's role is not enough. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarmpy.manager.access.caller import Principal
+from swarmpy.model.access import Role
+from swarmpy.model.issues import ClusterIssue
+
+_LIMITS: Final = {
+    Role.VIEWER: "as a viewer, ask an operator or a deployer for logs and changes",
+    Role.OPERATOR: "as an operator, ask a deployer to change the spec",
+}
+
+
+def issue_for(caller: Principal, issue: ClusterIssue, stack: str | None) -> ClusterIssue:
+    """Return an issue with a fix that the caller can follow. `stack` is its service's, or None for a node's issue."""
+    if caller.is_admin or not issue.fix:
+        return issue
+    if stack is None:
+        return replace(issue, fix=f"this needs an admin: {issue.fix}")
+    role = caller.role_on(stack)
+    return replace(issue, fix=f"{issue.fix} ({_LIMITS[role]})") if role in _LIMITS else issue

@@ -1,0 +1,33 @@
+"""`GET /networks/{id}` on the user port.
+
+Docker's client looks up a network before it sends a spec that uses it, and replaces a 404's message with its own. A
+deployer would be told to create a network that exists, and never learn which exception is missing.
+"""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from swarmpy.engine_api.call import ApiCall
+from swarmpy.engine_api.errors import ApiError
+from swarmpy.engine_api.handlers import networks
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.access import Role, is_granted
+
+
+async def inspect_network(call: ApiCall) -> web.Response:
+    """Inspect a network. A name outside a deployer's stacks is refused in the same way whether it exists or not."""
+    try:
+        return await networks.inspect(call)
+    except SwarmError as error:
+        if error.code is not Code.NOT_FOUND:
+            raise
+        name, grants = call.path_param("id"), (await call.client.users.whoami()).grants
+        stacks = ("", *(name[:end] for end, character in enumerate(name) if character == "_"))
+        is_deployer = any(grant.role is Role.DEPLOYER for grant in grants)
+        if not is_deployer or any(is_granted(grants, Role.VIEWER, stack) for stack in stacks):
+            raise
+        raise ApiError(
+            403,
+            f"your stacks have no network {name}: to use one outside them, ask an admin for `--allow network={name}`",
+        ) from error
