@@ -38,7 +38,8 @@ MAX_REDIRECTS: Final = 5
 MAX_ERROR_BYTES: Final = 64 << 10
 REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 USER_AGENT: Final = "swarmpy"
-_KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 15, socket.TCP_KEEPINTVL: 5, socket.TCP_KEEPCNT: 3}
+_KEEPALIVE: Final = {"TCP_KEEPIDLE": 15, "TCP_KEEPALIVE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+"""Socket options by name, since a platform has only some: macOS calls the first one `TCP_KEEPALIVE`."""
 RetryCallback = Callable[[BaseException], None]
 """Called with each error that will be retried, before the backoff."""
 Body = bytes | Callable[[], AsyncIterator[bytes]] | None
@@ -279,6 +280,7 @@ def _keepalive_socket(addr_info: AddrInfoType) -> socket.socket:
     """Create a socket whose TCP keepalive detects a dead host within 30 s. A live one may take longer to reply."""
     sock = socket.socket(*addr_info[:3])
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in _KEEPALIVE.items():
-        sock.setsockopt(socket.IPPROTO_TCP, option, value)
+    for name, value in _KEEPALIVE.items():
+        if (option := getattr(socket, name, None)) is not None:
+            sock.setsockopt(socket.IPPROTO_TCP, option, value)
     return sock
