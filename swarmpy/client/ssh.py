@@ -28,7 +28,8 @@ from swarmpy.errors import Code, SwarmError, precondition
 T = TypeVar("T")
 
 LOGIN_TIMEOUT_S: Final = 120.0
-"""Long enough to type a password. An unreachable host fails much sooner, by `ConnectTimeout`."""
+"""Long enough to type a password. An unreachable host usually fails much sooner: see `connect_options`."""
+CONFIG_TIMEOUT_S: Final = 10.0
 RESPONSE_TIMEOUT_S: Final = 30.0
 EXIT_TIMEOUT_S: Final = 2.0
 MAX_RESPONSE_BYTES: Final = 64 * 1024
@@ -37,7 +38,6 @@ MAX_TEMP_DIR_BYTES: Final = 60
 """A socket's path may have 103 bytes on macOS, and our directory and ssh's temporary name take the rest."""
 
 OPTIONS: Final = (
-    "ConnectTimeout=5",
     "ServerAliveInterval=5",
     "ServerAliveCountMax=3",
     # The rest overrides settings that the user may have made for interactive logins to the same host.
@@ -75,6 +75,16 @@ def ssh_arguments(host: SshHost, control_path: Path, options: Sequence[str], com
     ]
 
 
+def connect_options(configuration: str) -> tuple[str, ...]:
+    """Return our connect timeout, unless the output of `ssh -G` shows a proxy or the user's own timeout.
+
+    The timeout includes the wait for the host's greeting, and so the whole login at a jump host.
+    """
+    settings = dict(line.partition(" ")[::2] for line in configuration.splitlines())
+    is_custom = any(settings.get(key, "none") != "none" for key in ("connecttimeout", "proxycommand", "proxyjump"))
+    return () if is_custom else ("ConnectTimeout=5",)
+
+
 def exit_error(host: SshHost, status: int, stderr: str, *, was_connected: bool) -> SwarmError:
     """Explain why ssh exited. The error is not retryable, because hosts ban clients that repeat a failed login."""
     lines = [line.strip() for line in stderr.splitlines() if line.strip()]
@@ -104,7 +114,7 @@ class SshConnection:
     """A login to one host. It belongs to no event loop, so consecutive loops can share it."""
 
     def __init__(self, host: SshHost, state_dir: str, environ: Mapping[str, str], *, prompts: bool) -> None:
-        """Start logging in; the first `request` waits for the result.
+        """Create the connection; the first `request` logs in.
 
         Args:
             state_dir: the node's state directory on the host; empty for the default.
@@ -122,18 +132,15 @@ class SshConnection:
         self._received = b""
         self._unanswered = 0
         self._was_connected = False
-        options = ("ControlMaster=yes",) if prompts else ("ControlMaster=yes", "BatchMode=yes")
-        self._pipe, theirs = socket.socketpair()
+        self._prompts = prompts
+        self._connect_options: tuple[str, ...] = ()
+        self._master: subprocess.Popen[bytes] | None = None
+        self._pipe, self._master_end = socket.socketpair()
         self._pipe.setblocking(False)
-        with theirs, (self._directory / "stderr").open("wb") as stderr:
-            command = [*_IGNORING_INTERRUPTS, *self._command(options, "serve-status")]
-            self._master = subprocess.Popen(
-                command, stdin=theirs.fileno(), stdout=theirs.fileno(), stderr=stderr, env=environ
-            )
 
     @property
     def is_alive(self) -> bool:
-        return self._master.poll() is None
+        return self._master is not None and self._master.poll() is None
 
     async def request(self, request: str, response_type: type[T]) -> T:
         """Send a request of the status protocol and return its response. Calls must not overlap.
@@ -141,6 +148,7 @@ class SshConnection:
         Raises:
             SwarmError: the login failed or was lost; the connection must then be closed.
         """
+        master = self._master or await self._log_in()
         limit_s = RESPONSE_TIMEOUT_S if self._was_connected else LOGIN_TIMEOUT_S
         try:
             async with asyncio.timeout(limit_s):
@@ -149,7 +157,7 @@ class SshConnection:
             message = f"no response over SSH within {limit_s:g} s: check the load of that host"
             raise SwarmError(Code.UNAVAILABLE, message, retryable=False) from error
         except (EOFError, ConnectionError) as error:
-            raise await asyncio.to_thread(self._exit_error) from error
+            raise await asyncio.to_thread(self._exit_error, master) from error
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise precondition(
                 "unexpected output over SSH: make sure that the shell's startup files there print nothing for commands"
@@ -174,15 +182,46 @@ class SshConnection:
     def close(self) -> None:
         """End all ssh processes and wait for them."""
         self._pipe.close()
-        processes = [*self._sessions, self._master]
+        self._master_end.close()
+        processes = [*self._sessions, self._master] if self._master else []
         for process in processes:
             process.terminate()
         for process in processes:
             _wait_or_kill(process)
         shutil.rmtree(self._directory, ignore_errors=True)
 
+    async def _log_in(self) -> subprocess.Popen[bytes]:
+        self._connect_options = connect_options(await asyncio.to_thread(self._read_configuration))
+        return self._start_master()
+
+    def _read_configuration(self) -> str:
+        """Return ssh's settings for the host, or "" if it cannot tell. The login then reports what is wrong."""
+        command = [self._program, "-G", *ssh_arguments(self._host, self._directory / "ssh", (), ("true",))]
+        try:
+            done = subprocess.run(
+                command,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                env=self._environ,
+                timeout=CONFIG_TIMEOUT_S,
+                check=False,
+            )
+        except (OSError, subprocess.TimeoutExpired):
+            return ""
+        return done.stdout.decode(errors="replace")
+
+    def _start_master(self) -> subprocess.Popen[bytes]:
+        options = ("ControlMaster=yes",) if self._prompts else ("ControlMaster=yes", "BatchMode=yes")
+        command = [*_IGNORING_INTERRUPTS, *self._command(options, "serve-status")]
+        with self._master_end as end, (self._directory / "stderr").open("wb") as stderr:
+            self._master = subprocess.Popen(
+                command, stdin=end.fileno(), stdout=end.fileno(), stderr=stderr, env=self._environ
+            )
+        return self._master
+
     def _command(self, options: Sequence[str], *arguments: str) -> list[str]:
         command = (*self._swarmpy, "system", *arguments)
+        options = (*options, *self._connect_options)
         return [self._program, *ssh_arguments(self._host, self._directory / "ssh", options, command)]
 
     async def _exchange(self, request: str) -> bytes:
@@ -201,8 +240,8 @@ class SshConnection:
             self._unanswered -= 1
         return line
 
-    def _exit_error(self) -> SwarmError:
-        status = _wait_or_kill(self._master)
+    def _exit_error(self, master: subprocess.Popen[bytes]) -> SwarmError:
+        status = _wait_or_kill(master)
         with (self._directory / "stderr").open("rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_RESPONSE_BYTES))
             stderr = file.read().decode(errors="replace")

@@ -92,6 +92,17 @@ async def test_commands_reach_the_cluster_and_the_node_through_one_login(site: S
     assert (first.logins() - before, second.logins()) == (1, 0)
 
 
+async def test_our_connect_timeout_yields_to_a_proxy_and_to_the_users_own(site: Site, tmp_path: Path) -> None:
+    laptop, log = Laptop(tmp_path / "l"), tmp_path / "arguments"
+    with (laptop.directory / "config").open("a") as config:
+        config.write("Host patient\nConnectTimeout 60\nHost proxied\nProxyCommand false\nHost jumping\nProxyJump a\n")
+    ssh = f"{shutil.which('ssh')} -F {laptop.directory}/config"
+    write_script(laptop.directory / "bin" / "ssh", f'[ "$1" = -G ] && exec {ssh} "$@"; echo "$@" >>{log}; exit 255')
+    ContextStore(laptop.environ).create(parse_context("all", "ssh://plain,patient,proxied,jumping"))
+    await command_line.run(["--context", "all", "node", "ls"], laptop.environ)
+    assert ["ConnectTimeout" in line for line in log.read_text().splitlines()] == [True, False, False, False]
+
+
 async def test_worker_is_skipped_but_serves_calls_about_itself(site: Site) -> None:
     worker, manager = site.servers[3], site.servers[1]
     site.context("mixed", worker, manager)
