@@ -1,7 +1,7 @@
 """HTTP connection hijacking: a raw bidirectional stream, as `attach` and `exec` use it.
 
-aiohttp closes a connection that the client half-closes, and would parse further input as the next request. So the
-transport gets our own protocol, which takes the input and delegates everything else to aiohttp's.
+aiohttp would parse further input as the next request. So the transport gets our own protocol, which takes the input
+and delegates everything else to aiohttp's.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import array
 import asyncio
 import contextlib
 import fcntl
-import select
 import termios
 from collections.abc import AsyncIterator
 from typing import Any, Final
@@ -18,12 +17,12 @@ from typing import Any, Final
 from aiohttp import web
 
 from swarmpy.engine_api.errors import ApiError
+from swarmpy.engine_api.half_close import CLOSE_CHECK_INTERVAL_S, HalfCloseProtocol, is_disconnected
 
 _MAX_INPUT_BUFFER_BYTES: Final = 512 * 1024
 _LINGER_S: Final = 1.0
 _HEADER_READ_TIMEOUT_S: Final = 0.05
 _POLL_INTERVAL_S: Final = 0.001
-_CLOSE_CHECK_INTERVAL_S: Final = 0.5
 
 
 class _InputProtocol(asyncio.Protocol):
@@ -34,7 +33,7 @@ class _InputProtocol(asyncio.Protocol):
         self._transport = transport
         self._chunks: list[bytes] = []
         self._size_bytes = 0
-        self._eof = False
+        self._eof = isinstance(inner, HalfCloseProtocol) and inner.has_input_ended
         self._changed = asyncio.Event()
         self.lost = asyncio.Event()
 
@@ -129,13 +128,8 @@ class HijackedConnection:
 
         Otherwise only a failed write reveals that, because to a reader it looks the same as a half-close.
         """
-        sock = self._transport.get_extra_info("socket")
-        while not self._transport.is_closing():
-            poller = select.poll()
-            poller.register(sock.fileno(), select.POLLHUP)
-            if poller.poll(0):
-                break
-            await asyncio.sleep(_CLOSE_CHECK_INTERVAL_S)
+        while not self._transport.is_closing() and not is_disconnected(self._transport):  # noqa: ASYNC110  # no event
+            await asyncio.sleep(CLOSE_CHECK_INTERVAL_S)
         self._protocol.lost.set()
 
     async def input(self) -> AsyncIterator[bytes]:

@@ -22,6 +22,7 @@ from swarmpy.client.paths import sockets as find_sockets
 from swarmpy.daemon.client import SupervisorClient
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.engine_api.call import EngineState
+from swarmpy.engine_api.half_close import listen
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.projects import ProjectSocketScope, project_from_settings
 from swarmpy.engine_api.server import make_app, make_runner
@@ -77,7 +78,7 @@ async def serve(
             await runner.setup()
             stack.push_async_callback(runner.cleanup)
             sock.setblocking(False)
-            await web.SockSite(runner, sock).start()
+            stack.callback((await listen(runner, sock)).close)
             runners.append(runner)
         await _wait_until_idle(runners, engine, idle_s)
 

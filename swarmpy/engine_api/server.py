@@ -13,6 +13,7 @@ from aiohttp import web
 from swarmpy.docker_json.node_info import API_VERSION, ENGINE_VERSION, MIN_API_VERSION
 from swarmpy.engine_api.call import JSON, MAX_BODY_BYTES, ApiCall, EngineState, error_response, json_response
 from swarmpy.engine_api.errors import ApiError, translate_error
+from swarmpy.engine_api.half_close import track_requests
 from swarmpy.engine_api.profiles import RouteAccessLevel, SocketAccessProfile, allows, view_for_route
 from swarmpy.engine_api.projects import ProjectSocketScope
 from swarmpy.engine_api.redaction import View
@@ -51,7 +52,7 @@ def make_app(
 
 def build_app(handler_for: Callable[[Route], RequestHandler]) -> web.Application:
     """Return an aiohttp application that serves each route, with and without a version prefix."""
-    app = web.Application(middlewares=[_error_middleware], client_max_size=MAX_BODY_BYTES)
+    app = web.Application(middlewares=[track_requests, _error_middleware], client_max_size=MAX_BODY_BYTES)
     for route in ROUTES:
         handle = handler_for(route)
         for path in (route.path, _PREFIX + route.path):

@@ -12,7 +12,6 @@ from typing import Final
 
 import grpc.aio
 import msgspec
-from aiohttp import web
 
 from swarmpy import log as logging
 from swarmpy.aio.race import race
@@ -21,6 +20,7 @@ from swarmpy.bootstrap.core_dumps import exclude_memory_from_core_dumps
 from swarmpy.bootstrap.process import run
 from swarmpy.client.paths import sockets
 from swarmpy.clock import Clock, SystemClock
+from swarmpy.engine_api.half_close import listen
 from swarmpy.engine_api.server import make_runner
 from swarmpy.gateway.connections import ConnectionTable
 from swarmpy.gateway.docker_api import DockerApi
@@ -91,7 +91,9 @@ class Gateway:
             runner = make_runner(DockerApi(self._connections, manager, self._state_dir).make_app(), HTTP_IDLE_TIMEOUT_S)
             await runner.setup()
             stack.push_async_callback(runner.cleanup)
-            await web.UnixSite(runner, backends[HTTP], backlog=socket.SOMAXCONN).start()
+            backends[HTTP].unlink(missing_ok=True)
+            http_socket = socket.create_server(str(backends[HTTP]), family=socket.AF_UNIX)
+            stack.callback((await listen(runner, http_socket)).close)
             handshakes = stack.enter_context(closing(HandshakeQueue(self._clock)))
             user_port = UserPortListener(self._connections, handshakes, backends, lambda: self._context, self._hello)
             await race(self._follow(updates), user_port.run(listener))

@@ -54,7 +54,9 @@ def relay(connection: socket.socket, source: int, target: int) -> None:
     """Copy `source` to a socket, and the socket to `target`, until the server closes the connection.
 
     The end of `source` only half-closes the socket, because a container may still write after its input has ended.
+    The socket is closed once `target` has no reader either, so that an idle stream does not outlive its client.
     """
+    import select
     import socket
     import threading
 
@@ -65,6 +67,10 @@ def relay(connection: socket.socket, source: int, target: int) -> None:
                     connection.sendall(data)
             finally:
                 connection.shutdown(socket.SHUT_WR)
+            poller = select.poll()
+            poller.register(target, select.POLLHUP)  # POLLERR, for a pipe, is always reported
+            poller.poll()
+            connection.shutdown(socket.SHUT_RDWR)
 
     threading.Thread(target=send, daemon=True).start()
     with contextlib.suppress(ConnectionResetError):  # the server closed the connection without reading all input

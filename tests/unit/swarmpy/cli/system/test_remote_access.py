@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
@@ -19,6 +20,15 @@ def test_output_continues_after_the_input_has_ended() -> None:
         server.shutdown(socket.SHUT_WR)
         relaying.result()
         assert client.recv(100) == b"response"
+
+
+def test_relay_ends_when_the_client_is_gone_although_the_server_is_silent() -> None:
+    (connection, server), (output, target) = socket.socketpair(), os.pipe()
+    with ThreadPoolExecutor() as pool, open(os.devnull) as source, open(target, "wb"), connection, server:  # noqa: PTH123
+        relaying = pool.submit(relay, connection, source.fileno(), target)
+        assert server.recv(1) == b""
+        os.close(output)
+        relaying.result(timeout=10)
 
 
 def test_node_that_is_not_running_is_named(shell) -> None:
