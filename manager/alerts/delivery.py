@@ -24,6 +24,9 @@ from swarmpy.model.cluster import Cluster
 HEARTBEAT_INTERVAL_S: Final = 60.0
 FIRST_RETRY_S: Final = 1.0
 MAX_RETRY_S: Final = 60.0
+MAX_RETRY_AFTER_S: Final = 300.0
+SLACK_INTERVAL_S: Final = 1.0
+"""Slack allows a webhook about one message a second."""
 
 _log = structlog.get_logger()
 
@@ -60,7 +63,7 @@ class AlertSender:
                 if error.reason != self.last_error:
                     _log.warning("alert_delivery_failed", receiver=self._receiver.name, reason=error.reason)
                 self.last_error = error.reason
-                await self._clock.sleep(delay_s)
+                await self._clock.sleep(max(delay_s, min(error.retry_after_s, MAX_RETRY_AFTER_S)))
                 delay_s = min(2 * delay_s, MAX_RETRY_S)
 
     async def _send_heartbeat(self) -> None:
@@ -85,6 +88,8 @@ class AlertSender:
             _log.warning("alert_message_dropped", receiver=self._receiver.name, id=message.id, reason=error.reason)
             self.last_error = f"{error.reason}; message {message.id} was dropped"
         await self._record_sent(alert)
+        if self._receiver.kind is ReceiverKind.SLACK:
+            await self._clock.sleep(SLACK_INTERVAL_S)
 
     async def _send(self, message: WebhookMessage | None) -> None:
         await self._sender.send(unseal_url(self._cluster(), self._receiver), message)

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import html
+import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from swarmpy.model.alerts import Alert, ReceiverKind
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.issues import ClusterIssue, Severity
+
+_MENTION: Final = re.compile(r"(?<![A-Za-z0-9])@(?=\w)|@(?=everyone|here)")
+"""The start of a mention in Mattermost or Discord, which accept Slack's format but act on plain text."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +74,7 @@ def _slack_document(message_id: str, alert: Alert, status: str, cluster: Cluster
     at = alert.ended_at if status == "resolved" else alert.started_at
     lines.append(f"cluster {cluster.spec.name}, {_timestamp(at)}, message {message_id}")
     # Slack reads <...> as a mention or link even with formatting off, and requires &, < and > to be escaped.
-    text = html.escape("\n".join(lines), quote=False)
+    text = html.escape(_MENTION.sub("@\N{ZERO WIDTH SPACE}", "\n".join(lines)), quote=False)
     return {"text": text, "mrkdwn": False, "parse": "none", "unfurl_links": False, "unfurl_media": False}
 
 

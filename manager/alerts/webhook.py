@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import importlib
 import os
+import re
+import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, cast
 
 from swarmpy import __version__
 from swarmpy.errors import SwarmError
@@ -18,23 +21,38 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 10.0
 _BAD_MESSAGE_STATUSES: Final = frozenset({400, 413, 422})
+_BODY_TIMEOUT_S: Final = 1.0
+_BODY_PREFIX_BYTES: Final = 256
+_IGNORED_HEARTBEAT: Final = re.compile(rb'\s*(OK \((?P<why>not found|rate limited)\)|\{\s*"ok"\s*:\s*false)')
+"""Bodies with which monitors such as Healthchecks.io say, with status 200, that they did not record a heartbeat."""
 
 
 class WebhookDeliveryError(Exception):
-    """A request was not accepted. `is_permanent` means that the receiver rejects this particular message."""
+    """A request was not accepted.
 
-    def __init__(self, reason: str, *, is_permanent: bool = False) -> None:
+    Args:
+        is_permanent: the receiver rejects this particular message.
+        retry_after_s: the delay that the receiver asked for, or 0.
+    """
+
+    def __init__(self, reason: str, *, is_permanent: bool = False, retry_after_s: float = 0.0) -> None:
         super().__init__(reason)
-        self.reason, self.is_permanent = reason, is_permanent
+        self.reason, self.is_permanent, self.retry_after_s = reason, is_permanent, retry_after_s
+
+
+class _Response(NamedTuple):
+    status: int
+    retry_after_s: float
+    body_prefix: bytes
 
 
 class WebhookSender(Protocol):
     async def send(self, url: str, message: WebhookMessage | None) -> None:
-        """POST a message, or GET the URL if there is none. Raises DeliveryError unless the status is 2xx."""
+        """POST a message, or GET the URL if there is none. Raises WebhookDeliveryError unless it is accepted."""
 
 
 class HttpWebhookSender:
-    """Sends each request on a new connection. It follows no redirect and reads no response body.
+    """Sends each request on a new connection. It follows no redirect, and never quotes a response body.
 
     Args:
         environ: the environment variables, for `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
@@ -51,20 +69,26 @@ class HttpWebhookSender:
             raise WebhookDeliveryError(f"the manager cannot load aiohttp: {error}") from error
         try:
             async with asyncio.timeout(self._timeout_s):
-                status = await self._request(url, message)
+                status, retry_after_s, body = await self._request(url, message)
         except TimeoutError:
             raise WebhookDeliveryError(f"no response within {self._timeout_s:g} s") from None
         except Exception as error:  # noqa: BLE001  # boundary: no URL or response may stop the control loops
             raise WebhookDeliveryError(describe_failure(error)) from None  # the original error quotes the URL
         if not 200 <= status < 300:
             hint = "; redirects are not followed, so use the final URL" if 300 <= status < 400 else ""
-            raise WebhookDeliveryError(f"HTTP status {status}{hint}", is_permanent=status in _BAD_MESSAGE_STATUSES)
+            raise WebhookDeliveryError(
+                f"HTTP status {status}{hint}", is_permanent=status in _BAD_MESSAGE_STATUSES, retry_after_s=retry_after_s
+            )
+        if ignored := _IGNORED_HEARTBEAT.match(body):
+            why = (ignored["why"] or b"not ok").decode()
+            raise WebhookDeliveryError(f"the monitor ignored the heartbeat ({why})", retry_after_s=60.0)
 
-    async def _request(self, url: str, message: WebhookMessage | None) -> int:
+    async def _request(self, url: str, message: WebhookMessage | None) -> _Response:
         import aiohttp
         import yarl
 
         from swarmpy.registry.dns import ThreadedDnsResolver
+        from swarmpy.registry.errors import retry_after_s
         from swarmpy.registry.proxies import read_proxies
 
         headers = {"User-Agent": f"swarmpy/{__version__}"}
@@ -82,7 +106,14 @@ class HttpWebhookSender:
                 proxy=proxy or None,
             ) as response,
         ):
-            return response.status
+            body = b""
+            if message is None:
+                with contextlib.suppress(TimeoutError, aiohttp.ClientError):  # without a body, the status decides
+                    async with asyncio.timeout(_BODY_TIMEOUT_S):
+                        while chunk := await response.content.read(_BODY_PREFIX_BYTES - len(body)):
+                            body += chunk
+            delay_s = retry_after_s(response.headers.get("Retry-After", ""), time.time())
+            return _Response(response.status, delay_s or 0.0, body)
 
 
 def describe_failure(error: Exception) -> str:

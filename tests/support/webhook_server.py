@@ -10,7 +10,10 @@ from aiohttp import web
 
 
 class WebhookServer:
-    """Responds to `/CODE/...` with that status, never responds to `/hang/...`, and accepts anything else."""
+    """Responds to `/CODE/...` with that status, never responds to `/hang/...`, and accepts anything else.
+
+    The query parameters `body` and `wait` set the response's body and its `Retry-After`.
+    """
 
     def __init__(self):
         self.url = ""
@@ -25,7 +28,10 @@ class WebhookServer:
         first = request.path.split("/")[1]
         if first == "hang":
             await self.closing.wait()
-        return web.Response(status=int(first) if first.isdigit() else 200, headers={"Location": "/redirected"})
+        headers = {"Location": "/redirected", "Retry-After": request.query.get("wait", "")}
+        return web.Response(
+            status=int(first) if first.isdigit() else 200, headers=headers, text=request.query.get("body")
+        )
 
 
 @asynccontextmanager

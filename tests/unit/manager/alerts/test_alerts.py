@@ -168,6 +168,22 @@ async def test_failures_are_retried_with_backoff_and_messages_stay_in_order(rig)
     assert rig.sent()[8:] == ["firing", "resolved", "firing"]
 
 
+async def test_slack_gets_a_message_a_second_and_the_pause_that_it_asks_for(rig):
+    await rig.add(kind="slack")
+    rig.failures = [WebhookDeliveryError("HTTP status 429", retry_after_s=delay_s) for delay_s in (30, 1e9)]
+    await put(rig.store, NODES, *(replace(DOWN, id=f"n{n}") for n in range(3)))
+    async with rig.leading():
+        await rig.clock.advance(400)
+    assert [later[0] - first[0] for first, later in itertools.pairwise(rig.attempts)] == [30, 300, 1, 1]
+
+
+async def test_quoted_text_mentions_no_one_in_a_chat(rig):
+    await rig.add(kind="slack")
+    async with rig.leading():
+        await rig.set_node(replace(DOWN, message="@channel a@everyone _@anna web@sha256"), for_s=10)
+    assert "@|channel a@|everyone _@|anna web@sha256" in rig.sent("text")[0].replace("\N{ZERO WIDTH SPACE}", "|")
+
+
 async def test_a_rejected_message_does_not_block_the_next(rig):
     await rig.add()
     rig.failures = [WebhookDeliveryError("HTTP status 400", is_permanent=True)]

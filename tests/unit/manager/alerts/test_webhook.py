@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from urllib.parse import quote
 
 import pytest
 
@@ -36,6 +37,20 @@ async def test_any_status_but_2xx_is_a_failure(status, is_permanent):
         error = await failure(f"{server.url}/{status}/token")
     assert error.reason.startswith(f"HTTP status {status}")
     assert (error.is_permanent, len(server.requests)) == (is_permanent, 1)
+
+
+@pytest.mark.parametrize("body", ["OK (not found)", "OK (rate limited)", '{"ok":false,"msg":"token"}'])
+async def test_a_heartbeat_that_the_monitor_ignores_is_a_failure(body):
+    async with webhook_server() as server:
+        await HttpWebhookSender({}).send(f"{server.url}/?body=OK{'.' * 1000}", None)
+        with pytest.raises(WebhookDeliveryError, match=r"^the monitor ignored the heartbeat \([a-z ]+\)$"):
+            await HttpWebhookSender({}).send(f"{server.url}/?body={quote(body)}", None)
+
+
+@pytest.mark.parametrize(("header", "delay_s"), [("30", 30), ("soon", 0)])
+async def test_a_failure_has_the_delay_that_the_receiver_asks_for(header, delay_s):
+    async with webhook_server() as server:
+        assert (await failure(f"{server.url}/429?wait={header}")).retry_after_s == delay_s
 
 
 async def test_network_failures_name_their_cause():
