@@ -78,6 +78,21 @@ async def test_exec_and_cp(swarm, tmp_path):
     assert (tmp_path / "received").read_text() == "data"
 
 
+async def test_cp_uses_the_user_and_the_working_directory_of_the_task(swarm, tmp_path):
+    cli = swarm.manager.cli
+    await swarm.create(service("app", user="www", workdir="/tmp"))
+    try:
+        await swarm.running("app", 1)
+        (tmp_path / "sent").write_text("data")
+        (tmp_path / "sent").chmod(0o600)
+        await cli("service", "cp", f"{tmp_path}/sent", "app:.")
+        assert (await cli("service", "exec", "app", "stat", "-c", "%U %a", "/tmp/sent")).out == "www 600\n"
+        await cli("service", "cp", "app:sent", f"{tmp_path}/received")
+        assert (tmp_path / "received").read_text() == "data"
+    finally:
+        await cli("service", "rm", "app")
+
+
 async def test_docker_exec_through_the_user_port_keeps_the_output_after_the_end_of_input(swarm, tmp_path):
     await swarm.manager.cli("swarm", "update", "--user-port", "2376")
     await swarm.manager.cli("user", "create", "--role", "admin", "anna")

@@ -28,6 +28,24 @@ _AHEAD: Final = 8
 _STDIO: Final = "-"
 
 
+@dataclass(frozen=True, slots=True)
+class CopyEndpoint:
+    """The container `ref` among a node's `containers`.
+
+    Attributes:
+        directory: where relative paths start; empty for the root.
+        as_user: whether uploaded files belong to the container's user, which it must then have.
+    """
+
+    containers: Containers
+    ref: str
+    directory: str = ""
+    as_user: bool = False
+
+    async def upload(self, directory: str, chunks: AsyncIterator[bytes], *, owners: bool) -> None:
+        await self.containers.copy_in(self.ref, directory, chunks, owners=owners or self.as_user, as_user=self.as_user)
+
+
 @click.command()
 @click.option("-a", "--archive", "owners", is_flag=True, help="Preserve ownership and setuid/setgid bits.")
 @click.option("-L", "--follow-link", "follow", is_flag=True, help="Follow a symbolic link in SOURCE.")
@@ -42,8 +60,8 @@ def cp(session: Session, source: str, target: str, owners: bool, follow: bool, q
     standard input or write one to standard output.
     """
 
-    async def locate(client: Client, ref: str) -> tuple[Containers, str]:
-        return client.containers, ref
+    async def locate(client: Client, ref: str) -> CopyEndpoint:
+        return CopyEndpoint(client.containers, ref)
 
     copy_files(session, source, target, locate, owners=owners, follow=follow)
 
@@ -52,12 +70,12 @@ def copy_files(
     session: Session,
     source: str,
     target: str,
-    locate: Callable[[Client, str], Awaitable[tuple[Containers, str]]],
+    locate: Callable[[Client, str], Awaitable[CopyEndpoint]],
     *,
     owners: bool,
     follow: bool,
 ) -> None:
-    """Copy between a local path and `REF:PATH`. `locate` maps REF to its node's containers and its name there."""
+    """Copy between a local path and `REF:PATH`. `locate` finds the container for REF."""
     from_ref, from_path = _split_container_path(source)
     to_ref, to_path = _split_container_path(target)
     if bool(from_ref) == bool(to_ref):
@@ -67,14 +85,17 @@ def copy_files(
     local = None if from_ref or from_path == _STDIO else LocalCopySource.from_argument(from_path, follow=follow)
 
     async def work(client: Client) -> None:
-        containers, ref = await locate(client, from_ref or to_ref)
+        remote = await locate(client, from_ref or to_ref)
+        containers, ref = remote.containers, remote.ref
+        path = posixpath.join(remote.directory, from_path if from_ref else to_path)
         if from_ref:
-            await _copy_from_container(session, containers, ref, from_path, to_path, owners=owners, follow=follow)
+            await _copy_from_container(session, containers, ref, path, to_path, owners=owners, follow=follow)
         elif local is None:
             chunks = _stream_from_thread(lambda out: _copy_stream(sys.stdin.buffer, out))
-            await containers.copy_in(ref, to_path, chunks, owners=owners)
+            await remote.upload(path, chunks, owners=owners)
         else:
-            await _copy_to_container(containers, local, ref, to_path, owners=owners)
+            directory, name = await _resolve_container_destination(containers, ref, path, local)
+            await remote.upload(directory, _stream_from_thread(lambda out: _pack(local.path, name, out)), owners=owners)
 
     session.run(work)
 
@@ -165,14 +186,6 @@ def _resolve_local_destination(text: str, name: str, *, is_directory: bool) -> t
         local_path.mkdir()
         return local_path, ""
     return local_path.parent, local_path.name
-
-
-async def _copy_to_container(
-    containers: Containers, local: LocalCopySource, ref: str, path: str, *, owners: bool
-) -> None:
-    directory, name = await _resolve_container_destination(containers, ref, path, local)
-    chunks = _stream_from_thread(lambda out: _pack(local.path, name, out))
-    await containers.copy_in(ref, directory, chunks, owners=owners)
 
 
 async def _resolve_container_destination(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy.cli.container.copy import copy_files
+from swarmpy.cli.container.copy import CopyEndpoint, copy_files
 from swarmpy.cli.container.exec_attach import EXEC_FLAGS
 from swarmpy.cli.container.lifecycle import report_exit
 from swarmpy.cli.flags.flag import Flag, add_flags
@@ -20,7 +20,6 @@ from swarmpy.parsing.pairs import parse_env, read_env_file
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.client.containers import Containers
     from swarmpy.client.running_tasks import RunningTask
     from swarmpy.client.task_access import TaskSession
 
@@ -112,10 +111,11 @@ def _report_choice(warn: Callable[[str], None], targets: Sequence[RunningTask]) 
 def cp(session: Session, source: str, target: str, owners: bool, follow: bool) -> None:
     """Copy files between SERVICE[.SLOT]:PATH, in a container on any node, and the local filesystem.
 
-    Without a slot, it uses the ready task with the lowest slot. Paths work as in `container cp`.
+    Without a slot, it uses the ready task with the lowest slot. A relative PATH starts at the working directory.
+    Uploaded files belong to the user that the task runs as, unless --archive is given.
     """
 
-    async def locate(client: Client, ref: str) -> tuple[Containers, str]:
+    async def locate(client: Client, ref: str) -> CopyEndpoint:
         targets = await client.services.running_tasks(ref)
         task, name = targets[0].task, targets[0].name
         _, version = await client.tasks.get(task.id)
@@ -125,6 +125,10 @@ def cp(session: Session, source: str, target: str, owners: bool, follow: bool) -
                 f"run `cat` or `tar` with `swarmpy service exec -i {name}`"
             )
         _report_choice(session.warn, targets)
-        return client.on_node(task.node_id).containers, f"{name}.{task.id}"
+        containers, container_name = client.on_node(task.node_id).containers, f"{name}.{task.id}"
+        container = await containers.get(container_name)
+        own, inherited = container.config.task.container, container.inherited
+        as_user = bool(own.user or inherited.user) and not owners
+        return CopyEndpoint(containers, container_name, own.workdir or inherited.workdir, as_user)
 
     copy_files(session, source, target, locate, owners=owners, follow=follow)

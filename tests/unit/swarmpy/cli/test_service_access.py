@@ -12,12 +12,12 @@ import pytest
 
 from swarmpy.cli.service.exec import exec_
 from swarmpy.cli.service.exec_all import MAX_LINE_BYTES, PrefixedLineWriter
-from swarmpy.cli.service.port_forward import _forward, parse_port_mapping
+from swarmpy.cli.service.port_forward import _forward, parse_addresses, parse_port_mapping, port_forward
 from swarmpy.cli.session import Session
 from swarmpy.client import ListedService, ServiceSpec, ServiceStatus
 from swarmpy.client.running_tasks import RunningTask
 from swarmpy.client.sessions import Ended
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
 
@@ -35,6 +35,14 @@ def test_invalid_port_mapping(text):
         parse_port_mapping(text)
 
 
+def test_addresses():
+    assert parse_addresses(()) == {"127.0.0.1": True, "::1": False}
+    assert parse_addresses(("[::1],localhost", "0.0.0.0")) == {"::1": True, "127.0.0.1": True, "0.0.0.0": True}
+    for text in ("", "example.test", "127.0.0.1:80"):
+        with pytest.raises(SwarmError, match="invalid address"):
+            parse_addresses((text,))
+
+
 def test_lines_are_joined_across_chunks_and_split_when_too_long():
     out = io.StringIO()
     lines = PrefixedLineWriter(out, "web.1")
@@ -47,8 +55,17 @@ def test_lines_are_joined_across_chunks_and_split_when_too_long():
 class OneOfThreeRunning(Session):
     """A session whose cluster has a service with three replicas, of which one runs. Commands in it succeed."""
 
+    dial_error = Code.INVALID_ARGUMENT
+
+    @property
+    def fake_client(self):
+        return SimpleNamespace(services=self, on_node=lambda _: SimpleNamespace(task_access=self))
+
     def run(self, work):
-        return asyncio.run(work(SimpleNamespace(services=self)))
+        return asyncio.run(work(self.fake_client))
+
+    async def dial(self, target, port):
+        raise SwarmError(self.dial_error, "refused")
 
     async def running_tasks(self, ref):
         return [RunningTask(task=Task("t1", "s1", 1, 1), name="web.1")]
@@ -81,4 +98,13 @@ async def test_port_forward_keeps_listening_after_an_aborted_connection():
     session = OneOfThreeRunning(out=io.StringIO(), err=io.StringIO(), environ={})
     with Listener() as listener, pytest.raises(OSError, match="the second accept"):
         listener.setblocking(False)
-        await _forward(session, SimpleNamespace(services=session), "web", [(listener, 80)])
+        await _forward(session, session.fake_client, "web", [([listener], 80)])
+
+
+def test_port_forward_does_not_start_without_permission():
+    out = io.StringIO()
+    session = OneOfThreeRunning(out=out, err=io.StringIO(), environ={})
+    session.dial_error = Code.PERMISSION_DENIED
+    with pytest.raises(SwarmError, match="refused"):
+        port_forward.main(["web", ":80"], obj=session, standalone_mode=False)
+    assert out.getvalue() == ""
