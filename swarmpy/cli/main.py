@@ -27,6 +27,10 @@ EXIT_INTERRUPTED: Final = 130
 MAX_HELP_WIDTH: Final = 120
 
 ALTERNATIVES: Final = {
+    "import": (
+        "use `swarmpy image import` for an OCI layout or a `docker save` archive, or `docker import` on this node's "
+        "Docker socket for a tar archive of a root file system"
+    ),
     "plugin": "running volume plugins are discovered automatically, and logging drivers are built in",
 }
 """Alternatives to suggest for unsupported Docker commands."""
