@@ -23,7 +23,7 @@ from swarmpy.manager.store.tables import SSO_ISSUERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
-from swarmpy.model.sso import Issuer, IssuerKind, IssuerSpec
+from swarmpy.model.sso import Issuer, IssuerKind, IssuerSpec, SsoRule
 from swarmpy.model.validate.sso import normalize_issuer
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security import sealing
@@ -70,8 +70,9 @@ class SsoServicer(sso_pb2_grpc.SsoServicer):
                 issuer = self._with_secret(tx, issuer, request.client_secret)
             return tx.update(SSO_ISSUERS, replace(issuer, spec=spec))
 
-        request_id, spec = checked_request_id(request), _parse_spec(request.spec, request.client_secret)
-        if spec.ca_pem != _find(self._store.view(), request.ref).spec.ca_pem:
+        request_id, stored = checked_request_id(request), _find(self._store.view(), request.ref).spec
+        spec = _parse_spec(request.spec, request.client_secret, stored.rules)
+        if spec.ca_pem != stored.ca_pem:
             await self._logins.check_issuer(spec)
         return pb.IssuerResponse(issuer=_to_proto(await self._store.update(change, request_id=request_id)))
 
@@ -96,8 +97,8 @@ class SsoServicer(sso_pb2_grpc.SsoServicer):
         return replace(issuer, sealed_secret=sealed)
 
 
-def _parse_spec(message: pb.IssuerSpec, client_secret: str) -> IssuerSpec:
-    spec = normalize_issuer(from_proto(message, IssuerSpec))
+def _parse_spec(message: pb.IssuerSpec, client_secret: str, stored_rules: tuple[SsoRule, ...] = ()) -> IssuerSpec:
+    spec = normalize_issuer(from_proto(message, IssuerSpec), stored_rules)
     if len(client_secret) > MAX_SECRET_LENGTH:
         raise invalid(f"a client secret may have at most {MAX_SECRET_LENGTH} characters")
     if client_secret and spec.kind is IssuerKind.CI:

@@ -12,7 +12,7 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.sso.http import IssuerHttp
-from swarmpy.manager.access.sso.identity import identify, no_role_error
+from swarmpy.manager.access.sso.identity import add_user_info, identify, lacks_claims, no_role_error
 from swarmpy.manager.access.sso.provider import ProviderClient
 from swarmpy.manager.api.cluster import get_cluster
 from swarmpy.manager.api.sso_sessions import SessionWriter, find_session
@@ -103,8 +103,11 @@ class SsoLogins:
             if not secret:
                 raise SwarmError(Code.CORRUPT, f"cannot decrypt the client secret of {issuer.name}: set it again")
         provider = self._provider(issuer)
-        id_token = await provider.redeem(request.code, request.verifier, request.redirect_uri, secret.decode())
-        return issuer, await provider.verify(id_token, nonce_of(request.verifier))
+        tokens = await provider.redeem(request.code, request.verifier, request.redirect_uri, secret.decode())
+        claims = await provider.verify(tokens.id_token, nonce_of(request.verifier))
+        if lacks_claims(issuer.spec, claims):
+            claims = add_user_info(claims, await provider.user_info(tokens.access_token))
+        return issuer, claims
 
     async def _open_session(self, issuer: Issuer, claims: dict[str, Any], digest: str) -> Token:
         spec, identity, now_s = issuer.spec, identify(issuer.spec, claims), self._clock.now()

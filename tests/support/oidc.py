@@ -32,6 +32,7 @@ class FakeIssuer:
             "authorization_endpoint": f"{url}/authorize?tenant=a",
             "token_endpoint": f"{url}/token",
         }
+        self.user_info = None
         self._id_tokens = {}
 
     def claims(self, **claims):
@@ -55,7 +56,13 @@ class FakeIssuer:
             raise issuer_error(request.url, "cannot connect")
         if request.form is not None:
             id_token = self._id_tokens.pop(request.form["code"], None)
-            status, body = (200, {"id_token": id_token}) if id_token else (400, {"error": "invalid_grant"})
+            status, body = (
+                (200, {"id_token": id_token, "access_token": "key"}) if id_token else (400, {"error": "invalid_grant"})
+            )
+        elif request.url.endswith("/userinfo"):
+            status, body = (
+                (200, self.user_info) if self.user_info and request.authorization == "Bearer key" else (401, {})
+            )
         elif request.url.endswith("/keys"):
             status, body = 200, {"keys": [*self.other_keys, self.key.as_dict(private=False)]}
         else:

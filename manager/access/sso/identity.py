@@ -10,6 +10,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
 
 MAX_NAME_LENGTH: Final = 200
+_EMAIL_CLAIMS: Final = ("email", "email_verified", "xms_edov")
 
 Claims = Mapping[str, Any]
 
@@ -39,13 +40,37 @@ def identify(spec: IssuerSpec, claims: Claims) -> SsoIdentity:
 
 def values_of(claims: Claims, name: str) -> list[str]:
     """Return a claim's values as texts. A name with dots may also be a path, such as `realm_access.roles`."""
-    if name == "email" and values_of(claims, "email_verified") != ["true"]:
+    if name == "email" and not _has_verified_email(claims):
         return []  # many providers let users enter any address
     value: Any = claims
     for part in [name] if name in claims else name.split("."):
         value = value.get(part) if isinstance(value, Mapping) else None
     values = value if isinstance(value, list) else [value]
     return [one if isinstance(one, str) else str(one).lower() for one in values if isinstance(one, str | int)]
+
+
+def _has_verified_email(claims: Claims) -> bool:
+    """Entra ID has no `email_verified`; its `xms_edov` says that the owner of the address's domain is verified."""
+    return values_of(claims, "email_verified" if "email_verified" in claims else "xms_edov") == ["true"]
+
+
+def lacks_claims(spec: IssuerSpec, claims: Claims) -> bool:
+    """Return whether the name or a rule needs a claim that an ID token does not have."""
+    names = {spec.name_claim or "email", *(one.partition("=")[0] for rule in spec.rules for one in rule.claims)}
+    names |= {spec.groups_claim for rule in spec.rules if rule.group}
+    return not all(values_of(claims, name) for name in names)
+
+
+def add_user_info(claims: Claims, user_info: Claims) -> dict[str, Any]:
+    """Return an ID token's claims, completed with those of a UserInfo response if that is about the same person.
+
+    An address and its verification always come from the same source.
+    """
+    if user_info.get("sub") != claims["sub"]:
+        return dict(claims)
+    source = claims if values_of(claims, "email") or not user_info.get("email") else user_info
+    merged = {name: value for name, value in {**user_info, **claims}.items() if name not in _EMAIL_CLAIMS}
+    return merged | {name: source[name] for name in _EMAIL_CLAIMS if name in source}
 
 
 def no_role_error(spec: IssuerSpec, identity: SsoIdentity, claims: Claims) -> SwarmError:
@@ -56,6 +81,9 @@ def no_role_error(spec: IssuerSpec, identity: SsoIdentity, claims: Claims) -> Sw
         reason = f"no rule matches its groups ({ascii(groups)[1:-1][:300]})"
         if not groups:
             reason = f"the ID token lists no groups in the claim {spec.groups_claim}, and no other rule matches"
+    if claims.get("email") and not _has_verified_email(claims):
+        address = ascii(claims["email"])[:100]
+        reason += f"; its address {address} was ignored, because the provider does not mark it as verified"
     return SwarmError(Code.PERMISSION_DENIED, f"{identity.name} has no role: {reason}; ask an admin for `sso grant`")
 
 

@@ -42,14 +42,16 @@ class Discovery(msgspec.Struct, frozen=True):
     authorization_endpoint: str | None = None
     token_endpoint: str | None = None
     token_endpoint_auth_methods_supported: list[str] | None = None
+    userinfo_endpoint: str | None = None
 
 
 class _KeySet(msgspec.Struct):
     keys: list[dict[str, Any]]
 
 
-class _TokenResponse(msgspec.Struct):
+class TokenResponse(msgspec.Struct):
     id_token: str = ""
+    access_token: str | None = None
     error: str = ""
 
 
@@ -100,8 +102,8 @@ class ProviderClient:
             f"{MIN_REFRESH_INTERVAL_S:g} s",
         )
 
-    async def redeem(self, code: str, verifier: str, redirect_uri: str, client_secret: str) -> str:
-        """Exchange an authorization code for an ID token, which is not verified yet."""
+    async def redeem(self, code: str, verifier: str, redirect_uri: str, client_secret: str) -> TokenResponse:
+        """Exchange an authorization code for tokens. The ID token is not verified yet."""
         if not self._exchanges.allows(""):
             raise SwarmError(Code.RESOURCE_EXHAUSTED, "too many logins at once: try again", retryable=True)
         discovery, client_id = (await self.metadata()).discovery, self._spec.audience
@@ -119,13 +121,24 @@ class ProviderClient:
             form |= {"client_id": client_id} | ({"client_secret": client_secret} if client_secret else {})
         url = discovery.token_endpoint or ""
         status, body = await self._http(IssuerRequest(url, self._spec.ca_pem, form, authorization))
-        response = _decode(url, status, body, _TokenResponse)
+        response = _decode(url, status, body, TokenResponse)
         if status != 200 or not response.id_token:
             is_misconfigured = response.error in ("", "invalid_client", "unauthorized_client")
             fix = "an admin must check the client ID and secret" if is_misconfigured else "log in again"
             reason = ascii(response.error[:80]) if response.error else "no ID token"
             raise SwarmError(Code.UNAUTHENTICATED, f"the provider refused the login with {reason}: {fix}")
-        return response.id_token
+        return response
+
+    async def user_info(self, access_token: str | None) -> dict[str, Any]:
+        """Return the claims of the UserInfo endpoint, or none if it fails: fewer claims never give more roles."""
+        url = (await self.metadata()).discovery.userinfo_endpoint
+        if not access_token or not url or not self._is_safe_endpoint(url):
+            return {}
+        try:
+            return await self._get(url, dict[str, Any], f"Bearer {access_token}")
+        except SwarmError as error:
+            log.warning("sso_user_info_not_fetched", issuer=self._spec.name, error=error.message)
+            return {}
 
     async def _refresh(self) -> None:
         try:
@@ -146,16 +159,19 @@ class ProviderClient:
         endpoints = [discovery.jwks_uri]
         if self._spec.kind is IssuerKind.BROWSER:
             endpoints += [discovery.authorization_endpoint or "", discovery.token_endpoint or ""]
-        # Only an issuer that is itself on loopback may direct the manager to a plain HTTP port.
-        if not all(is_secure_url(one) and (one.startswith("https:") or url.startswith("http:")) for one in endpoints):
+        if not all(map(self._is_safe_endpoint, endpoints)):
             raise issuer_error(url, "its configuration lacks an endpoint, or has one without HTTPS")
         keys = import_keys((await self._get(discovery.jwks_uri, _KeySet)).keys)
         if not keys:
             raise issuer_error(url, "it publishes no EC or 2048-bit RSA key; make it sign with RS256 or ES256")
         return IssuerMetadata(discovery, keys)
 
-    async def _get(self, url: str, kind: type[T]) -> T:
-        status, body = await self._http(IssuerRequest(url, self._spec.ca_pem))
+    def _is_safe_endpoint(self, url: str) -> bool:
+        """Only an issuer that is itself on loopback may direct the manager to a plain HTTP port."""
+        return is_secure_url(url) and (url.startswith("https:") or self._spec.url.startswith("http:"))
+
+    async def _get(self, url: str, kind: type[T], authorization: str = "") -> T:
+        status, body = await self._http(IssuerRequest(url, self._spec.ca_pem, authorization=authorization))
         if status != 200:
             raise issuer_error(url, f"HTTP status {status}")
         return _decode(url, status, body, kind)

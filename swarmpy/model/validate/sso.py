@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -20,13 +21,16 @@ MAX_SESSION_TTL_S: Final = 24 * 3600.0
 
 _LOOPBACK: Final = re.compile(r"localhost|::1|127(\.\d{1,3}){3}", re.ASCII)
 _SCOPE: Final = re.compile(r"[!#-\[\]-~]{1,200}")
-_SHARED_CLAIMS: Final = re.compile(
-    r"iss|aud|azp|(base_|head_)?ref(_\w+)?|(build_)?(branch|tag)|environment(_\w+)?|deployment_tier|event_name"
-    r"|pipeline_(source|slug)|workflow|runner_environment|(repository|project)_visibility"
-    r"|job_workflow_(ref|sha)|ci_config_(ref_uri|sha)|(workflow_)?sha|build_(commit|number|source)|step_key"
-    r"|actor(_id)?|user_(id|login|email|access_level)|run_(number|attempt)|runner_id"
+_OWNER_CLAIMS: Final = re.compile(
+    r"sub"
+    r"|repository(_id|_owner|_owner_id)?|enterprise(_id)?|workflow_ref"  # GitHub Actions, Forgejo
+    r"|(job_)?(project|namespace)_(path|id)"  # GitLab
+    r"|organization_(slug|id)"  # Buildkite
+    r"|oidc\.circleci\.com/(project|org)-id"
+    r"|(workspace|repository)Uuid"  # Bitbucket Pipelines
+    r"|terraform_(organization_(id|name)|(project|workspace)_id)"
 )
-"""Claims whose value any customer of a CI service can get in a repository of their own.
+"""Claims that name the owner of a CI job. Any other is assumed to be one that every customer of the service can meet.
 
 Anyone can call a public workflow or push a public commit, and a person becomes the actor just by leaving a comment.
 """
@@ -43,8 +47,11 @@ def is_secure_url(url: str) -> bool:
     return bool(host) and is_plain and is_private and url.isprintable() and " " not in url
 
 
-def normalize_issuer(spec: IssuerSpec) -> IssuerSpec:
-    """Return an issuer in its stored form. Raises INVALID_ARGUMENT if it is invalid."""
+def normalize_issuer(spec: IssuerSpec, stored_rules: Sequence[SsoRule] = ()) -> IssuerSpec:
+    """Return an issuer in its stored form. Raises INVALID_ARGUMENT if it is invalid.
+
+    `stored_rules` are kept unchecked, so that a rule that an older release accepted blocks no other change.
+    """
     check_name("issuer", spec.name)
     _check_text("the issuer's URL", spec.url)
     if not is_secure_url(spec.url) or "?" in spec.url or "#" in spec.url:
@@ -61,7 +68,7 @@ def normalize_issuer(spec: IssuerSpec) -> IssuerSpec:
         raise invalid(f"an issuer can have {MAX_RULES} rules: revoke some first")
     if len(msgspec.msgpack.encode(spec)) > MAX_SPEC_BYTES:
         raise invalid(f"the issuer's CA file and rules are larger than {MAX_SPEC_BYTES} bytes: include only its own CA")
-    rules = dict.fromkeys(_normalize_rule(rule, spec.kind) for rule in spec.rules)
+    rules = dict.fromkeys(rule if rule in stored_rules else _normalize_rule(rule, spec.kind) for rule in spec.rules)
     return msgspec.structs.replace(spec, rules=tuple(rules))
 
 
@@ -76,7 +83,8 @@ def _normalize_rule(rule: SsoRule, kind: IssuerKind) -> SsoRule:
         if not any(map(_names_an_owner, rule.claims)):
             raise invalid(
                 "a CI rule needs a condition that names your repository or organization, such as --claim "
-                "repository=acme/shop: otherwise it would admit the jobs of all the issuer's customers"
+                "repository=acme/shop, or else the job's sub: otherwise it could admit the jobs of all the issuer's "
+                "customers"
             )
     elif rule.group:
         _check_text("the group", rule.group)
@@ -98,7 +106,7 @@ def _check_condition(condition: str) -> None:
 def _names_an_owner(condition: str) -> bool:
     name, _, value = condition.partition("=")
     is_open = value.endswith("*") and "/" not in value and value.count(":") < 2  # such as sub=repo:*
-    return not is_open and not _SHARED_CLAIMS.fullmatch(name)
+    return not is_open and bool(_OWNER_CLAIMS.fullmatch(name))
 
 
 def _check_text(what: str, text: str) -> None:

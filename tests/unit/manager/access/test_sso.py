@@ -30,6 +30,7 @@ from swarmpy.security.pkce import challenge_of
 from tests.support.clock import settle
 from tests.support.edge import self_signed
 from tests.support.oidc import AUDIENCE, URL, new_key
+from tests.support.store import put
 from tests.support.users import access_api, grant
 
 REDIRECT = "http://localhost:1/callback"
@@ -121,11 +122,31 @@ async def test_a_job_must_meet_every_condition_and_logins_are_audited(api):
     [
         *((), ("ref=refs/heads/main",), ("aud=swarm", "environment=prod"), ("sub=repo:*",), ("repository=acme*",)),
         *(("a=*",), ("job_workflow_ref=acme/ci/*",), ("actor=anna",), ("sha=1f",), ("user_login=anna",)),
+        *(("job_source=push",), ("a_future_claim=x",)),
     ],
 )
 def test_a_ci_rule_must_name_its_owner(claims):
     with pytest.raises(SwarmError, match="condition"):
         normalize_issuer(replace(CI, rules=(replace(JOB_RULE, claims=claims),)))
+
+
+@pytest.mark.parametrize("claim", ["sub=repo:acme/*", "project_id=7", "oidc.circleci.com/project-id=7"])
+def test_claims_that_name_an_owner(claim):
+    assert normalize_issuer(replace(CI, rules=(replace(JOB_RULE, claims=(claim,)),))).rules
+
+
+async def test_a_stored_rule_that_is_no_longer_accepted_blocks_no_other_change(api):
+    old = replace(JOB_RULE, claims=("team=shop",))
+    await api.admin.sso.add(CI)
+    await put(
+        api.store,
+        SSO_ISSUERS,
+        *(replace(one, spec=replace(CI, rules=(old,))) for one in api.store.view().all(SSO_ISSUERS)),
+    )
+    (issuer,) = await api.admin.sso.list()
+    issuer = await api.admin.sso.update(issuer, replace(CI, rules=(old, JOB_RULE)))
+    wider = replace(CI, rules=(replace(old, grant=grant("admin")),))
+    await refused(Code.INVALID_ARGUMENT, "names your repository", api.admin.sso.update(issuer, wider))
 
 
 @pytest.mark.parametrize(
@@ -239,6 +260,27 @@ def test_an_unverified_email_gives_no_name_and_no_role(verified, name):
     spec = replace(PEOPLE, rules=(SsoRule(DEVS.grant, claims=("email=a@x.test",)),))
     identity = identify(spec, {"sub": "7\n", "email": "a@x.test", "email_verified": verified})
     assert (identity.name, bool(identity.rules)) == (name, "@" in name)
+
+
+async def test_user_info_completes_the_id_token_of_the_same_person(api):
+    api.issuer.discovery["userinfo_endpoint"] = f"{URL}/userinfo"
+    await api.admin.sso.add(replace(PEOPLE, rules=(DEVS, SsoRule(grant("admin"), claims=("email=a@x.test",)))))
+    address = {"email": "a@x.test", "groups": None}
+    await refused(Code.PERMISSION_DENIED, "'a@x.test' was ignored, because .* verified", log_in(api, **address))
+    assert (await log_in(api, **address, xms_edov=True)).token.name == "a@x.test"
+    await refused(Code.PERMISSION_DENIED, "ignored", log_in(api, **address, xms_edov=True, email_verified=False))
+    for user_info in (
+        {"sub": "bob", "email": "a@x.test", "email_verified": True, "groups": ["devs"]},
+        {"sub": "anna", "email": "other@x.test", "email_verified": True},
+        {"sub": "anna", "email_verified": True},
+    ):
+        api.issuer.user_info = user_info
+        await refused(Code.PERMISSION_DENIED, "no role", log_in(api, **address))
+    api.issuer.user_info = {"sub": "anna", "email": "a@x.test"}
+    await refused(Code.PERMISSION_DENIED, "no role", log_in(api, groups=None, email_verified=True))
+    api.issuer.user_info = {"sub": "anna", "email": "a@x.test", "email_verified": True, "groups": ["devs"]}
+    token = (await log_in(api, groups=None)).token
+    assert (token.name, len(token.grants)) == ("a@x.test", 2)
 
 
 async def test_the_client_secret_is_encrypted_and_goes_only_to_the_provider(api):
