@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from swarmpy.archive import tar
-from swarmpy.cli.container.copy import copy_files, cp
+from swarmpy.cli.container.copy import CopyEndpoint, copy_files, cp
 from swarmpy.cli.session import Session
 from swarmpy.client.containers import FileStat
 from swarmpy.errors import Code, SwarmError
@@ -34,7 +34,7 @@ class FakeContainers:
         tar.pack(self._root / path.lstrip("/"), Path(path).name, archive)
         yield archive.getvalue()
 
-    async def copy_in(self, ref: str, path: str, pieces: AsyncIterator[bytes], *, owners: bool = False) -> None:
+    async def copy_in(self, ref: str, path: str, pieces: AsyncIterator[bytes], *, owners: bool, as_user: bool) -> None:
         data = b"".join([piece async for piece in pieces])
         tar.unpack(io.BytesIO(data), self._root / path.lstrip("/"))
 
@@ -83,7 +83,7 @@ def test_node_cannot_choose_the_local_destination(tmp_path: Path, name: str) -> 
         yield archive.getvalue()
 
     async def locate(client, ref):
-        return SimpleNamespace(stat=stat, copy_out=copy_out), ref
+        return CopyEndpoint(SimpleNamespace(stat=stat, copy_out=copy_out), ref)
 
     session = FakeSession(out=sys.stdout, err=sys.stderr, environ={}, state_dir=tmp_path)
     copy_files(session, "web:/var/log", f"{tmp_path}/into", locate, owners=False, follow=False)
@@ -104,7 +104,7 @@ def test_interrupted_download_keeps_the_existing_file(tmp_path: Path) -> None:
         raise SwarmError(Code.UNAVAILABLE, "the node was lost")
 
     async def locate(client, ref):
-        return SimpleNamespace(stat=stat, copy_out=copy_out), ref
+        return CopyEndpoint(SimpleNamespace(stat=stat, copy_out=copy_out), ref)
 
     session = FakeSession(out=sys.stdout, err=sys.stderr, environ={}, state_dir=tmp_path)
     with pytest.raises(SwarmError, match="the node was lost"):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from swarmpy.cli.system.remote_access import relay
 
@@ -24,7 +25,7 @@ def test_output_continues_after_the_input_has_ended() -> None:
 
 def test_relay_ends_when_the_client_is_gone_although_the_server_is_silent() -> None:
     (connection, server), (output, target) = socket.socketpair(), os.pipe()
-    with ThreadPoolExecutor() as pool, open(os.devnull) as source, open(target, "wb"), connection, server:  # noqa: PTH123
+    with ThreadPoolExecutor() as pool, Path(os.devnull).open() as source, os.fdopen(target, "wb"), connection, server:
         relaying = pool.submit(relay, connection, source.fileno(), target)
         assert server.recv(1) == b""
         os.close(output)
