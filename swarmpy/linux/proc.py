@@ -24,7 +24,18 @@ _EXIT_CODE_OFFSET = 60
 class Stat:
     """The fields of `/proc/<pid>/stat` that we use. `exit_status` is a wait status, valid only for zombies."""
 
-    __slots__ = ("_caught", "_ignored", "exit_status", "group", "parent", "session", "start_time", "stopped", "zombie")
+    __slots__ = (
+        "_caught",
+        "_ignored",
+        "exit_status",
+        "group",
+        "parent",
+        "session",
+        "start_time",
+        "stopped",
+        "threads",
+        "zombie",
+    )
 
     def __init__(self, text: str) -> None:
         # The command's name is in parentheses and may itself hold any character, parentheses included.
@@ -34,6 +45,7 @@ class Stat:
         self.parent = int(fields[1])
         self.group = int(fields[2])
         self.session = int(fields[3])
+        self.threads = int(fields[17])
         self.start_time = int(fields[19])
         self._ignored, self._caught = int(fields[30]), int(fields[31])
         self.exit_status = int(fields[49])

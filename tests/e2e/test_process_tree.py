@@ -11,7 +11,7 @@ import pytest
 
 from scripts.cluster import until
 from swarmpy.linux import proc
-from swarmpy.linux.process_tree import signal_tree
+from swarmpy.worker.executor.process_tree import signal_tree
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root")]
 
@@ -29,6 +29,11 @@ except ChildProcessError:
     pass
 """
 PYTHON = f"exec {sys.executable} -S -c"
+SLOW_TO_EXIT = """
+import os, threading, time
+memory = b"x" * 200_000_000  # freed by the last thread, after the first has become a zombie
+for _ in range(20): threading.Thread(target=time.sleep, args=[772]).start()
+os.system("sleep 771")"""
 SHAPES = [
     "sleep 771 | cat | cat; touch next",
     "while true; do sleep 771; touch next; done",
@@ -38,6 +43,7 @@ SHAPES = [
     "(sleep 772 | cat &); sleep 771",  # children of PID 1
     "timeout 100 setsid -w sh -c 'sleep 771; touch next'",
     "bash -c 'set -m; sleep 771 | cat; touch next'",
+    f"({PYTHON} '{SLOW_TO_EXIT}') & exec sleep 772",
     f"{PYTHON} 'import os, threading; threading.Thread(target=os.system, args=[\"sleep 771\"]).start()'",
 ]
 

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.linux.process_tree import is_exec_process, signal_tree
 from swarmpy.worker.concurrency.cpu_limiter import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.protocols import TasksClient
 from swarmpy.worker.executor.container.start_errors import translate_start_error
+from swarmpy.worker.executor.process_tree import is_exec_process, signal_tree
 from swarmpy.worker.health.checks import HealthCheckConfig
 from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult, timeout_result
 from swarmpy.worker.oci.spec import build_exec_process

@@ -7,7 +7,7 @@ because `sh` goes on to run `c`. Instead:
 
 1. All processes are stopped with SIGSTOP.
 2. `a` and `b` have no children, so they get the signal. They become zombies of the stopped `sh`.
-3. `sh` is made to reap them (`ptrace.py`), and then gets the signal itself.
+3. `sh` is made to reap them (`swarmpy.linux.ptrace`), and then gets the signal itself.
 
 A process that PID 1 has already inherited, such as `d` in `(d &)`, is made to exit with status 0.
 """
@@ -60,7 +60,7 @@ def _signal_tree(leader: int, signum: int, timeout_s: float) -> bool:
     waiting = set(targets)
     while True:
         current = {pid: stat for pid in tree if (stat := _reread(pid, tree[pid])) is not None}
-        alive = {pid for pid in targets if pid in current and not current[pid].zombie}
+        alive = {pid for pid in targets if pid in current and not _has_exited(current[pid])}
         waiting &= alive
         if not waiting:
             return True
@@ -75,7 +75,7 @@ def _signal_tree(leader: int, signum: int, timeout_s: float) -> bool:
                 if not _end_orphan(pid):
                     targets.remove(pid)
             else:
-                zombies = {child: stat for child, stat in current.items() if stat.parent == pid and stat.zombie}
+                zombies = {child: stat for child, stat in current.items() if stat.parent == pid and _has_exited(stat)}
                 _end(pid, signum, zombies, has_handler=current[pid].catches(signum))
         time.sleep(_POLL_S)
 
@@ -172,6 +172,11 @@ def _end_orphan(pid: int) -> bool:
         _send(pid, signal.SIGCONT)
         return False
     return True
+
+
+def _has_exited(stat: proc.Stat) -> bool:
+    """Return whether a process can be reaped. It shows as a zombie as soon as its first thread has exited."""
+    return stat.zombie and stat.threads <= 1
 
 
 def _reread(pid: int, earlier: proc.Stat) -> proc.Stat | None:
