@@ -10,6 +10,8 @@ import sys
 
 import structlog
 
+from swarmpy.linux.journal import is_stderr_journal, with_priority
+
 
 def configure(process: str, *, level: str = "info", json: bool | None = None) -> None:
     """Set up structlog for this process.
@@ -23,13 +25,18 @@ def configure(process: str, *, level: str = "info", json: bool | None = None) ->
     renderer: structlog.typing.Processor = (
         structlog.processors.JSONRenderer() if as_json else structlog.dev.ConsoleRenderer(colors=False)
     )
+
+    def render_for_journal(logger: object, method: str, event: structlog.typing.EventDict) -> str:
+        event_level = event["level"]
+        return with_priority(str(renderer(logger, method, event)), event_level)
+
     structlog.configure(
         processors=[
             structlog.contextvars.merge_contextvars,
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             structlog.processors.format_exc_info,
-            renderer,
+            render_for_journal if is_stderr_journal() else renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.getLevelNamesMapping()[level.upper()]),
         logger_factory=structlog.WriteLoggerFactory(file=sys.stderr),

@@ -14,6 +14,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+import structlog
+
+from swarmpy import log
 from swarmpy.aio.workarounds import backport_timeout_fix
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.containerd.client import ContainerdConnection
@@ -88,10 +91,11 @@ async def _stop_all_containers(state_dir: Path) -> list[str]:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Stop the containers and clean up. Print any failures and return 1 if there were some."""
+    """Stop the containers and clean up. Log any failures and return 1 if there were some."""
     parser = argparse.ArgumentParser(prog="swarmpy.worker.ending", description=__doc__)
     parser.add_argument("--state-dir", type=Path, required=True)
     args, _ = parser.parse_known_args(argv)  # swarmpyd passes the same options to all its children
+    log.configure("containerend")
     backport_timeout_fix()
     problems = asyncio.run(_stop_all_containers(args.state_dir))
     problems += tear_down_networks(args.state_dir, containerd_namespace(args.state_dir).removeprefix("swarmpy-"))
@@ -99,7 +103,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     # because users do not mount disks under run/.
     problems += unmount_below(args.state_dir.resolve() / "run")
     for message in problems:
-        sys.stderr.write(f"swarmpyd: {message}\n")
+        structlog.get_logger().error("container_cleanup_failed", error=message)
     return 1 if problems else 0
 
 

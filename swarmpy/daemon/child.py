@@ -153,7 +153,7 @@ class ChildProcess:
             return False
         self._should_run = True
         self._watch(pid, start_time, pidfd)
-        log_line(f"swarmpyd: adopted {self.name}, pid {pid}")
+        log_line(f"swarmpyd: adopted {self.name}, pid {pid}", "info")
         if argv != self._argv and not any_command:
             self.restart()
         return True
@@ -198,13 +198,13 @@ class ChildProcess:
         except OSError as error:
             self._started_s = self._loop.monotonic()
             self._last_exit = f"cannot start: {(error.strerror or str(error)).lower()}"
-            log_line(f"swarmpyd: {self.name}: {self._last_exit}")
+            log_line(f"swarmpyd: {self.name}: {self._last_exit}", "error")
             self._schedule_restart()
             return
         forked.release()
         self._forked = forked
         self._watch(forked.pid, forked.start_time, forked.pidfd)
-        log_line(f"swarmpyd: started {self.name}, pid {forked.pid}")
+        log_line(f"swarmpyd: started {self.name}, pid {forked.pid}", "info")
 
     def _watch(self, pid: int, start_time: int, pidfd: int) -> None:
         self.pid = pid
@@ -227,7 +227,9 @@ class ChildProcess:
             os.waitpid(self.pid, 0)
         self.last_status = status
         self._last_exit = self._describe_exit(status)
-        log_line(f"swarmpyd: {self.name}, pid {self.pid}: {self._last_exit}")
+        # The exit status of an adopted process is often unknown.
+        is_failure = self.state != STOPPING and status not in (0, None)
+        log_line(f"swarmpyd: {self.name}, pid {self.pid}: {self._last_exit}", "warning" if is_failure else "info")
         self._loop.remove(self._pidfd)
         os.close(self._pidfd)
         self.pid, self._pidfd = 0, -1

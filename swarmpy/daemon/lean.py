@@ -18,7 +18,7 @@ def main() -> int:
     try:
         supervise(from_argv(sys.argv[1:]))
     except StartupError as error:
-        log_line(f"swarmpyd: {error}")
+        log_line(f"swarmpyd: {error}", "error")
         return 1
     return 0
 

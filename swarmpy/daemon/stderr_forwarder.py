@@ -7,6 +7,7 @@ import fcntl
 import os
 
 from swarmpy.linux.epoll_loop import READ
+from swarmpy.linux.json_lines import log_line
 
 TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
 if TYPE_CHECKING:
@@ -18,6 +19,13 @@ _CHUNK_BYTES = 1 << 16
 # containerd's log level filters out the first two for its own lines, but not for those it forwards from shims. The
 # third is logged for every container that exits.
 _NOISE_MARKERS = (b" level=info ", b" level=debug ", b'msg="cleaning up after shim disconnected"')
+_LEVEL_MARKERS = {  # containerd's, then HAProxy's
+    b" level=fatal ": "critical",
+    b" level=error ": "error",
+    b" level=warning ": "warning",
+    b"[ALERT]": "error",
+    b"[WARNING]": "warning",
+}
 
 
 class StderrForwarder:
@@ -49,9 +57,10 @@ class StderrForwarder:
     def _on_ready(self, _events: int) -> None:
         with contextlib.suppress(BlockingIOError):
             *lines, self._partial_line = (self._partial_line + os.read(self._fd, _CHUNK_BYTES)).split(b"\n")
-            text = b"".join(line + b"\n" for line in lines if not any(mark in line for mark in self._noise))
-            with contextlib.suppress(OSError):  # standard error may be closed
-                os.write(2, text)
+            for line in lines:
+                if not any(mark in line for mark in self._noise):
+                    level = next((level for mark, level in _LEVEL_MARKERS.items() if mark in line), "info")
+                    log_line(line.decode(errors="replace"), level)
 
 
 def open_forwarder(loop: Loop, path: str, noise: tuple[bytes, ...] = _NOISE_MARKERS) -> StderrForwarder | None:

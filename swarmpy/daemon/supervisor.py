@@ -362,7 +362,7 @@ class Supervisor:
         self._stopping = True
         self._stop_tasks = tasks
         notify("STOPPING=1")
-        log_line("swarmpyd: stopping" + (" with all tasks" if tasks else "; tasks keep running"))
+        log_line("swarmpyd: stopping" + (" with all tasks" if tasks else "; tasks keep running"), "info")
         self._api.release(for_good=tasks)
         if tasks:
             self._haproxy.stop()

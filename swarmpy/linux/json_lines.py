@@ -17,6 +17,7 @@ import socket
 import sys
 
 from swarmpy.linux.epoll_loop import READ, WRITE
+from swarmpy.linux.journal import is_stderr_journal, with_priority
 from swarmpy.linux.json_request import Request, RequestError
 
 TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
@@ -272,7 +273,7 @@ class LineServer:
         except RequestError as rejection:
             _send_error(connection, body, rejection.code, rejection.message)
         except Exception as error:  # noqa: BLE001 - the boundary of a request: a bug here must not end the node
-            log_line(f"bug: the request {line[:200]!r} failed with {error!r}")
+            log_line(f"bug: the request {line[:200]!r} failed with {error!r}", "error")
             _send_error(connection, body, "internal", f"internal error: {error!r}; please report it")
 
     def _on_connection_closed(self, connection: Connection) -> None:
@@ -286,8 +287,10 @@ def _send_error(connection: Connection, body: dict[str, object], code: str, mess
     connection.send({"seq": body["seq"], **response} if "seq" in body else response)
 
 
-def log_line(message: str) -> None:
-    """Log one line to standard error."""
+def log_line(message: str, level: str = "warning") -> None:
+    """Log one line to standard error. Only systemd's journal gets its level."""
+    if is_stderr_journal():
+        message = with_priority(message, level)
     with contextlib.suppress(OSError, AttributeError):  # it may have been closed before we started
         sys.stderr.write(message + "\n")
         sys.stderr.flush()
