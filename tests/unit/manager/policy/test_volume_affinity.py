@@ -92,6 +92,26 @@ async def test_new_service_waits_for_a_removed_one_of_the_same_name_to_stop(opti
         assert swarm.nodes("second") == ["a"]
 
 
+async def test_a_task_waits_for_its_node_while_swarmpyd_restarts():
+    async with three_nodes() as swarm:
+        await start_on_c(swarm, database())
+        await swarm.set_node("c", state=NodeState.UNKNOWN)
+        assert swarm.nodes() == ["c"]
+        await swarm.deploy(database(image="db:2"))
+        assert swarm.newest().pending_reason.endswith("(volume db): its swarmpyd is restarting")
+        await swarm.set_node("c", state=NodeState.READY)
+        assert swarm.nodes() == ["c"]
+
+
+async def test_tasks_of_a_down_node_move_once_a_restarting_node_is_back():
+    async with three_nodes() as swarm:
+        await start_on_c(swarm, database(volume_affinity=VolumeAffinity.NONE))
+        for name, state in (("a", NodeState.UNKNOWN), ("b", NodeState.DOWN), ("c", NodeState.DOWN)):
+            await swarm.set_node(name, state=state)
+        await swarm.set_node("a", state=NodeState.READY)
+        assert swarm.newest().node_id == "a"
+
+
 async def test_a_task_waits_for_capacity_that_is_being_freed_on_its_node():
     async with three_nodes() as swarm:
         await start_on_c(swarm, database(memory=60))
