@@ -192,6 +192,7 @@ class TaskRuntime:
 
                     node_env = self._node_env
                     group.create_task(save_boot_marker(node_env.state_dir, node_env.boot_id, self.api.manager.ready))
+                    group.create_task(self.api.containers.preparer.apparmor.ensure_loaded())
                     group.create_task(recover_execs_and_pauses(self.api))
                     group.create_task(self.api.manager.run())
                     group.create_task(self.api.attacher.run_interface_sync())
@@ -284,8 +285,9 @@ class TaskRuntime:
         return (*self.runner.assignments.values(), *map(to_assignment, records))
 
     def problems(self) -> tuple[str, ...]:
-        """Return messages that describe known problems with task networking."""
-        return () if self.networks is None else self.networks.problems
+        """Return messages that describe known problems with task networking and container confinement."""
+        apparmor = "" if self.containers is None else self.containers.preparer.apparmor.problem
+        return (*(() if self.networks is None else self.networks.problems), *filter(None, [apparmor]))
 
     def _load_local_networks(self) -> LocalNetworks:
         from swarmpy.worker.standalone.local.store import LocalNetworks

@@ -164,6 +164,7 @@ class Worker:
                 self._runtime.describe,
                 self._runtime.problems,
                 self._runtime.stop_containers,
+                lambda: None if self._runtime.containers is None else self._runtime.containers.preparer.features,
             ),
             server,
         )

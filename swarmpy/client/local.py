@@ -55,6 +55,8 @@ class LocalNode:
             missing=dict(response.missing),
             problems=tuple(response.problems),
             error_reason=response.error_reason or legacy_messages.node_error_reason(response.error).value,
+            unsupported_limits=tuple(response.unsupported_limits),
+            apparmor_profile=response.apparmor_profile,
         )
 
     async def init(

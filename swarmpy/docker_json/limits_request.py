@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.errors import invalid
-from swarmpy.linux.cgroup_support import RESERVATION
+from swarmpy.linux.cgroup_support import DESCRIPTIONS, RESERVATION
 from swarmpy.model.container import ContainerConfig, HostConfig
 from swarmpy.model.spec import Resources
 
@@ -22,16 +22,16 @@ _INT_FIELDS: Final = {
     "BlkioWeight": "blkio_weight",
 }
 _STRING_FIELDS: Final = {"CpusetCpus": "cpus", "CpusetMems": "memory_nodes"}
-_KERNEL_FEATURES: Final[Mapping[str, tuple[str, str]]] = {
-    "CpuShares": ("cpu_shares", "CPU shares"),
-    "CpuQuota": ("cpu_quota_us", "CPU cfs quota"),
-    "CpusetCpus": ("cpus", "cpuset"),
-    "CpusetMems": ("memory_nodes", "cpuset"),
-    "MemoryReservation": (RESERVATION, "memory soft limit"),
-    "MemorySwap": ("swap_bytes", "swap limit"),
-    "MemorySwappiness": ("swappiness", "memory swappiness"),
-    "OomKillDisable": ("no_oom_kill", "OomKillDisable"),
-    "BlkioWeight": ("blkio_weight", "Block I/O weight"),
+_KERNEL_FEATURES: Final[Mapping[str, str]] = {
+    "CpuShares": "cpu_shares",
+    "CpuQuota": "cpu_quota_us",
+    "CpusetCpus": "cpus",
+    "CpusetMems": "memory_nodes",
+    "MemoryReservation": RESERVATION,
+    "MemorySwap": "swap_bytes",
+    "MemorySwappiness": "swappiness",
+    "OomKillDisable": "no_oom_kill",
+    "BlkioWeight": "blkio_weight",
 }
 _UNSET: Final = (None, 0, -1, "", False)
 _MIN_MEMORY_BYTES: Final = 6 * 1024 * 1024
@@ -102,9 +102,10 @@ def _validate_limits(limits: Resources, reserved: int, settings: HostConfig) -> 
 def limit_warnings(request: JsonObject, unsupported: Container[str]) -> tuple[str, ...]:
     """Return a warning for each requested limit that the machine's cgroups do not support."""
     return tuple(
-        f"Your kernel does not support {what} or the cgroup is not mounted. It has no effect (HostConfig.{name})."
-        for name, (attribute, what) in _KERNEL_FEATURES.items()
-        if attribute in unsupported and request.raw(name) not in _UNSET
+        f"Your kernel does not support {DESCRIPTIONS[limit]} or the cgroup is not mounted. "
+        f"It has no effect (HostConfig.{name})."
+        for name, limit in _KERNEL_FEATURES.items()
+        if limit in unsupported and request.raw(name) not in _UNSET
     )
 
 

@@ -155,7 +155,7 @@ def info_document(
         "ContainerdCommit": {"ID": description.container_runtime.rpartition(" ")[2]},
         "RuncCommit": {"ID": ""},
         "InitCommit": {"ID": ""},
-        "SecurityOptions": ["name=seccomp,profile=builtin"],
+        "SecurityOptions": [*(["name=apparmor"] if node.apparmor_profile else []), "name=seccomp,profile=builtin"],
         "Warnings": list(node.problems),
     }
 

@@ -34,6 +34,28 @@ _V2_FILES: Final[Mapping[str, tuple[str, ...]]] = {
     "blkio_weight": ("*/io.weight", "*/io.bfq.weight"),
 }
 """The patterns match child cgroups because the root cgroup has none of these files."""
+_V2_CONTROLLERS: Final[Mapping[str, str]] = {
+    "cpu_shares": "cpu",
+    "cpu_quota_us": "cpu",
+    "cpus": "cpuset",
+    "memory_nodes": "cpuset",
+    RESERVATION: "memory",
+    "blkio_weight": "io",
+}
+"""The limits that come with a controller. Its files exist only once it is enabled, which the runtime does on demand."""
+DESCRIPTIONS: Final[Mapping[str, str]] = {
+    "cpu_shares": "CPU shares",
+    "cpu_quota_us": "CPU cfs quota",
+    "cpus": "cpuset",
+    "memory_nodes": "cpuset",
+    RESERVATION: "memory soft limit",
+    "swap_bytes": "swap limit",
+    "swappiness": "memory swappiness",
+    "no_oom_kill": "OomKillDisable",
+    "blkio_weight": "Block I/O weight",
+}
+"""Docker's names for the limits."""
+V1_ONLY: Final = frozenset(name for name, paths in _V2_FILES.items() if not paths)
 
 
 def is_unified(root: Path = ROOT) -> bool:
@@ -43,5 +65,17 @@ def is_unified(root: Path = ROOT) -> bool:
 
 def unsupported_limits(root: Path = ROOT) -> frozenset[str]:
     """Return the names of the limits that this machine does not support."""
-    files = _V2_FILES if is_unified(root) else _V1_FILES
+    if not is_unified(root):
+        return _without_files(root, _V1_FILES)
+    # For an enabled controller the files decide, since a kernel can have `io` without weights.
+    enabled = _controllers(root / "cgroup.subtree_control") if any(root.glob("*/cgroup.procs")) else set()
+    not_enabled = _controllers(root / "cgroup.controllers") - enabled
+    return frozenset(name for name in _without_files(root, _V2_FILES) if _V2_CONTROLLERS.get(name) not in not_enabled)
+
+
+def _without_files(root: Path, files: Mapping[str, tuple[str, ...]]) -> frozenset[str]:
     return frozenset(name for name, paths in files.items() if not any(any(root.glob(path)) for path in paths))
+
+
+def _controllers(file: Path) -> set[str]:
+    return set(file.read_text().split()) if file.exists() else set()

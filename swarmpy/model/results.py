@@ -60,7 +60,8 @@ class NodeInfo(Model, frozen=True):
 
     `state` is inactive, joining, connected, disconnected or locked. `missing` maps each capability that the node lacks
     to the reason. `problems` are messages, such as that another program uses a published port. `error_reason` is the
-    `Reason` value for `error`, if one applies.
+    `Reason` value for `error`, if one applies. `unsupported_limits` names the container limits that its kernel lacks,
+    and `apparmor_profile` is the default profile of its containers, if any.
     """
 
     node_id: str = ""
@@ -77,3 +78,5 @@ class NodeInfo(Model, frozen=True):
     missing: dict[str, str] = msgspec.field(default_factory=dict)
     problems: tuple[str, ...] = ()
     error_reason: str = ""
+    unsupported_limits: tuple[str, ...] = ()
+    apparmor_profile: str = ""

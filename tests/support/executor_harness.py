@@ -16,6 +16,7 @@ from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.aborted_starts import AbortedStartTracker
+from swarmpy.worker.executor.container.apparmor import DefaultAppArmorProfile
 from swarmpy.worker.executor.container.chroot import ImageDirectory
 from swarmpy.worker.executor.container.executor import ContainerExecutor
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
@@ -121,6 +122,7 @@ class ExecutorHarness:
             rootfs=self.rootfs,
             node=node_facts,
             features=NodeContainerFeatures(arch="x86_64"),
+            apparmor=DefaultAppArmorProfile(state / "sys"),
             permit=partial(check_permitted, state_dir=state),
             runtimes=OciRuntimes(NodeConfigFile()),
             cgroup=cgroups.path,

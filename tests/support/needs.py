@@ -108,6 +108,7 @@ NEEDS: Final = {
     "root": Need(Source.ROOT, "root with all capabilities", probe=_is_root),
     "git-history": Need(Source.GIT, "its full history", probe=_has_history),
     # Programs
+    "apparmor_parser": _apt("apparmor", "apparmor_parser"),
     "buildah": Need(Source.APT, "buildah", ("buildah",), includes=("runc", "iptables")),
     "busybox": Need(Source.APT, "busybox-static", ("busybox",), _is_busybox_static),
     "chromium": _apt("chromium", "chromium"),

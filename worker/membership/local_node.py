@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from swarmpy.addresses import METRICS_PORT_WORKER, Address, metrics_host
 from swarmpy.api.v1 import node_pb2 as pb
@@ -18,6 +18,9 @@ from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.addresses import AddressOptions, resolve_addresses
 from swarmpy.worker.membership.membership import Membership
 
+if TYPE_CHECKING:
+    from swarmpy.worker.oci.inputs import NodeContainerFeatures
+
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
 
@@ -31,13 +34,16 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
         describe: Callable[[], Awaitable[NodeDescription]],
         problems: Callable[[], Iterable[str]],
         stop_containers: Callable[[], Awaitable[tuple[str, ...]]],
+        container_features: Callable[[], NodeContainerFeatures | None],
     ) -> None:
         """
         Args:
             describe: returns the node description; also works outside a cluster.
             problems: returns the known problems that affect the node's containers.
             stop_containers: stops standalone containers at shutdown and returns the names of those still running.
+            container_features: returns None if the node runs no containers.
         """
+        self._container_features = container_features
         self._stop_containers = stop_containers
         self._problems = problems
         self._node_env = node_env
@@ -50,6 +56,9 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
         description = await (self._describe if member is None else member.describe)()
         response.description.CopyFrom(cast(types_pb2.NodeDescription, to_proto(description)))
         response.problems.extend(self._problems())
+        if (features := self._container_features()) is not None:
+            response.unsupported_limits.extend(sorted(features.unsupported_limits))
+            response.apparmor_profile = features.apparmor
         if identity is None:
             return response
         response.node_id = identity.node_id

@@ -72,6 +72,8 @@ class InfoResponse(_message.Message):
     MISSING_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     ERROR_REASON_FIELD_NUMBER: _builtins.int
+    UNSUPPORTED_LIMITS_FIELD_NUMBER: _builtins.int
+    APPARMOR_PROFILE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     """empty: not in a cluster"""
@@ -86,6 +88,8 @@ class InfoResponse(_message.Message):
     metrics_addr: _builtins.str
     error_reason: _builtins.str
     """a value of swarmpy.reasons.Reason"""
+    apparmor_profile: _builtins.str
+    """the default for containers; empty: none"""
     @_builtins.property
     def managers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -97,6 +101,10 @@ class InfoResponse(_message.Message):
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """such as a published port that another program is using"""
+
+    @_builtins.property
+    def unsupported_limits(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """container limits that are ignored; see swarmpy.linux.cgroup_support"""
 
     def __init__(
         self,
@@ -115,10 +123,12 @@ class InfoResponse(_message.Message):
         missing: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         problems: _abc.Iterable[_builtins.str] | None = ...,
         error_reason: _builtins.str = ...,
+        unsupported_limits: _abc.Iterable[_builtins.str] | None = ...,
+        apparmor_profile: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "cluster_id", b"cluster_id", "data_addr", b"data_addr", "description", b"description", "dns_addr", b"dns_addr", "error", b"error", "error_reason", b"error_reason", "managers", b"managers", "metrics_addr", b"metrics_addr", "missing", b"missing", "node_id", b"node_id", "problems", b"problems", "role", b"role", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "apparmor_profile", b"apparmor_profile", "cluster_id", b"cluster_id", "data_addr", b"data_addr", "description", b"description", "dns_addr", b"dns_addr", "error", b"error", "error_reason", b"error_reason", "managers", b"managers", "metrics_addr", b"metrics_addr", "missing", b"missing", "node_id", b"node_id", "problems", b"problems", "role", b"role", "state", b"state", "unsupported_limits", b"unsupported_limits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

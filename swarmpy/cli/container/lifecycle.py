@@ -149,6 +149,8 @@ def rename(session: Session, ref: str, name: str) -> None:
 @click.pass_obj
 def update(session: Session, /, refs: Sequence[str], **values: Any) -> int:
     """Update the restart policy or resource limits of containers; changes apply immediately."""
+    from swarmpy.cli.container.limit_warnings import warn_of_ignored_limits
+
     flags = FlagValues(values, UPDATE_FLAGS)
     if not flags.any(*(flag.name for flag in UPDATE_FLAGS)):
         raise usage_error("nothing to update: specify at least one flag, such as --restart always or --memory 64m")
@@ -157,6 +159,8 @@ def update(session: Session, /, refs: Sequence[str], **values: Any) -> int:
     async def one(client: Client, ref: str) -> Container:
         config = (await client.containers.get(ref)).config
         changed = with_limits(config, flags, whole=True)
+        if changed != config:
+            await warn_of_ignored_limits(session, client, changed)
         return await client.containers.update(ref, policy, config=changed if changed != config else None)
 
     return apply_to_each(session, refs, one)

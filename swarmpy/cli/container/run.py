@@ -122,6 +122,7 @@ def attached_streams(flags: FlagValues) -> frozenset[str]:
 
 
 async def _create(session: Session, client: Client, flags: FlagValues, config: ContainerConfig) -> Container:
+    from swarmpy.cli.container.limit_warnings import warn_of_ignored_limits
     from swarmpy.cli.container.pull_progress import PullProgressPrinter
     from swarmpy.cli.image.credentials import auth_for, proxy_env
     from swarmpy.client.containers import Pull
@@ -138,6 +139,7 @@ async def _create(session: Session, client: Client, flags: FlagValues, config: C
     config = with_proxies(config, await proxy_env(session))
     image = config.task.container.image
     auth = await auth_for(session, image, needed=False) if pull is not Pull.NEVER else None
+    await warn_of_ignored_limits(session, client, config)
     container = await client.containers.create(
         config,
         name=flags.text("name") or "",

@@ -198,6 +198,8 @@ def _docker_lines(document: Mapping[str, Any]) -> Iterator[str]:
     yield f" Logging Driver: {document['LoggingDriver']}"
     yield f" Cgroup Driver: {document['CgroupDriver']}"
     yield f" Runtimes: {' '.join(document['Runtimes'])}"
+    if "name=apparmor" in document["SecurityOptions"]:
+        yield " AppArmor: enabled"
     yield f" OSType: {document['OSType']}"
     yield f" ID: {document['ID']}"
     yield f" Docker Root Dir: {document['DockerRootDir']}"
@@ -209,7 +211,11 @@ def _docker_lines(document: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _warnings(node: NodeInfo) -> Iterator[str]:
-    return (f"WARNING: {message}" for message in node.problems)
+    from swarmpy.linux.cgroup_support import DESCRIPTIONS, V1_ONLY
+
+    yield from (f"WARNING: {message}" for message in node.problems)
+    missing = {DESCRIPTIONS.get(limit, limit) for limit in node.unsupported_limits if limit not in V1_ONLY}
+    yield from (f"WARNING: No {what} support" for what in sorted(missing))
 
 
 def _swarm_lines(cluster: ClusterInfo, nodes: list[Node]) -> Iterator[str]:

@@ -138,6 +138,7 @@ class ContainerExecutor:
         mounts = await self._preparer.mounts.prepare(assignment, image, root)
         mounts = await self._preparer.sync_tmpfs_modes(root, mounts)
         mounts += await self._preparer.provide_secrets_and_configs(assignment)
+        await self._preparer.apparmor.ensure_loaded()
         ports = self._allocate_ports(assignment, existing_ports)
         try:
             attached = await self._preparer.attach(assignment, files, ports)

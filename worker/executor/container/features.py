@@ -11,7 +11,6 @@ from typing import Final
 
 from swarmpy.errors import precondition
 from swarmpy.linux import cgroup_support
-from swarmpy.model.seccomp import UNCONFINED
 from swarmpy.worker.oci.capabilities import capabilities_from_mask
 from swarmpy.worker.oci.inputs import NodeContainerFeatures
 
@@ -63,22 +62,3 @@ def init_binary_path(features: NodeContainerFeatures) -> str:
             f"{', '.join(_INIT_BINARIES)})"
         )
     return features.init
-
-
-def check_apparmor(profile: str, *, sys: Path = Path("/sys")) -> None:
-    """Check that an AppArmor profile is loaded on this node. An empty profile and `unconfined` always pass.
-
-    Raises:
-        SwarmError: FAILED_PRECONDITION if AppArmor is disabled or the profile is missing.
-    """
-    if profile in ("", UNCONFINED):
-        return
-    try:
-        enabled = (sys / "module/apparmor/parameters/enabled").read_text().strip() == "Y"
-        loaded = (sys / "kernel/security/apparmor/profiles").read_text().splitlines() if enabled else []
-    except OSError:
-        enabled, loaded = False, []
-    if not enabled:
-        raise precondition(f"cannot apply profile {profile!r}: AppArmor is not enabled on this node")
-    if profile not in {line.rpartition(" (")[0] for line in loaded}:
-        raise precondition(f"this node has no AppArmor profile {profile!r}; load it with apparmor_parser -r")

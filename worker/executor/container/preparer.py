@@ -21,9 +21,10 @@ from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from swarmpy.worker.containerd.types import STOP_GRACE_LABEL, STOP_SIGNAL_LABEL, Container, Mount, RuncOptions
+from swarmpy.worker.executor.container.apparmor import DefaultAppArmorProfile, check_apparmor
 from swarmpy.worker.executor.container.chroot import sync_directory_modes
 from swarmpy.worker.executor.container.devices import find_devices
-from swarmpy.worker.executor.container.features import check_apparmor, init_binary_path
+from swarmpy.worker.executor.container.features import init_binary_path
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.links import link_env, link_host_entries
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
@@ -64,12 +65,14 @@ class ContainerPreparer:
         permit: Callable[[Isolation], None],
         runtimes: OciRuntimes,
         cgroup: Callable[[str], str],
+        apparmor: DefaultAppArmorProfile | None = None,
     ) -> None:
         """
         Args:
             node: returns the current node details that are exposed to tasks.
             permit: raises if this node does not allow a container's isolation settings.
             cgroup: returns a task's cgroup path, relative to the hierarchy's mount point.
+            apparmor: None uses this machine's AppArmor.
         """
         self._client = client
         self._images = images
@@ -79,9 +82,15 @@ class ContainerPreparer:
         self._rootfs = rootfs
         self._node = node
         self._features = features
+        self.apparmor = apparmor or DefaultAppArmorProfile()
         self._check_permitted = permit
         self.runtimes = runtimes
         self._cgroup_path = cgroup
+
+    @property
+    def features(self) -> NodeContainerFeatures:
+        """The node's container features, with the default AppArmor profile if it is loaded."""
+        return replace(self._features, apparmor=self.apparmor.name)
 
     def validate(self, container: ContainerSpec) -> None:
         """Validate the parts of a container spec that do not depend on the image.
@@ -267,7 +276,7 @@ class ContainerPreparer:
             joined=joined,
             runtime_has_rro=self.runtimes.find(task.container.isolation.runtime).supports_recursive_read_only,
         )
-        return build_spec(task, image.config, bundle, self._features)
+        return build_spec(task, image.config, bundle, self.features)
 
     async def save_record(self, assignment: Assignment, image: Image, spec: dict[str, Any]) -> None:
         """Create the container's containerd record, or update the spec of the existing one."""

@@ -24,3 +24,15 @@ def test_supported_limits_on_cgroup_v2(tmp_path: Path) -> None:
     root = make(tmp_path, "cgroup.controllers", "system.slice/cpu.weight", "system.slice/memory.swap.max")
     assert {"cpu_shares", "swap_bytes"}.isdisjoint(unsupported_limits(root))
     assert {"swappiness", "no_oom_kill", "blkio_weight"} <= unsupported_limits(root)
+
+
+def test_controllers_that_the_runtime_will_enable_are_supported(tmp_path: Path) -> None:
+    root = make(tmp_path, "system.slice/cgroup.procs", "system.slice/cpu.weight")
+    limits = {"cpus", "memory_nodes", "blkio_weight"}
+    (root / "cgroup.controllers").write_text("cpuset cpu io memory pids\n")
+    (root / "cgroup.subtree_control").write_text("cpu memory pids\n")
+    assert limits.isdisjoint(unsupported_limits(root))
+    (root / "cgroup.subtree_control").write_text("cpu io memory pids\n")  # yet there is no io.weight
+    assert limits & unsupported_limits(root) == {"blkio_weight"}
+    (root / "cgroup.controllers").write_text("cpu memory pids\n")
+    assert limits <= unsupported_limits(root)
