@@ -181,7 +181,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> pb.CreateServiceResponse:
         spec = from_proto(request.spec, ServiceSpec)
         service, warnings = await self._services.create(
-            spec, checked_request_id(request), _auth(request), request.deploy_id
+            spec, checked_request_id(request), _auth(request), request.deploy_id, take_routes=request.take_routes
         )
         return pb.CreateServiceResponse(service=_service_to_proto(service), warnings=warnings)
 
@@ -240,7 +240,13 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> pb.UpdateServiceResponse:
         spec = None if request.rollback else from_proto(request.spec, ServiceSpec)
         service, warnings = await self._services.update(
-            request.service_id, request.version, spec, checked_request_id(request), _auth(request), request.deploy_id
+            request.service_id,
+            request.version,
+            spec,
+            checked_request_id(request),
+            _auth(request),
+            request.deploy_id,
+            take_routes=request.take_routes,
         )
         return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
 

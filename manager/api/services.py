@@ -47,8 +47,9 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
 from swarmpy.model.hook import HookState, hook_job_name, is_hook_job, owner_name
 from swarmpy.model.restrictions import keep_restrictions
+from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, UpdateStatus, version_id
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import UpdateState
 from swarmpy.model.template import target_ports
 from swarmpy.model.validate import validate_service
@@ -69,12 +70,19 @@ class ServicesApi:
         return found
 
     async def create(
-        self, spec: ServiceSpec, request_id: str, auth: RegistryAuth | None = None, deploy_id: str = ""
+        self,
+        spec: ServiceSpec,
+        request_id: str,
+        auth: RegistryAuth | None = None,
+        deploy_id: str = "",
+        *,
+        take_routes: bool = False,
     ) -> tuple[Service, list[str]]:
         """Store a new service; return it with any warnings.
 
         Args:
             auth: registry credentials for pulling its image.
+            take_routes: remove conflicting routes from the other services of its stack, instead of refusing them.
 
         Raises:
             SwarmError: INVALID_ARGUMENT listing every problem in the spec; ALREADY_EXISTS for its name, a port or
@@ -90,6 +98,8 @@ class ServicesApi:
             check_ports(tx, spec, service_id)
             check_credentials(tx, spec, auth)
             require_spec_features(get_cluster(tx), spec)
+            if take_routes:
+                _release_routes(tx, spec, deploy_id, now_s)
             check_routes(tx, spec, service_id, now_s)
             wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, spec)), None)
             tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, wanted, auth, now_s))
@@ -109,6 +119,8 @@ class ServicesApi:
         request_id: str,
         auth: RegistryAuth | None = None,
         deploy_id: str = "",
+        *,
+        take_routes: bool = False,
     ) -> tuple[Service, list[str]]:
         """Replace a service's spec, or roll back to the previous one if `spec` is None.
 
@@ -116,6 +128,7 @@ class ServicesApi:
             version: the service version that the change is based on.
             auth: registry credentials; None keeps the earlier ones for the image's registry. Changing only these does
                 not replace running tasks.
+            take_routes: as in `create`.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`, INVALID_ARGUMENT, NOT_FOUND.
@@ -144,6 +157,8 @@ class ServicesApi:
             resolved = confine_spec(tx, resolved, service)
             check_canary_endpoints(service, resolved)
             warnings[:] = update_warnings(service, resolved)
+            if take_routes:
+                _release_routes(tx, resolved, deploy_id, now_s)
             replaced = _replace_spec(tx, service, resolved, auth, now_s)
             if deploy_id:
                 record_deploy(tx, deploy_id, service, replaced, now_s)
@@ -274,6 +289,17 @@ def restore_spec(
     resolved = confine_rollback(tx, pin_payloads(tx, resolve_networks(tx, spec)), service)
     replaced = _replace_spec(tx, service, resolved, auth, now_s, restored_from)
     return replaced if spec.mode.kind.is_job else tx.update(SERVICES, _mark_rolling_back(replaced))
+
+
+def _release_routes(tx: Transaction, spec: ServiceSpec, deploy_id: str, now_s: float) -> None:
+    """Remove the routes that conflict with those of `spec` from the other services of its stack."""
+    stack, claims = spec.labels.get(STACK_LABEL), RouteClaims()
+    claims.add(f"service {spec.name}", spec.routes)
+    for holder in [one for one in tx.all(SERVICES) if stack and one.stack == stack and one.name != spec.name]:
+        if (released := without_conflicting_routes(holder.spec, claims)) is not holder.spec:
+            check_spec(tx, released, holder)
+            replaced = _replace_spec(tx, holder, confine_spec(tx, released, holder), None, now_s)
+            record_deploy(tx, deploy_id, holder, replaced, now_s)
 
 
 def _validate(spec: ServiceSpec) -> None:

@@ -58,17 +58,22 @@ class Services:
         auth: RegistryAuth | None = None,
         timeout_s: float | None = None,
         deploy_id: str = "",
+        take_routes: bool = False,
     ) -> ServiceWriteResult:
         """Create a service.
 
         Args:
             auth: registry credentials for pulling the image.
             deploy_id: a name for all changes of one stack deploy, which `rollback_stack` undoes together.
+            take_routes: take conflicting routes from other services of the stack in the same step, so that no request
+                finds the host without a route. Managers up to 0.3.0 ignore it.
 
         Raises:
             SwarmError: ALREADY_EXISTS, or INVALID_ARGUMENT listing all problems of the spec.
         """
-        request = pb.CreateServiceRequest(request_id=self._call.request_id(), deploy_id=deploy_id)
+        request = pb.CreateServiceRequest(
+            request_id=self._call.request_id(), deploy_id=deploy_id, take_routes=take_routes
+        )
         fill(request.spec, spec)
         if auth is not None:
             fill(request.auth, auth)
@@ -83,18 +88,24 @@ class Services:
         auth: RegistryAuth | None = None,
         timeout_s: float | None = None,
         deploy_id: str = "",
+        take_routes: bool = False,
     ) -> ServiceWriteResult:
         """Replace a service's spec. `service` is the object as last read.
 
         Args:
             auth: registry credentials for pulling the image; None keeps the previous ones.
             deploy_id: as in `create`.
+            take_routes: as in `create`.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the service has changed since it was read.
         """
         request = pb.UpdateServiceRequest(
-            request_id=self._call.request_id(), service_id=service.id, version=service.version, deploy_id=deploy_id
+            request_id=self._call.request_id(),
+            service_id=service.id,
+            version=service.version,
+            deploy_id=deploy_id,
+            take_routes=take_routes,
         )
         fill(request.spec, spec)
         if auth is not None:

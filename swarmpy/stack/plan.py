@@ -21,7 +21,7 @@ from swarmpy.model.task import Task
 from swarmpy.parsing.pairs import merge_env
 from swarmpy.parsing.ports import deduplicate_ports
 from swarmpy.spec_diff.equivalence import are_equivalent
-from swarmpy.stack.order import StackService, sort_by_dependencies
+from swarmpy.stack.order import StackService, find_cycle, sort_by_dependencies
 
 
 class DeployAction(enum.Enum):
@@ -38,7 +38,7 @@ class DeployAction(enum.Enum):
 @dataclass(frozen=True)
 class DeployStep:
     """One deploy step. `service` is the current state, `spec` the desired one, and `reason` explains a retry or
-    release.
+    release. A step that `frees_routes` is best left to the managers, who can do it together with the next service's.
     """
 
     action: DeployAction
@@ -46,12 +46,15 @@ class DeployStep:
     service: Service | None = None
     spec: ServiceSpec | None = None
     reason: str = ""
+    frees_routes: bool = False
 
 
 def plan_deploy(
     desired: Sequence[StackService], existing: Sequence[Service], *, prune: bool, tasks: Iterable[Task] = ()
 ) -> list[DeployStep]:
     """Return the steps that turn the present services into the desired ones: removals first, then in dependency order.
+
+    A service that gives a route to another one is updated or removed after that one, so that the route is never gone.
 
     Args:
         tasks: the tasks of present services that have fewer running tasks than desired.
@@ -61,19 +64,37 @@ def plan_deploy(
     """
     by_name = {service.name: service for service in existing}
     wanted = {service.spec.name for service in desired}
-    removals = [
-        DeployStep(DeployAction.REMOVE, name, service)
-        for name, service in sorted(by_name.items())
-        if prune and name not in wanted
-    ]
+    pruned = [service for name, service in sorted(by_name.items()) if prune and name not in wanted]
     by_service: defaultdict[str, list[Task]] = defaultdict(list)
     for task in tasks:
         by_service[task.service_id].append(task)
     steps = [
         _plan_service(_with_deployed_values(service, by_name), by_name, by_service)
-        for service in sort_by_dependencies(desired)
+        for service in sort_by_dependencies(_after_route_takers(desired, by_name))
     ]
-    return [*removals, *_with_freed_ports(steps)]
+    for service in reversed(pruned):
+        takers = [number for number, step in enumerate(steps) if step.spec and _takes_route(step.spec, service)]
+        steps.insert(takers[-1] + 1 if takers else 0, DeployStep(DeployAction.REMOVE, service.name, service))
+    return list(_with_freed_ports(steps))
+
+
+def _takes_route(spec: ServiceSpec, holder: Service) -> bool:
+    held = {route.address for route in holder.spec.routes}
+    return spec.name != holder.name and any(route.address in held for route in spec.routes)
+
+
+def _after_route_takers(desired: Sequence[StackService], existing: Mapping[str, Service]) -> list[StackService]:
+    """Make each service depend on those that take one of its routes, unless that would close a cycle."""
+    after = {service.short: service.after for service in desired}
+    routed = [service for service in desired if service.spec.routes]
+    for service in desired:
+        if (holder := existing.get(service.spec.name)) is None or not holder.spec.routes:
+            continue
+        for taker in (one for one in routed if _takes_route(one.spec, holder)):
+            names = tuple(dict.fromkeys((*after[service.short], taker.short)))
+            if not find_cycle(after | {service.short: names}):
+                after[service.short] = names
+    return [replace(service, after=after[service.short]) for service in desired]
 
 
 def _with_deployed_values(desired: StackService, existing: Mapping[str, Service]) -> ServiceSpec:
@@ -120,24 +141,25 @@ def _retry_reason(service: Service, tasks: Sequence[Task]) -> str:
 def _with_freed_ports(steps: Sequence[DeployStep]) -> Iterator[DeployStep]:
     """Yield the deploy steps.
 
-    Before one that takes a port or route from a service updated later, insert a step that frees it.
+    Before one that takes a port or route from a service that is updated or removed later, insert a step that frees it.
     """
-    pending = {step.name: step for step in steps if step.action is DeployAction.UPDATE}
+    later = (DeployAction.UPDATE, DeployAction.REMOVE)
+    holders = {step.name: step.service for step in steps if step.service is not None and step.action in later}
     for step in steps:
-        pending.pop(step.name, None)
+        holders.pop(step.name, None)
         wanted = [port for port in step.spec.endpoint.ports if port.published] if step.spec else []
         routes = step.spec.routes if step.spec else ()
         claims = RouteClaims()
         claims.add(step.name, routes)
-        for holder in pending.values() if wanted or routes else ():
-            assert holder.service is not None, "an update step has an existing service"
-            unpublished = _without_ports(holder.service.spec, wanted)
-            spec = without_conflicting_routes(unpublished or holder.service.spec, claims)
-            if spec is not holder.service.spec:
-                service = msgspec.structs.replace(holder.service, spec=spec)
-                pending[holder.name] = replace(holder, service=service)
-                reason = f"its port moves to {step.name}" if unpublished else f"a route conflicts with {step.name}"
-                yield DeployStep(DeployAction.FREE_PORTS, holder.name, holder.service, spec, reason)
+        for name, holder in holders.items() if wanted else ():
+            if spec := _without_ports(holder.spec, wanted):
+                holders[name] = msgspec.structs.replace(holder, spec=spec)
+                yield DeployStep(DeployAction.FREE_PORTS, name, holder, spec, f"its port moves to {step.name}")
+        for name, holder in holders.items() if routes else ():
+            if (spec := without_conflicting_routes(holder.spec, claims)) is not holder.spec:
+                holders[name] = msgspec.structs.replace(holder, spec=spec)
+                reason = f"a route conflicts with {step.name}"
+                yield DeployStep(DeployAction.FREE_PORTS, name, holder, spec, reason, frees_routes=True)
         yield step
 
 

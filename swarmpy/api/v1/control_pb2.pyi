@@ -809,9 +809,12 @@ class CreateServiceRequest(_message.Message):
     SPEC_FIELD_NUMBER: _builtins.int
     AUTH_FIELD_NUMBER: _builtins.int
     DEPLOY_ID_FIELD_NUMBER: _builtins.int
+    TAKE_ROUTES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     deploy_id: _builtins.str
     """the same for all changes of one stack deploy, which RollbackStack undoes together"""
+    take_routes: _builtins.bool
+    """other services of its stack lose the routes that conflict, in the same transaction"""
     @_builtins.property
     def spec(self) -> _types_pb2.ServiceSpec: ...
     @_builtins.property
@@ -825,10 +828,11 @@ class CreateServiceRequest(_message.Message):
         spec: _types_pb2.ServiceSpec | None = ...,
         auth: _types_pb2.RegistryAuth | None = ...,
         deploy_id: _builtins.str = ...,
+        take_routes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "spec", b"spec", "take_routes", b"take_routes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1432,12 +1436,15 @@ class UpdateServiceRequest(_message.Message):
     ROLLBACK_FIELD_NUMBER: _builtins.int
     AUTH_FIELD_NUMBER: _builtins.int
     DEPLOY_ID_FIELD_NUMBER: _builtins.int
+    TAKE_ROUTES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     service_id: _builtins.str
     version: _builtins.int
     rollback: _builtins.bool
     """restore the previous spec; `spec` is ignored"""
     deploy_id: _builtins.str
+    """as in CreateServiceRequest"""
+    take_routes: _builtins.bool
     """as in CreateServiceRequest"""
     @_builtins.property
     def spec(self) -> _types_pb2.ServiceSpec: ...
@@ -1455,10 +1462,11 @@ class UpdateServiceRequest(_message.Message):
         rollback: _builtins.bool = ...,
         auth: _types_pb2.RegistryAuth | None = ...,
         deploy_id: _builtins.str = ...,
+        take_routes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "deploy_id", b"deploy_id", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -67,6 +67,21 @@ def test_a_route_that_moves_to_an_earlier_service_is_released_first():
     assert (release.spec.routes, target_ports(release.spec)) == ((), target_ports(deployed[1].spec))
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [
+        ({"a": ["x:80"], "b": []}, {"a": [], "b": ["x:80"]}, "free-ports a, update b, update a"),
+        ({"old": ["x:80"], "gone": []}, {"new": ["x:80"]}, "remove gone, free-ports old, create new, remove old"),
+        ({"a": ["x:80"], "b": ["y:80"]}, {"a": ["y:80"], "b": ["x:80"]}, "free-ports a, update b, update a"),
+    ],
+)
+def test_a_service_keeps_a_route_until_the_step_that_takes_it(before, after, expected):
+    deployed = [Service(one.short, one.spec) for one in stack(**before).services]
+    steps = plan_deploy(stack(**after).services, deployed, prune=True)
+    assert ", ".join(f"{step.action.value} {step.name[2:]}" for step in steps) == expected
+    assert [step.frees_routes for step in steps] == [step.action.value == "free-ports" for step in steps]
+
+
 PORT = "traefik.http.services.web.loadbalancer.server.port=8000"
 
 
