@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from swarmpy.cli.service.wait import print_warnings
-from swarmpy.cli.stack.deploy import wait_for_services
+from swarmpy.cli.service.wait_many import wait_for_services
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session

@@ -1,0 +1,130 @@
+"""Submitting the steps of a deploy's plan."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.errors import Code, InvalidSpecError, SwarmError
+from swarmpy.model import features
+from swarmpy.spec_diff.compose_keys import with_compose_keys
+from swarmpy.stack.plan import DeployAction, DeployStep
+from swarmpy.stack.warning_format import join_words
+
+if TYPE_CHECKING:
+    from swarmpy.cli.service.images import ServiceImageResolver
+    from swarmpy.cli.session import Session
+    from swarmpy.cli.stack.dependencies import DependencyWaiter
+    from swarmpy.client import Client
+    from swarmpy.model.service import Service
+    from swarmpy.model.spec import ServiceSpec
+
+_CHANGING_ACTIONS: Final = (DeployAction.CREATE, DeployAction.UPDATE, DeployAction.RETRY)
+
+
+class StepRunner:
+    """Submits a deploy's steps in order.
+
+    Args:
+        sent: gets each step once the managers have accepted it, for the caller to report after an interruption.
+    """
+
+    def __init__(
+        self, session: Session, client: Client, resolver: ServiceImageResolver, deploy_id: str, sent: list[DeployStep]
+    ) -> None:
+        self._session, self._client = session, client
+        self._resolver, self._deploy_id = resolver, deploy_id
+        self._sent = sent
+        self._submitted: dict[str, Service] = {}
+        self._warnings: dict[str, list[str]] = {}  # the names of the services that each is about
+
+    @property
+    def changed(self) -> list[Service]:
+        return [self._submitted[step.name] for step in self._sent if step.action in _CHANGING_ACTIONS]
+
+    @property
+    def kept(self) -> list[Service]:
+        return [self._submitted[step.name] for step in self._sent if step.action is DeployAction.KEEP]
+
+    async def run(self, steps: Iterable[DeployStep], waiter: DependencyWaiter) -> None:
+        """Submit the steps. Ports and routes are freed only once the service that needs them may be submitted."""
+        releases: list[DeployStep] = []
+        try:
+            for step in steps:
+                if step.action is DeployAction.FREE_PORTS:
+                    releases.append(step)
+                    continue
+                if step.action in _CHANGING_ACTIONS:
+                    await waiter.wait(step.name, self._submitted, self.changed)
+                await self._submit_with_releases(step, releases)
+                releases = []
+        finally:
+            self.flush_warnings()
+
+    def flush_warnings(self) -> None:
+        """Print the managers' warnings, one line for identical ones. They may explain a wait that follows."""
+        warnings, self._warnings = self._warnings, {}
+        for warning, names in warnings.items():
+            self._session.warn(f"Warning: {join_words(names)}: {warning}")
+
+    async def _submit_with_releases(self, step: DeployStep, releases: Sequence[DeployStep]) -> None:
+        taken = [one for one in releases if one.frees_routes]
+        if taken and (await self._client.cluster.get()).cluster.feature_level < features.ROUTE_OPTIONS:
+            taken = []
+        for release in releases:
+            if release not in taken:
+                await self._submit(release)
+        await self._submit(step, take_routes=bool(taken))
+        self._sent += taken
+        for release in taken:
+            self._submitted[release.name] = (await self._client.services.get(release.name)).service
+
+    async def _submit(self, step: DeployStep, *, take_routes: bool = False) -> None:
+        current = replace(step, service=self._submitted.get(step.name, step.service))  # it may have freed a port
+        self._submitted[step.name] = await self._execute(current, take_routes=take_routes)
+        self._sent.append(step)
+
+    async def _execute(self, step: DeployStep, *, take_routes: bool) -> Service:
+        """Execute one step and return the resulting service or, for a removal, the removed one."""
+        services, credentials, deploy_id = self._client.services, self._resolver.credentials, self._deploy_id
+        match step:
+            case DeployStep(DeployAction.CREATE, name, _, spec) if spec is not None:
+                self._session.echo(f"Creating service {name}")
+                with _errors_with_compose_keys(name, spec):
+                    auth = await credentials(spec)
+                    written = await services.create(spec, auth=auth, deploy_id=deploy_id, take_routes=take_routes)
+            case DeployStep(
+                DeployAction.UPDATE | DeployAction.RETRY | DeployAction.FREE_PORTS, name, service, spec, reason
+            ) if service and spec:
+                self._session.echo(f"Updating service {name} (id: {service.id}){reason and ': '}{reason}")
+                with _errors_with_compose_keys(name, spec):
+                    written = await services.update(
+                        service, spec, auth=await credentials(spec), deploy_id=deploy_id, take_routes=take_routes
+                    )
+            case DeployStep(DeployAction.KEEP, name, service) if service is not None:
+                self._session.echo(f"Service {name} is up to date")
+                auth = await credentials(service.spec)
+                return (await services.update(service, service.spec, auth=auth)).service if auth else service
+            case DeployStep(DeployAction.REMOVE, name, service) if service is not None:
+                self._session.echo(f"Removing service {name}")
+                await services.remove(service.id, deploy_id=deploy_id)
+                return service
+            case _:
+                raise AssertionError(f"incomplete step {step}")
+        for warning in written.warnings:
+            self._warnings.setdefault(warning, []).append(step.name)
+        return written.service
+
+
+@contextmanager
+def _errors_with_compose_keys(name: str, spec: ServiceSpec) -> Iterator[None]:
+    """Rewrite a manager's validation error to name the service and its Compose keys."""
+    try:
+        yield
+    except SwarmError as error:
+        if error.code is not Code.INVALID_ARGUMENT:
+            raise
+        renamed = with_compose_keys(error, spec) if isinstance(error, InvalidSpecError) else error
+        raise SwarmError(error.code, f"service {name}: {renamed.message}") from error

@@ -1,0 +1,69 @@
+"""Deploys that span services: a failed migration, and a route that changes hands."""
+
+import json
+
+import pytest
+import pytest_asyncio
+
+from tests.support.load import HttpLoad
+from tests.support.swarm import WHOAMI, Swarm
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.slow,
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.xdist_group("stack_releases"),
+]
+
+FAST = {"update_config": {"monitor": "100ms"}, "rollback_config": {"monitor": "100ms"}}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def swarm():
+    async with Swarm(1) as swarm:
+        yield swarm
+
+
+async def deploy(swarm, stack, services, *flags):
+    text = json.dumps({"x-swarmpy": {"runtime": "process"}, "services": services})
+    return await swarm.manager.cli("stack", "deploy", "-c", "-", *flags, stack, stdin=text.encode(), check=False)
+
+
+async def test_a_worker_gets_a_release_only_after_its_migration(swarm, tmp_path):
+    def services(version):
+        common = {"environment": {"V": version, "PATH": "/usr/bin:/bin"}, "deploy": FAST}
+        migrate = ["sh", "-c", f"sleep 0.3; test $$V != bad && touch {tmp_path}/$$V"]
+        work = ["sh", "-c", f"test -e {tmp_path}/$$V || touch {tmp_path}/too-early; exec sleep 1000"]
+        return {
+            "cache": {**common, "command": "sleep 1000"},
+            "web": {**common, "command": "sleep 1000", "x-swarmpy": {"before_update": {"command": migrate}}},
+            "worker": {**common, "command": work, "depends_on": ["web"]},
+        }
+
+    assert (await deploy(swarm, "s", services("1"))).status == 0
+    failed = await deploy(swarm, "s", services("bad"), "--detach")
+    assert failed.status == 1
+    assert "  Updated: s_cache\n  Rolled back: s_web\n  Not deployed: s_worker\n" in failed.err
+    await swarm.manager.cli("stack", "rollback", "s")
+    assert all("V=1" in one.service.spec.task.container.env for one in await swarm.client.services.list())
+    assert (await deploy(swarm, "s", services("2"))).status == 0
+    assert {path.name for path in tmp_path.iterdir()} == {"1", "2"}
+
+
+@pytest.mark.needs("haproxy")
+async def test_no_request_fails_while_a_route_moves_or_its_service_is_renamed(swarm):
+    def service(name, *routes):
+        keys = {"command": WHOAMI, "expose": [7000], "environment": {"VERSION": name}, "deploy": FAST}
+        return {name: {**keys, "x-swarmpy": {"routes": routes}}}
+
+    async def is_served():
+        return [node.is_current for node in (await swarm.client.routes.list()).nodes] == [True]
+
+    route = "load:7000,tls=off"
+    await swarm.manager.cli("swarm", "update", "--route-http-port", "8000", "--route-https-port", "8443")
+    assert (await deploy(swarm, "r", service("a", route) | service("b"))).status == 0
+    await swarm.until(is_served, what="the route is served")
+    with HttpLoad("new", [f"{swarm.manager.address}:8000"]) as load:
+        assert (await deploy(swarm, "r", service("a") | service("b", route))).status == 0
+        assert (await deploy(swarm, "r", service("c", route), "--prune")).status == 0
+    assert (load.outcome.failures, "c" in load.outcome.versions) == ([], True)
