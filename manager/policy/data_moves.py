@@ -85,7 +85,8 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
         warnings += _placement_warnings(view, spec, before)
     if before is not None and before.task != spec.task:
         warnings += _mount_warnings(view, spec, before)
-        if (service := _named(view, spec.name)) is not None and (missing := _missing_members(view, service)):
+        service = _named(view, spec.name) if spec.update.parallelism else None
+        if service is not None and (missing := _missing_members(view, service)):
             warnings.append(f"the update stops no other member until {member_names(spec.name, missing)} is ready")
     return _bounded(warnings)
 

@@ -92,6 +92,9 @@ async def test_redis_data_survives_update_restart_drain_and_redeploy(tmp_path):
         for release in range(11):
             await deploy(release)
             await add_row(f"release-{release}")
+        (moved := tmp_path / "moved.yml").write_text(REDIS_STACK.replace("node.role==worker", "node.role==manager"))
+        plan = await cli("stack", "plan", "--resolve-image", "never", "-c", str(moved), "shop", check=False)
+        assert "shop_db.1 will not run, because its data (volume shop_rows) stays on" in plan.err
         await cli("service", "rollback", "shop_db")
         await add_row("rollback")
 

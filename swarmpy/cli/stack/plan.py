@@ -12,7 +12,7 @@ from swarmpy.cli.stack.deploy import fetch_stack_state
 from swarmpy.cli.stack.images import resolve_images
 from swarmpy.cli.stack.networks import check_external, list_stack_networks, unused_networks, with_network_ids
 from swarmpy.cli.stack.permissions import drop_disallowed_settings
-from swarmpy.cli.stack.volumes import check_volumes
+from swarmpy.cli.stack.volumes import check_volumes, data_warnings
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.stack.configs_secrets import load_data
@@ -62,7 +62,10 @@ def show_plan(
                 for network in unused_networks(await list_stack_networks(client, name), desired)
             ]
             removed += [f"{noun} {one}" for noun, one in sorted(unused_data(await list_stack_data(client, name), data))]
-        return plan_deploy(services, existing, prune=prune, tasks=tasks), networks, removed
+        steps = plan_deploy(services, existing, prune=prune, tasks=tasks)
+        for warning in await data_warnings(client, steps):
+            session.warn(f"Warning: {warning}")
+        return steps, networks, removed
 
     steps, networks, removed = session.run(work)
     existing_networks = {network.name for network in networks}
