@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
+from swarmpy.model.release_progress import is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
@@ -56,6 +57,8 @@ def count_replicas(service: Service, tasks: Collection[Task], down: Container[st
     mode, replicas, running = service.spec.mode, service.desired_replicas, TaskState.RUNNING
     # `Task.is_endpoint`, inlined: for a healthy cluster, this loop is most of the work.
     serving = [t for t in tasks if t.ready and t.state is running is t.desired_state and t.node_id not in down]
+    if service.release.unpromoted_versions or service.release.min_serving_version:
+        serving = [task for task in serving if not is_withheld(service, task)]
     stable = {t.slot or t.pinned_to for t in serving if not (t.restarts and _is_in_crash_loop(t, now))}
     if not mode.kind.is_global and len(stable) >= replicas:
         return ReplicaCount(replicas, replicas)
