@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from swarmpy.manager.access.caller import Principal
 from swarmpy.model.access import Role
 from swarmpy.model.issues import ClusterIssue
+from swarmpy.model.service import Service
 
 _LIMITS: Final = {
     Role.VIEWER: "as a viewer, ask an operator or a deployer for logs and changes",
@@ -16,11 +17,11 @@ _LIMITS: Final = {
 }
 
 
-def issue_for(caller: Principal, issue: ClusterIssue, stack: str | None) -> ClusterIssue:
-    """Return an issue with a fix that the caller can follow. `stack` is its service's, or None for a node's issue."""
+def issue_for(caller: Principal, issue: ClusterIssue, service: Service | None) -> ClusterIssue:
+    """Return an issue with a fix that the caller can follow. `service` is None for a node's issue."""
     if caller.is_admin or not issue.fix:
         return issue
-    if stack is None:
+    if service is None:
         return replace(issue, fix=f"this needs an admin: {issue.fix}")
-    role = caller.role_on(stack)
+    role = caller.role_on(service.stack)
     return replace(issue, fix=f"{issue.fix} ({_LIMITS[role]})") if role in _LIMITS else issue

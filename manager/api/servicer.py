@@ -13,6 +13,7 @@ from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.ids import RandomBytes
+from swarmpy.manager.access.advice import issue_for
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.alerts.issues import find_issues
@@ -370,7 +371,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         ).issues
         if not current_caller().may(Role.VIEWER, ""):  # a node's issue may name the ports and routes of any stack
             issues = [issue for issue in issues if view.get(SERVICES, issue.object_id)]
-        del issues[MAX_ISSUES:]
+        issues = [issue_for(current_caller(), one, view.get(SERVICES, one.object_id)) for one in issues[:MAX_ISSUES]]
         return pb.ListIssuesResponse(issues=[cast(types.ClusterIssue, to_proto(issue)) for issue in issues])
 
     async def GetConsensus(self, request: pb.GetConsensusRequest, context: Any) -> pb.GetConsensusResponse:

@@ -8,6 +8,7 @@ from swarmpy.model.config import ConfigSpec
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.secret import SecretSpec
+from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, EndpointSpec, PortSpec
 from tests.support.api import expect_error, web_spec
 from tests.support.deployers import service_spec
@@ -51,5 +52,6 @@ async def test_a_refusal_lists_every_missing_exception(api):
 )
 def test_an_issues_fix_names_who_can_act(role, stack, fix):
     issue = ClusterIssue("key", "warning", "service", "id", "web", "is down", fix="do it")
-    assert issue_for(Principal("anna", (grant(role, "*"),)), issue, stack).fix == fix
-    assert issue_for(LOCAL_ADMIN, issue, stack) == issue
+    service = stack and Service(id="id", spec=service_spec(stack=stack))
+    assert issue_for(Principal("anna", (grant(role, "*"),)), issue, service).fix == fix
+    assert issue_for(LOCAL_ADMIN, issue, service) == issue
