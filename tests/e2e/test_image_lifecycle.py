@@ -11,9 +11,11 @@ from swarmpy.clock import SystemClock
 from swarmpy.daemon.node_file import ImageGc
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.labels import PruneFilter
+from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.worker.containerd.types import Container
 from swarmpy.worker.events import EventBus
+from swarmpy.worker.image.access import ImageUser
 from swarmpy.worker.image.collector import HISTORY_MIN_AGE_S, ImageGarbageCollector, containerd_disk_usage
 from swarmpy.worker.image.components import build_image_components
 from swarmpy.worker.image.task_images import CHECK_TIMEOUT_S, RECHECK_INTERVAL_S, TaskImageProvider
@@ -21,7 +23,7 @@ from swarmpy.worker.image.types import image_labels
 from tests.support.clock import FakeClock
 from tests.support.image_store import DRIVER
 from tests.support.images import Entry, ImageBuilder, write_layout_tar
-from tests.support.registries import Delay, Status
+from tests.support.registries import Delay, ScriptedRegistry, Status
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "containerd")]
 
@@ -222,3 +224,28 @@ async def test_prune_all_removes_the_spare_tags_of_an_image_in_use(rig, tmp_path
     assert (await catalog.prune(PruneFilter())).untagged == ()
     pruned = await catalog.prune(PruneFilter(), every=True)
     assert (pruned.untagged, pruned.deleted) == (("web:1", "web:3"), ())
+
+
+@pytest.mark.parametrize("is_pinned", [False, True])
+async def test_a_private_image_runs_only_for_stacks_that_the_registry_accepts(client, is_pinned):
+    login = Credentials("anna", "secret")
+
+    async def prepare(name, stack, auth, *, is_restricted=True):
+        user = ImageUser(stack, is_restricted)
+        await rig.tasks.ensure(name, task_id="task", version_id=f"{stack}.1", auth=auth, watch=None, user=user)
+
+    async with ScriptedRegistry("basic") as registry:
+        rig = Rig(client, registry)
+        tag = rig.publish("private")
+        name = f"{tag}@{built('private').digest}" if is_pinned else tag
+        await prepare(tag, "shop", login)
+        for auth in (None, Credentials("anna", "wrong")):
+            with pytest.raises(SwarmError) as refused:
+                await prepare(name, "blog", auth)
+            assert refused.value.code is Code.UNAUTHENTICATED
+        await prepare(name, "of-an-admin", None, is_restricted=False)
+        await prepare(name, "staging", login)
+    for stack in ("shop", "staging"):  # neither needs the registry or its credentials again
+        await prepare(name, stack, None)
+    with pytest.raises(SwarmError):
+        await prepare(name, "blog", None)

@@ -15,6 +15,7 @@ from swarmpy.model.endpoints import HostPort
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Container, Event, Mount, Process, ProcessExit, ProcessStatus, TaskExit
+from swarmpy.worker.image.access import ANY_USER, ImageUser
 from swarmpy.worker.image.config import ImageConfig
 from swarmpy.worker.image.types import Image, ProgressCallback, PullEvent, RootfsSnapshot
 from swarmpy.worker.network.attachment import Attachment
@@ -49,7 +50,14 @@ class FakeImages:
         self.events: list[PullEvent] = []
 
     async def ensure(
-        self, reference: str, *, task_id: str, version_id: str, auth: Credentials | None, watch: ProgressCallback | None
+        self,
+        reference: str,
+        *,
+        task_id: str,
+        version_id: str,
+        auth: Credentials | None,
+        watch: ProgressCallback | None,
+        user: ImageUser = ANY_USER,
     ) -> Image:
         if watch is not None:
             for event in self.events:

@@ -14,6 +14,7 @@ from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import ImageRecord, content_resource
+from swarmpy.worker.image.access import for_new_content
 from swarmpy.worker.image.fetch import PullSource, fetch_blob
 from swarmpy.worker.image.holds import InUseImageTracker
 from swarmpy.worker.image.leases import with_lease
@@ -43,6 +44,8 @@ class PullJob:
     platform: Platform
     watch: ProgressCallback
     for_service: bool = False
+    private_to: str | None = None
+    """The stack whose credentials a pull for a service uses; None if it has none."""
 
     @property
     def description(self) -> str:
@@ -131,6 +134,8 @@ class Puller:
                 if job.for_service:
                     old = await self._local.find_record(name)
                     labels = {SERVICE_LABEL: "true"} if old is None else old.labels
+                    if old is None or old.target.digest != target.digest:
+                        labels = for_new_content(labels, job.private_to)
                     if old is not None and old.target.digest != target.digest:
                         await self._keep_by_digest(job.source.name, old)
                 await self._client.images.put(ImageRecord(name, to_containerd_descriptor(target), labels))

@@ -18,7 +18,8 @@ from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy, RetryCallback
 from swarmpy.worker.containerd.client import ContainerdConnection
-from swarmpy.worker.containerd.types import Mount, SnapshotUsage
+from swarmpy.worker.containerd.types import ImageRecord, Mount, SnapshotUsage
+from swarmpy.worker.image.access import is_allowed, with_stack
 from swarmpy.worker.image.catalog import ImageCatalog
 from swarmpy.worker.image.fetch import PullSource
 from swarmpy.worker.image.local import LocalImages
@@ -49,6 +50,7 @@ class _PullRequest:
     refresh: bool
     for_service: bool
     retry_policy: RegistryRetryPolicy | None
+    stack: str
 
 
 class ImageStore:
@@ -109,6 +111,7 @@ class ImageStore:
         watch: ProgressCallback | None = None,
         for_service: bool = False,
         retry_policy: RegistryRetryPolicy | None = None,
+        stack: str = "",
     ) -> Image:
         """Return the image, pulling and unpacking it if it is missing. Concurrent identical requests share one pull.
 
@@ -119,6 +122,7 @@ class ImageStore:
             refresh: resolve the tag at the registry again, even if the image is present.
             for_service: lets garbage collection remove what this call pulls.
             retry_policy: replaces the default timeouts of the pull.
+            stack: that of the service. What it pulls with credentials is recorded as private to it.
 
         Raises:
             SwarmError: INVALID_ARGUMENT for a bad reference; registry or containerd errors. After a retryable error,
@@ -135,7 +139,7 @@ class ImageStore:
         if watch is not None:
             watch(PullEvent(record, PullStage.WAITING))
             watchers.append(watch)
-        request = _PullRequest(name, wanted, auth, refresh, for_service, retry_policy or self._retry_policy)
+        request = _PullRequest(name, wanted, auth, refresh, for_service, retry_policy or self._retry_policy, stack)
         try:
             return await self._pulls.run(request, lambda: self._pull_serialized(request))
         finally:
@@ -164,6 +168,13 @@ class ImageStore:
         return RegistryClient(
             self._settings, keychain, clock=self._clock, rng=self._rng, retry_policy=retry_policy, on_retry=on_retry
         )
+
+    async def allow_stack(self, image: Image, stack: str) -> None:
+        """Record that a stack may run a private image, unless its name has moved to another image."""
+        async with self._holds.lock:
+            record = await self.local.find_record(image.name)
+            if record is not None and record.target.digest == image.digest and not is_allowed(record.labels, stack):
+                await self._client.images.put(ImageRecord(record.name, record.target, with_stack(record.labels, stack)))
 
     async def has_image(self, reference: str) -> bool:
         """Return whether the image is present and unpacked for this platform."""
@@ -245,7 +256,8 @@ class ImageStore:
             self._notify_watchers(PullEvent(record, PullStage.WAITING, trouble=str(error)))
 
         async with self.registry(requested, request.auth, request.retry_policy, on_retry) as registry:
-            job = PullJob(PullSource(registry, requested), record, wanted, self._notify_watchers, request.for_service)
+            source, private_to = PullSource(registry, requested), request.stack if request.auth else None
+            job = PullJob(source, record, wanted, self._notify_watchers, request.for_service, private_to)
             return await self._puller.pull(job)
 
     def _notify_watchers(self, event: PullEvent) -> None:

@@ -13,6 +13,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.transport import RegistryRetryPolicy
+from swarmpy.worker.image.access import ANY_USER, ImageUser, is_allowed
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.store import ImageStore
 from swarmpy.worker.image.types import Image, ProgressCallback
@@ -44,7 +45,14 @@ class TaskImageProvider:
         self._next_check_s: dict[str, float] = {}
 
     async def ensure(
-        self, reference: str, *, task_id: str, version_id: str, auth: Credentials | None, watch: ProgressCallback | None
+        self,
+        reference: str,
+        *,
+        task_id: str,
+        version_id: str,
+        auth: Credentials | None,
+        watch: ProgressCallback | None,
+        user: ImageUser = ANY_USER,
     ) -> Image:
         """Return a task's image, pulling it if necessary. It is protected from garbage collection until the task is
         removed.
@@ -52,18 +60,40 @@ class TaskImageProvider:
         Args:
             version_id: the task's service version. Empty for a standalone container, which uses a local image without
                 checking its tag.
+
+        Raises:
+            SwarmError: the registry's error, also if it does not confirm a restricted user's access to a local image
+                that another stack pulled with credentials.
         """
         name = parse_reference(reference).canonical()
         holds = self._images.catalog.holds
         holds.hold(task_id, name.familiar())
         if version_id and not name.digest and self._next_check_s.get(version_id, 0.0) <= self._clock.monotonic():
-            await self._checks.run(version_id, lambda: self._refresh_tag(name, version_id, auth, watch))
-        image = await self._images.ensure(reference, auth=auth, watch=watch, for_service=bool(version_id))
-        holds.hold(task_id, image.config_digest)  # the tag may move before the container exists
+            await self._checks.run(version_id, lambda: self._refresh_tag(name, version_id, auth, watch, user.stack))
+        try:
+            image = await self._images.ensure(
+                reference, auth=auth, watch=watch, for_service=bool(version_id), stack=user.stack
+            )
+            holds.hold(task_id, image.config_digest)  # the tag may move before the container exists
+            if user.is_restricted:
+                key = (version_id, image.digest)
+                await self._checks.run(key, lambda: self._check_access(name, image, auth, user.stack))
+        except SwarmError as error:
+            if not version_id or error.code is not Code.UNAUTHENTICATED:
+                raise
+            # A login alone changes nothing on the nodes.
+            raise SwarmError(error.code, f"{error.message}, then deploy with `--with-registry-auth`") from error
         return image
 
+    async def _check_access(self, name: Reference, image: Image, auth: Credentials | None, stack: str) -> None:
+        record = await self._images.local.find_record(image.name)
+        if record is not None and record.target.digest == image.digest and is_allowed(record.labels, stack):
+            return
+        await self._resolve(name.with_digest(image.digest), auth)
+        await self._images.allow_stack(image, stack)
+
     async def _refresh_tag(
-        self, name: Reference, version_id: str, auth: Credentials | None, watch: ProgressCallback | None
+        self, name: Reference, version_id: str, auth: Credentials | None, watch: ProgressCallback | None, stack: str
     ) -> None:
         """Update a local tag from its registry. On any failure the tag stays as it is."""
         record = await self._images.local.find_record(str(name))
@@ -71,7 +101,13 @@ class TaskImageProvider:
         try:
             if record is not None and await self._resolve(name, auth) != record.target.digest:
                 image = await self._images.ensure(
-                    str(name), auth=auth, refresh=True, watch=watch, for_service=True, retry_policy=_PULL_RETRY_POLICY
+                    str(name),
+                    auth=auth,
+                    refresh=True,
+                    watch=watch,
+                    for_service=True,
+                    retry_policy=_PULL_RETRY_POLICY,
+                    stack=stack,
                 )
                 _log.info("image_tag_updated", image=name.familiar(), old=record.target.digest, new=image.digest)
         except SwarmError as error:

@@ -38,6 +38,7 @@ from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.container.teardown import ContainerTeardown
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
 from swarmpy.worker.executor.ports import PortPool
+from swarmpy.worker.image.access import ANY_USER, ImageUser
 from swarmpy.worker.image.components import ImageComponents, build_image_components
 from swarmpy.worker.image.store import ImageStore
 from swarmpy.worker.image.types import Image, ProgressCallback, RootfsSnapshot
@@ -106,10 +107,17 @@ class LazyImageStore:
         return self._components.images.snapshotter
 
     async def ensure(
-        self, reference: str, *, task_id: str, version_id: str, auth: Credentials | None, watch: ProgressCallback | None
+        self,
+        reference: str,
+        *,
+        task_id: str,
+        version_id: str,
+        auth: Credentials | None,
+        watch: ProgressCallback | None,
+        user: ImageUser = ANY_USER,
     ) -> Image:
         tasks = (await self.components()).tasks
-        return await tasks.ensure(reference, task_id=task_id, version_id=version_id, auth=auth, watch=watch)
+        return await tasks.ensure(reference, task_id=task_id, version_id=version_id, auth=auth, watch=watch, user=user)
 
     async def snapshot(self, key: str, image: Image) -> RootfsSnapshot:
         """Return the snapshot for a container's root file system, and write its layer name where Docker tools expect

@@ -10,6 +10,7 @@ from swarmpy.model.endpoints import HostPort
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Container, Event, Mount, Process, ProcessExit
+from swarmpy.worker.image.access import ANY_USER, ImageUser
 from swarmpy.worker.image.types import Image, ProgressCallback, RootfsSnapshot
 from swarmpy.worker.network.attachment import Attachment
 
@@ -20,7 +21,14 @@ class ImageProvider(Protocol):
     @property
     def snapshotter(self) -> str: ...
     async def ensure(
-        self, reference: str, *, task_id: str, version_id: str, auth: Credentials | None, watch: ProgressCallback | None
+        self,
+        reference: str,
+        *,
+        task_id: str,
+        version_id: str,
+        auth: Credentials | None,
+        watch: ProgressCallback | None,
+        user: ImageUser = ANY_USER,
     ) -> Image: ...
     async def snapshot(self, key: str, image: Image) -> RootfsSnapshot: ...
     async def mounts(self, key: str) -> tuple[Mount, ...]: ...

@@ -1,0 +1,46 @@
+"""The stacks that may run an image that was pulled with a service's credentials. Pure.
+
+They are listed in a label of the image's records. A record without it, such as that of an image that an admin pulled,
+built or loaded, is open to every stack.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+STACKS_LABEL: Final = "swarmpy.allowed-stacks"
+_MAX_STACKS: Final = 50
+"""containerd limits a label to 4 KiB. A stack that is dropped asks the registry again."""
+
+
+class ImageUser(NamedTuple):
+    """The stack of a task, which may be empty. `is_restricted` means that it needs its own access to private images."""
+
+    stack: str = ""
+    is_restricted: bool = False
+
+
+ANY_USER: Final = ImageUser()
+
+
+def is_allowed(labels: Mapping[str, str], stack: str) -> bool:
+    return STACKS_LABEL not in labels or _entry(stack) in labels[STACKS_LABEL].split(",")
+
+
+def with_stack(labels: Mapping[str, str], stack: str) -> dict[str, str]:
+    """Return a record's labels with a stack added to those that may run the image."""
+    entries = dict.fromkeys((*filter(None, labels.get(STACKS_LABEL, "").split(",")), _entry(stack)))
+    return {**labels, STACKS_LABEL: ",".join(list(entries)[-_MAX_STACKS:])}
+
+
+def for_new_content(labels: Mapping[str, str], private_to: str | None) -> dict[str, str]:
+    """Return the labels of a record that gets another image, pulled with the credentials of `private_to`, if any."""
+    kept = {key: value for key, value in labels.items() if key != STACKS_LABEL}
+    return kept if private_to is None else with_stack(kept, private_to)
+
+
+def _entry(stack: str) -> str:
+    """Return a digest, because a stack is named by a label, which may be empty, long, or contain commas."""
+    return hashlib.sha256(stack.encode()).hexdigest()[:32]
