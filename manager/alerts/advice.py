@@ -91,6 +91,13 @@ def for_unserved_ports(node: Node) -> IssueAdvice:
     return IssueAdvice(_quote(cause), f"free the port on {node.name}, or publish another one")
 
 
+def for_firewall(node: Node) -> IssueAdvice:
+    fix = f"as root on {node.name}, make that change, and save it in the firewall's configuration"
+    return IssueAdvice(
+        _quote("; ".join(node.description.firewall_problems)), f"{fix}; `swarmpy info` there shows it too"
+    )
+
+
 def for_user_port(node: Node) -> IssueAdvice:
     fix = f"free the port on {node.name}, or choose another with `swarmpy swarm update --user-port PORT`"
     return IssueAdvice(_quote(node.user_port_problem), f"{fix}; for other causes, read that manager's log")

@@ -143,6 +143,11 @@ def _check_node(view: StoreView, node: Node, disk_usage: float | None, now: floa
     if node.manager is not None and node.user_port_problem:
         summary = "does not serve the user port"
         yield _IssueDetails(Condition.USER_PORT_FAILED, Severity.WARNING, summary, advice.for_user_port(node))
+    if node.description.firewall_problems:
+        summary = "has a firewall that blocks task traffic"
+        yield _IssueDetails(
+            Condition.FIREWALL_BLOCKS_TASK_TRAFFIC, Severity.CRITICAL, summary, advice.for_firewall(node)
+        )
     if node.unserved_ports:
         summary = "cannot serve a published port"
         yield _IssueDetails(Condition.PORT_UNSERVED, Severity.WARNING, summary, advice.for_unserved_ports(node))

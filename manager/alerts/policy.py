@@ -25,6 +25,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.ROUTES_UNSERVED: 60.0,
     Condition.ROUTES_FAILING: 60.0,
     Condition.USER_PORT_FAILED: 60.0,
+    Condition.FIREWALL_BLOCKS_TASK_TRAFFIC: 60.0,
 }
 """The conditions that cause alerts, and how long each must last."""
 RESOLVE_AFTER_S: Final = 5.0

@@ -53,7 +53,8 @@ _VISIBLE_FIELDS: Final[Mapping[str, str]] = {
     "NetworkAttachment": "target aliases address links mac_address",
     "NetworkSpec": "name labels subnet gateway ip_range aux_addresses config_from",
     "Node": "id message addr data_addr boot_id",
-    "NodeDescription": "hostname engine_labels engine_version capabilities container_runtime storage_driver subnets",
+    "NodeDescription": "hostname engine_labels engine_version capabilities container_runtime storage_driver subnets "
+    "firewall_problems",
     "NodeSecurity": "issuer trusted",
     "NodeSpec": "name labels",
     "Placement": "constraints preferences platforms",

@@ -412,14 +412,18 @@ class Dispatcher:
             await self._publish_due.wait()
             self._publish_due.clear()
             self.endpoints.publish()
-            sessions = [
-                session for session in self._sessions.values() if session.wants_endpoints or session.has_stopping_tasks
-            ]
-            for start in range(0, len(sessions), WAKE_BATCH_SIZE):
-                for session in sessions[start : start + WAKE_BATCH_SIZE]:
-                    session.wake()
-                await asyncio.sleep(0)
+            await self._wake_for_endpoints()
             await self._clock.sleep(len(self._sessions) * PUBLISH_DELAY_PER_SESSION_S)
+
+    async def _wake_for_endpoints(self) -> None:
+        """Wake the sessions in batches. As a separate function, it keeps no ended session alive between rounds."""
+        sessions = [
+            session for session in self._sessions.values() if session.wants_endpoints or session.has_stopping_tasks
+        ]
+        for start in range(0, len(sessions), WAKE_BATCH_SIZE):
+            for session in sessions[start : start + WAKE_BATCH_SIZE]:
+                session.wake()
+            await asyncio.sleep(0)
 
     async def _expire_heartbeats(self) -> None:
         while True:

@@ -21,7 +21,7 @@ from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
 from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
@@ -269,9 +269,10 @@ def _register_node(
         node = tx.get(NODES, node_id)
         if node is None:
             raise node_removed()
+        may_store_all = any(cluster.feature_level >= features.FIREWALL_PROBLEMS for cluster in tx.all(CLUSTERS))
         registered = msgspec.structs.replace(
             node,
-            description=description,
+            description=description if may_store_all else msgspec.structs.replace(description, firewall_problems=()),
             state=NodeState.READY,
             message="",
             addr=hello.addr,

@@ -136,6 +136,9 @@ ROUTE_OPTIONS: Final = 8
 QUOTAS: Final = 8
 """Minimum feature level for grants with a quota."""
 
+FIREWALL_PROBLEMS: Final = 8
+"""Minimum feature level for recording the firewalls that block a node's task traffic."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

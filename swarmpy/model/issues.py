@@ -32,6 +32,7 @@ class Condition(enum.StrEnum):
     ROUTES_UNSERVED = "routes_unserved"
     ROUTES_FAILING = "routes_failing"
     USER_PORT_FAILED = "user_port_failed"
+    FIREWALL_BLOCKS_TASK_TRAFFIC = "firewall_blocks_task_traffic"
 
 
 class ClusterIssue(Model, frozen=True):

@@ -75,7 +75,8 @@ class NodeDescription(Model, frozen=True):
     """The description that a node sends when it opens a session.
 
     `container_runtime` (such as `containerd 1.6.20`) and `storage_driver` are empty if the runtime is missing or
-    unresponsive. `subnets` (CIDR) are the host's routed subnets, which cluster networks avoid.
+    unresponsive. `subnets` (CIDR) are the host's routed subnets, which cluster networks avoid. `firewall_problems` has
+    a message, with its fix, for each firewall on the host that blocks task traffic.
     """
 
     hostname: str = ""
@@ -87,6 +88,7 @@ class NodeDescription(Model, frozen=True):
     container_runtime: str = ""
     storage_driver: str = ""
     subnets: tuple[str, ...] = ()
+    firewall_problems: tuple[str, ...] = ()
 
 
 class ManagerStatus(Model, frozen=True):

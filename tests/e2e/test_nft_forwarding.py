@@ -155,6 +155,20 @@ def test_other_dropping_chains_are_reported_but_not_changed(lab: HostLab) -> Non
     assert forwarding(lab).ensure() == ()
 
 
+@pytest.mark.parametrize("last_rule", ["drop", "counter log reject"])
+def test_chain_that_ends_by_dropping_everything_is_reported(lab: HostLab, last_rule: str) -> None:
+    lab.host.run("nft", "add table inet admin; add chain inet admin fw { type filter hook forward priority 5; }")
+    lab.host.run("nft", "add rule inet admin fw tcp dport 25 drop")
+    assert forwarding(lab).ensure() == ()
+    lab.host.run("nft", f"add rule inet admin fw {last_rule}")
+    (message,) = forwarding(lab).ensure()
+    for command, expected in (("add", (message,)), ("insert", ())):
+        for rule in message.partition("insert at its top: ")[2].split("; "):
+            lab.host.run("nft", f"{command} rule inet admin fw {rule.replace(LINKS.prefix, 'sp')}")
+        assert forwarding(lab).ensure() == expected
+    assert works(lab)
+
+
 @pytest.mark.needs("iptables")
 def test_rules_are_compatible_with_iptables(lab: HostLab) -> None:
     for words in ("-P FORWARD DROP", "-N DOCKER-USER", "-A FORWARD -j DOCKER-USER"):

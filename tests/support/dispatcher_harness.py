@@ -118,10 +118,13 @@ class ScriptedWorker:
         boot_id: str = "",
         welcome: bool = True,
         edge: bool = False,
+        firewall_problems: tuple[str, ...] = (),
     ) -> None:
         capabilities = (Capability.PROCESS, *((Capability.DATA_PLANE,) if plane else ()))
         capabilities += (Capability.EDGE,) if edge else ()
-        description = NodeDescription(hostname="host", capabilities=tuple(str(c) for c in capabilities))
+        description = NodeDescription(
+            hostname="host", capabilities=tuple(str(c) for c in capabilities), firewall_problems=firewall_problems
+        )
         message = pb.Hello(
             protocol_min=1,
             protocol_max=1,

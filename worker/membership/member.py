@@ -101,6 +101,7 @@ class ClusterComponents:
         self._counters: Counters | None = None
         self._route_traffic: Sequence[RouteTraffic] = ()
         self._reported_subnets: frozenset[str] = frozenset()
+        self._reported_firewall_problems: tuple[str, ...] = ()
         self._role = identity.role
         self.identity = identity
         self.machine = runtime.machine
@@ -177,6 +178,7 @@ class ClusterComponents:
                     group.create_task(self._renewal.run())
                     group.create_task(self._role_watch.run())
                 group.create_task(self._report_routes())
+                group.create_task(self._report_firewall_problems())
                 if self._runtime.api is not None:
                     group.create_task(self._runtime.api.attacher.run(self._attachment_client()))
                     group.create_task(self._report_volume_drivers(self._runtime.api.containers.volume_drivers))
@@ -226,6 +228,9 @@ class ClusterComponents:
         """Return the node description. A leaving node advertises no capability to run tasks."""
         description = await self._runtime.describe()
         self._reported_subnets = frozenset(description.subnets)
+        if (networks := self._runtime.networks) is not None:
+            self._reported_firewall_problems = networks.problems
+            description = msgspec.structs.replace(description, firewall_problems=networks.problems)
         if not self._leaving:
             return description
         # Connections are still drained while tasks stop, and routes must outlast a reboot.
@@ -238,6 +243,13 @@ class ClusterComponents:
             new = frozenset(self._runtime.routed_subnets()) - self._reported_subnets
             if new and self.session.connected_to:
                 self.session.resend_description(f"the machine has new routes to {', '.join(sorted(new))}")
+
+    async def _report_firewall_problems(self) -> None:
+        """Report to the managers when a firewall starts or stops blocking task traffic."""
+        while (networks := self._runtime.networks) is not None:
+            await networks.wait_for_check()
+            if networks.problems != self._reported_firewall_problems and self.session.connected_to:
+                self.session.resend_description("the machine's firewall has changed")
 
     async def _report_volumes(self, volumes: VolumeStore) -> None:
         from swarmpy.worker.volume.inventory import report_local_volumes  # only nodes that run containers need it

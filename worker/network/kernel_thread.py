@@ -59,6 +59,7 @@ class NetworkThread:
         self._problem = ""
         self._repair_needed = asyncio.Event()
         self._must_reopen = False
+        self._checked = asyncio.Event()
 
     @property
     def is_requested(self) -> bool:
@@ -68,6 +69,11 @@ class NetworkThread:
     def problems(self) -> tuple[str, ...]:
         """Messages describing known problems that block task traffic."""
         return () if self._machine is None else self._machine.problems
+
+    async def wait_for_check(self) -> None:
+        """Wait until the host has been checked again, after which `problems` may have changed."""
+        await self._checked.wait()
+        self._checked.clear()
 
     def request_open(self) -> None:
         """Request that the `HostNetwork` be opened, without waiting."""
@@ -126,6 +132,7 @@ class NetworkThread:
             on_open()
             with self._removals(self._repair_needed.set):
                 while not self._must_reopen:
+                    self._checked.set()
                     await wait_with_timeout(self._clock, REPAIR_INTERVAL_S, self._repair_needed.wait())
                     if self._repair_needed.is_set() and not self._must_reopen:
                         await self._clock.sleep(SETTLE_S)

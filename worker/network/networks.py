@@ -127,6 +127,10 @@ class NodeNetworks:
         """Messages describing known problems that block task traffic."""
         return self._thread.problems
 
+    async def wait_for_check(self) -> None:
+        """Wait until the host has been checked again, after which `problems` may have changed."""
+        await self._thread.wait_for_check()
+
     async def run(self) -> None:
         """Maintain links and tables until cancelled. They stay in the kernel afterwards."""
         if self._has_attached_tasks() or self._dnat_record_path.exists() or any(self._gateways()):

@@ -3170,6 +3170,7 @@ class NodeDescription(_message.Message):
     CONTAINER_RUNTIME_FIELD_NUMBER: _builtins.int
     STORAGE_DRIVER_FIELD_NUMBER: _builtins.int
     SUBNETS_FIELD_NUMBER: _builtins.int
+    FIREWALL_PROBLEMS_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     engine_version: _builtins.str
     container_runtime: _builtins.str
@@ -3187,6 +3188,10 @@ class NodeDescription(_message.Message):
     def subnets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """CIDRs of the host's own routes"""
 
+    @_builtins.property
+    def firewall_problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """firewalls that block task traffic, each with its fix"""
+
     def __init__(
         self,
         *,
@@ -3199,10 +3204,11 @@ class NodeDescription(_message.Message):
         container_runtime: _builtins.str = ...,
         storage_driver: _builtins.str = ...,
         subnets: _abc.Iterable[_builtins.str] | None = ...,
+        firewall_problems: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["platform", b"platform", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "hostname", b"hostname", "platform", b"platform", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "container_runtime", b"container_runtime", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "firewall_problems", b"firewall_problems", "hostname", b"hostname", "platform", b"platform", "resources", b"resources", "storage_driver", b"storage_driver", "subnets", b"subnets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

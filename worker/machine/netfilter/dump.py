@@ -39,12 +39,16 @@ class NftChainInfo:
 
 @dataclass(frozen=True)
 class NftRuleInfo:
-    """A rule. `goes_to` lists its jump and goto targets, and `compared` the values of its `cmp` expressions."""
+    """A rule. `goes_to` lists its jump and goto targets, and `compared` the values of its `cmp` expressions.
+
+    `drops_all` is whether it drops or rejects every packet that reaches it.
+    """
 
     handle: int
     comment: str
     goes_to: tuple[str, ...]
     compared: tuple[bytes, ...] = ()
+    drops_all: bool = False
 
 
 def tables(sock: Netfilter, family: int = IPV4) -> list[NftTableInfo]:
@@ -76,17 +80,22 @@ def rules(sock: Netfilter, table: str, chain: str, family: int = IPV4) -> list[N
 def _rule(row: Attributes) -> NftRuleInfo:
     """Decode a rule. Its comment may be a match expression, which is how iptables-restore writes comments."""
     goes_to, comments, compared = [], [comment(row.get(7, b""))], []
+    drops, is_conditional = False, False
     for _, raw in iter_attributes(row.get(4, b"")):
         expression = parse(raw)
         name, attributes = string(expression.get(1, b"")), parse(expression.get(2, b""))
+        drops |= name == "reject"
+        is_conditional |= name not in ("immediate", "reject", "counter", "log")
         if name == "immediate":
             verdict = parse(parse(attributes.get(2, b"")).get(2, b""))
+            drops |= 1 in verdict and signed(verdict[1]) == NftVerdictCode.DROP
             goes_to.append(string(verdict.get(2, b"")))
         elif name == "cmp":
             compared.append(parse(attributes.get(3, b"")).get(1, b""))
         elif name == "match" and string(attributes.get(1, b"")) == "comment":
             comments.append(string(attributes.get(3, b"").partition(b"\0")[0]))
-    return NftRuleInfo(number(row[3]), next(filter(None, comments), ""), tuple(filter(None, goes_to)), tuple(compared))
+    first_comment, targets = next(filter(None, comments), ""), tuple(filter(None, goes_to))
+    return NftRuleInfo(number(row[3]), first_comment, targets, tuple(compared), drops and not is_conditional)
 
 
 def count_rules(sock: Netfilter, table: str) -> int:

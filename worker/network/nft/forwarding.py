@@ -10,6 +10,8 @@ restarted Docker inserts its rules above ours, but none of them match our interf
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import takewhile
 from typing import Final
 
 from swarmpy.worker.machine.netfilter import dump
@@ -17,6 +19,8 @@ from swarmpy.worker.machine.netfilter.batch import IPV4, NetfilterHook, NftBatch
 from swarmpy.worker.machine.netfilter.expressions import ACCEPT, Counter
 from swarmpy.worker.machine.netfilter.matches import in_interface, out_interface
 from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.network.link.names import COMMON_PREFIX
+from swarmpy.worker.network.nft import firewalld
 from swarmpy.worker.network.nft.firewalld import Firewalld
 from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
 
@@ -84,20 +88,24 @@ class ForwardChainRules:
     def _forward_chain(self) -> dump.NftChainInfo | None:
         return next((row for row in dump.chains(self._sock) if (row.table, row.name) == (TABLE, CHAIN)), None)
 
-    def _blocking_chain_messages(self) -> list[str]:
-        return [
-            f"chain {row.name} of the nf_tables table {family} {row.table} drops forwarded packets by default, "
-            f'including those of tasks; add to it: iifname "{self._prefix}*" accept; oifname "{self._prefix}*" '
-            "accept"
-            for family, number in FAMILIES.items()
-            for row in dump.chains(self._sock, number)
-            if row.hook == NetfilterHook.FORWARD and row.policy == POLICY_DROP
-            if (family, row.table, row.name) != ("ip", TABLE, CHAIN) and not self._has_accept_rules(row, number)
-        ]
+    def _blocking_chain_messages(self) -> Iterator[str]:
+        """Yield a message for each other forward chain that drops by default, and has no rules for our interfaces."""
+        for family, number in FAMILIES.items():
+            for row in dump.chains(self._sock, number):
+                if row.hook != NetfilterHook.FORWARD or (family, row.table, row.name) == ("ip", TABLE, CHAIN):
+                    continue
+                rules = dump.rules(self._sock, row.table, row.name, number)
+                reachable = [*takewhile(lambda rule: not rule.drops_all, rules)]
+                has_final_drop = len(reachable) < len(rules)
+                is_firewalld = row.table == firewalld.TABLE  # `Firewalld` reports on that one
+                drops = row.policy == POLICY_DROP or (has_final_drop and not is_firewalld)
+                if drops and sum(map(self._matches_our_links, reachable)) < 2:  # one rule per direction
+                    yield (
+                        f"chain {row.name} of the nf_tables table {family} {row.table} drops forwarded packets by "
+                        f"default, including those of tasks; {'insert at its top' if has_final_drop else 'add to it'}: "
+                        f'iifname "{self._prefix}*" accept; oifname "{self._prefix}*" accept'
+                    )
 
-    def _has_accept_rules(self, row: dump.NftChainInfo, family: int) -> bool:
-        """Return whether a chain already has the rules for our interfaces that `_blocking_chain_messages`
-        recommends.
-        """
-        there = dump.rules(self._sock, row.table, row.name, family)
-        return sum(self._prefix.encode() in rule.compared for rule in there) >= 2  # one per direction
+    def _matches_our_links(self, rule: dump.NftRuleInfo) -> bool:
+        """Return whether a rule names this node's interfaces, or those of any node (`sp*`)."""
+        return not {self._prefix.encode(), COMMON_PREFIX.encode()}.isdisjoint(rule.compared)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.job import Run
-from swarmpy.model.node import ManagerStatus, Node, NodeSpec
+from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
@@ -73,6 +73,12 @@ async def test_a_node_that_is_joining_is_not_down():
 
 async def test_a_node_name_is_quoted_in_commands():
     assert "rm 'a; b'`" in (await only_issue(replace(DOWN, spec=NodeSpec(name="a; b")))).fix
+
+
+async def test_a_firewall_that_blocks_task_traffic_is_an_issue_with_the_nodes_own_advice():
+    issue = await only_issue(replace(NODE, description=NodeDescription(firewall_problems=("add to it: a rule",))))
+    assert (issue.condition, issue.cause) == ("firewall_blocks_task_traffic", "add to it: a rule")
+    assert "as root on node1" in issue.fix
 
 
 async def test_an_unreachable_manager_is_an_issue():

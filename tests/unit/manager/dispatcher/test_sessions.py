@@ -138,6 +138,14 @@ async def test_unserved_ports_are_stored_only_at_their_feature_level(tmp_path: P
             assert harness.node().unserved_ports == stored
 
 
+async def test_firewall_problems_are_stored_only_at_their_feature_level(tmp_path: Path) -> None:
+    async with run_dispatcher(tmp_path) as harness:
+        for level, stored in ((features.FIREWALL_PROBLEMS - 1, ()), (features.FIREWALL_PROBLEMS, ("it drops",))):
+            await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=level))
+            async with harness.worker(firewall_problems=("it drops",)):
+                assert harness.node().description.firewall_problems == stored
+
+
 async def test_invalid_status_reports_are_ignored(tmp_path: Path) -> None:
     async with run_dispatcher(tmp_path) as harness, harness.worker(node_id="n2") as other, harness.worker() as worker:
         await other.report(1, report("t1", TaskState.FAILED), report("nobody", TaskState.FAILED))
@@ -162,6 +170,7 @@ async def test_endpoints_revision_is_trusted_only_with_a_known_boot_id(tmp_path:
     async with run_dispatcher(tmp_path) as harness:
         async with harness.worker(boot_id="b") as worker:
             revision = decoder().decode((await worker.next("endpoints")).update).revision
+        await harness.clock.advance(0.01)  # publishing the boot id has started the delay between two updates
         async with harness.worker(boot_id="b", applied=revision) as worker:
             await worker.report(1, report("t1", TaskState.RUNNING, ready=True))
             assert not decoder().decode((await worker.next("endpoints")).update).complete
