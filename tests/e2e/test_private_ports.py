@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from pathlib import Path
 
+import dnslib
 import msgspec
 import pytest
 
 from scripts.cluster import Node, NodeLocation
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.task import Task
+from swarmpy.worker.machine.namespace import open_in
 from tests.support.link_hosts import connect
 from tests.support.load import HttpLoad
 from tests.support.overlay_swarm import OverlaySwarm
@@ -42,6 +45,8 @@ async def test_private_ports_accept_nodes_and_reject_other_hosts() -> None:
         assert [accepts(node.location, *place) for node in swarm.nodes for place in places] == [True] * 4
         assert [accepts(stranger, *place) for place in places] == [False] * 2
         assert [accepts(stranger, node.address, PUBLISHED) for node in swarm.nodes] == [True] * 2
+        tasks_use_only_published_ports(swarm, tasks, places)
+        dns_refuses_other_hosts_and_tasks(swarm, stranger, tasks)
 
         late = await swarm.add("node3")
         await swarm.join([late])
@@ -63,6 +68,25 @@ async def test_private_ports_accept_nodes_and_reject_other_hosts() -> None:
 
         await swarm.until(is_a_stranger, what="a node that has left reaches them no more")
         await swarm.remove("web")
+
+
+def tasks_use_only_published_ports(swarm: OverlaySwarm, tasks: list[Task], places: list[tuple[str, int]]) -> None:
+    inside = NodeLocation("", swarm.netns_path(tasks[0]))
+    assert [accepts(inside, *place) for place in places] == [False] * 2
+    assert [accepts(inside, node.address, PUBLISHED) for node in swarm.nodes] == [True] * 2
+
+
+def dns_refuses_other_hosts_and_tasks(swarm: OverlaySwarm, stranger: NodeLocation, tasks: list[Task]) -> None:
+    node, question = swarm.manager, dnslib.DNSRecord.question("web.swarm", "SRV")
+
+    def response_codes(namespace: Path | None) -> set[str]:
+        replies = (
+            open_in(namespace, partial(question.send, node.address, tcp=tcp, timeout=5)) for tcp in (False, True)
+        )
+        return {dnslib.RCODE[dnslib.DNSRecord.parse(reply).header.rcode] for reply in replies}
+
+    assert response_codes(node.location.netns) == {"NOERROR"}
+    assert [response_codes(one) for one in (stranger.netns, *map(swarm.netns_path, tasks))] == [{"REFUSED"}] * 3
 
 
 async def host_places(swarm: OverlaySwarm, tasks: list[Task]) -> list[tuple[str, int]]:

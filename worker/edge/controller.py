@@ -75,6 +75,7 @@ class EdgeController:
         self._table = build_table(self._state or EMPTY)
         self._endpoints = EndpointTable()
         self._has_endpoints = False
+        self._unreachable: frozenset[tuple[str, int]] = frozenset()
         self._on_applied: Callable[[], None] | None = None
         self._contents: Contents | None = None  # None: it must be read from HAProxy
         self._is_stale = True
@@ -114,6 +115,11 @@ class EdgeController:
         touched = change.changed | change.removed if change is not None else frozenset()
         self._is_stale |= update.complete or any(r.service_id in touched for r in self._table.routes.values())
         self._has_endpoints |= update.complete
+        self._wake.set()
+
+    def set_unreachable(self, ports: frozenset[tuple[str, int]]) -> None:
+        """Set the addresses and ports of the tasks on lost nodes, which get neither requests nor retries."""
+        self._unreachable, self._is_stale = ports, True
         self._wake.set()
 
     async def _read_stats(self) -> dict[Server, ServerStats] | None:
@@ -262,7 +268,7 @@ class EdgeController:
                 endpoints = EndpointTable()
                 endpoints.apply(await asyncio.to_thread(self._saved_endpoints))
             scaling_to_zero = {key for key, service in endpoints.services.items() if service.scales_to_zero}
-            desired = desired_contents(table, endpoints.backends, current, scaling_to_zero)
+            desired = desired_contents(table, endpoints.backends, current, scaling_to_zero, self._unreachable)
             await self._sync_certificates(state)  # first, because the maps make the health check pass
             await self._api.execute(plan_commands(current, desired))
             current, self._loaded = desired, state

@@ -111,6 +111,8 @@ class ClusterComponents:
             self._connect_data_plane, clock, rng, runtime.kernel_tables, publishing
         )
         self.edge = RouteUpdateForwarder(node_env, self.endpoints, self._report_edge, clock)
+        if runtime.networks is not None:
+            runtime.networks.lost_tasks.subscribe(self.edge.set_unreachable)
         self._tunnels = TunnelRunner(
             lambda address: self.dial(address, PING_S), node_env.node_socket, self._report_tunnel
         )

@@ -62,11 +62,14 @@ class LostTaskMonitor:
         self._suspect_until_s: dict[TaskAddress, float] = {}
         self._unresponsive: frozenset[TaskAddress] = frozenset()
         self._problem = ""
-        self._listeners: list[Callable[[frozenset[tuple[str, int]]], None]] = []
+        self._listener: Callable[[frozenset[tuple[str, int]]], None] | None = None
 
     def subscribe(self, listener: Callable[[frozenset[tuple[str, int]]], None]) -> None:
-        """Call `listener` with all unresponsive host ports, as address and port, whenever they change."""
-        self._listeners.append(listener)
+        """Call `listener` with all unresponsive host ports, as address and port, whenever they change.
+
+        It replaces the previous listener, which belonged to an earlier membership in a cluster.
+        """
+        self._listener = listener
 
     def wake(self) -> None:
         """Look for suspect tasks, after an endpoint update."""
@@ -105,9 +108,8 @@ class LostTaskMonitor:
 
     def _set_unresponsive(self, addresses: frozenset[TaskAddress]) -> None:
         before, self._unresponsive = self._unresponsive, addresses
-        if addresses != before:
-            for listener in self._listeners:
-                listener(frozenset((one.address, one.port) for one in addresses if one.port))
+        if addresses != before and self._listener is not None:
+            self._listener(frozenset((one.address, one.port) for one in addresses if one.port))
 
     def _has_failed(self, address: TaskAddress, result: TcpProbeResult) -> bool:
         # On a network, a refusal comes from the task's own namespace. On a host port it comes from the host, which may

@@ -121,3 +121,12 @@ def test_a_routes_latency_is_weighted_by_its_tasks_new_responses():
     }
     (row,) = route_counts_between({one: ServerStats(responses=(0, 9, 0, 0, 0))}, now, {"route": "shop"})
     assert (row.address, row.responses, row.latency_s) == ("shop", (0, 3, 0, 0, 1), 2.0)
+
+
+@pytest.mark.parametrize("is_withdrawn", [False, True])
+def test_a_routes_last_server_is_disabled_while_it_is_unreachable(is_withdrawn):
+    table = table_of(SHOP)
+    backends = [] if is_withdrawn else [Backend("a", "web", 1, "node", "10.0.0.1", (HostPort(80, 20000),))]
+    lost = desired_contents(table, lambda _: backends, contents(table, "a"), unreachable={("10.0.0.1", 20000)})
+    assert (set(lost.servers.values()), len(lost.maps["waiting"])) == ({False}, 1)
+    assert set(contents(table, "a", current=lost).servers.values()) == {True}
