@@ -64,6 +64,9 @@ def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], cha
             return  # the cluster's first secret creates the key
     elif table is tables.TOKENS and before is not None and after is None and caller.owns(before):
         return
+    elif table is tables.CERTIFICATES and after is not None:
+        _check_certificate(view, caller, after.id)
+        return
     stack = owning_stack(view, table, after or before)
     if stack is None:
         raise caller.denied(f"change the cluster's {table.name.replace('_', ' ')}", Role.ADMIN)
@@ -80,6 +83,15 @@ def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], cha
         role, action = Role.DEPLOYER, f"change the registry credentials of service {after.name}"
     if not caller.may(role, stack):
         raise caller.denied(action, role, stack)
+
+
+def _check_certificate(view: StoreView, caller: Principal, host: str) -> None:
+    """A host's certificate belongs to every stack that has a route for one of its paths."""
+    services = (one for one in view.all(tables.SERVICES) if any(host in route.hosts for route in one.spec.routes))
+    stacks = sorted({service.stack for service in services})
+    if not any(caller.may(Role.DEPLOYER, stack) for stack in stacks):
+        visible = next((stack for stack in stacks if caller.role_on(stack)), None)
+        raise caller.denied(f"renew the certificate of {host}", Role.DEPLOYER, visible)
 
 
 def _has_known_credentials(

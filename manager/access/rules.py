@@ -55,6 +55,7 @@ RULES: Final[Mapping[str, MethodRule]] = {
     **_each(Role.DEPLOYER, "create services", "Control", "CreateService CheckSpec"),
     **_each(Role.DEPLOYER, "remove services", "Control", "RemoveService"),
     **_each(Role.DEPLOYER, "start tasks without their volumes", "Control", "ReleaseService"),
+    **_each(Role.DEPLOYER, "renew certificates", "Routes", "ForceRenewal"),
     **_each(Role.DEPLOYER, "change networks", "Control", "CreateNetwork RemoveNetwork"),
     **_each(Role.DEPLOYER, "change configs", "Control", "CreateConfig UpdateConfig RemoveConfig"),
     **_each(Role.DEPLOYER, "change secrets", "Control", "CreateSecret UpdateSecret RemoveSecret"),

@@ -1,4 +1,4 @@
-"""The Routes gRPC service: the status of routes, and the internal root certificate."""
+"""The Routes gRPC service: the status of routes, forced renewals, and the internal root certificate."""
 
 from __future__ import annotations
 
@@ -9,16 +9,22 @@ import msgspec
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.api.v1 import edge_pb2_grpc
 from swarmpy.clock import Clock
-from swarmpy.errors import not_found
+from swarmpy.errors import not_found, precondition
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.access.visibility import unfiltered
+from swarmpy.manager.access.visibility import unfiltered, visible
+from swarmpy.manager.api.cluster import get_cluster, require_feature_level
+from swarmpy.manager.api.request_ids import checked_request_id
 from swarmpy.manager.certificates.orders import EdgeNodes
-from swarmpy.manager.certificates.routes import edge_settings
-from swarmpy.manager.certificates.status import route_statuses
+from swarmpy.manager.certificates.routes import Need, all_routes, edge_settings, needed_certificates
+from swarmpy.manager.certificates.rows import update_row
+from swarmpy.manager.certificates.status import replace_secret_fix, route_statuses
 from swarmpy.manager.policy.route_tasks import with_ready_tasks
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import ISSUER_KEYS, SERVICES
+from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS, SERVICES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model import features
 from swarmpy.model.certificate import INTERNAL_ROOT
+from swarmpy.model.route import TlsMode
 from swarmpy.model.route_status import RouteListing
 from swarmpy.rpc.convert import pack
 
@@ -47,3 +53,29 @@ class RoutesServicer(edge_pb2_grpc.RoutesServicer):
         if root is None:
             raise not_found("there is no internal root certificate yet: add a route with `--tls internal` first")
         return pb.GetInternalRootResponse(cert_pem=root.cert_pem)
+
+    async def ForceRenewal(self, request: pb.ForceRenewalRequest, context: Any) -> pb.ForceRenewalResponse:
+        host = request.host
+
+        def change(tx: Transaction) -> int:
+            require_feature_level(get_cluster(tx), "a forced renewal", features.CERTIFICATE_RENEWAL)
+            if not any(host in route.hosts for _, route in all_routes(visible(tx))):
+                raise not_found(f"no such host among the routes: {host[:255]}; see `swarmpy route ls`")
+            _check_renewable(host, needed_certificates(tx).get(host))
+            row = tx.get(CERTIFICATES, host)
+            number = 1 + (row.renewals_requested if row else 0)
+            update_row(tx, host, renewals_requested=number)
+            return number
+
+        number = await self._store.update(change, request_id=checked_request_id(request))
+        return pb.ForceRenewalResponse(number=number)
+
+
+def _check_renewable(host: str, need: Need | None) -> None:
+    if need is None:
+        raise precondition(f"{host} has no certificate, because its route has `tls=off`")
+    if need.tls is TlsMode.SECRET:
+        fix = replace_secret_fix(need.secret_name)
+        raise precondition(f"the certificate of {host} comes from secret {need.secret_name}: {fix}")
+    if not need.source:
+        raise precondition(f"cannot renew {host}, because ACME is off: an admin must set `swarm update --acme-email`")

@@ -19,9 +19,18 @@ class AcmeSettings:
 
 @dataclass(frozen=True)
 class OrderProgress:
-    """The certificate chain of a completed order, or else the delay that the CA asks for until the next step."""
+    """The certificate chain of a completed order, or else the delay that the CA suggests until the next poll."""
 
     chain_pem: bytes = b""
+    retry_after_s: float = 0.0
+
+
+@dataclass(frozen=True)
+class RenewalWindow:
+    """The Unix times between which a CA wants a certificate renewed, and the delay until it should be asked again."""
+
+    start: float
+    end: float
     retry_after_s: float = 0.0
 
 
@@ -37,11 +46,14 @@ class AcmeApi(Protocol):
     def find_order(self, host: str) -> str:
         """Return the URL of an order for `host` that has not been finalized, or "" if the CA lists none."""
 
-    def place_order(self, host: str) -> str:
-        """Place an order and return its URL."""
+    def place_order(self, host: str, replaced_pem: bytes) -> str:
+        """Place an order and return its URL. `replaced_pem` is the current chain from this CA, or empty."""
 
     def advance_order(self, url: str, host: str, key_pem: bytes) -> OrderProgress:
         """Take the step that the order's status at the CA calls for, so any manager can continue any order."""
+
+    def renewal_window(self, chain_pem: bytes) -> RenewalWindow | None:
+        """Return the CA's suggestion for a certificate, or None if it has none. This needs no login."""
 
     def close(self) -> None: ...
 

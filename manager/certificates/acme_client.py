@@ -1,31 +1,35 @@
 """A blocking ACME client for HTTP-01, built on certbot's `acme` library.
 
-The library's own order methods sleep and cannot continue from an order's URL, so this uses its messages and its
+The library's own order methods sleep and cannot continue from an order's URL, so this uses its requests and its
 signing transport, and takes one step per call.
 """
 
 from __future__ import annotations
 
 import email.utils
-import ssl
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
+import msgspec
 import requests
 import structlog
 from acme import challenges, client, crypto_util, errors, messages
 from cryptography import x509
-from josepy import jwa, jwk
+from josepy import b64, field, jwa, jwk
 from requests.adapters import HTTPAdapter
 
 from swarmpy import __version__
-from swarmpy.manager.certificates.acme_api import AcmeSettings, OrderProgress
+from swarmpy.manager.certificates.acme_api import AcmeSettings, OrderProgress, RenewalWindow
+from swarmpy.manager.certificates.acme_objects import Authorization, Challenge, Order, Problem, RenewalInfo
 from swarmpy.manager.certificates.errors import IssuanceError
+from swarmpy.security.tls_client import client_context
 
 log = structlog.get_logger()
+
+T = TypeVar("T")
 
 REQUEST_TIMEOUT_S: Final = 20
 MAX_ORDER_PAGES: Final = 20
@@ -34,25 +38,35 @@ MAX_ORDERS_SEARCHED: Final = 50
 _POINT_DNS: Final = "point the name's A and AAAA records at nodes that serve routes, and open their port 80 to the CA"
 _CHECK_EMAIL: Final = "have an admin set another address with `swarmpy swarm update --acme-email`"
 _OTHER_NAME: Final = "use a public host name that the CA accepts, or `--tls internal` or `--tls secret:NAME`"
-_FIXES: Final[Mapping[str | None, str]] = {
+_FOLLOW_LINK: Final = (
+    "waiting does not help: open the link in the CA's message, and point the name at nodes that serve routes or remove "
+    "it from its route"
+)
+_WAIT: Final = "wait: the order is retried when the CA allows it"
+_FIXES: Final[Mapping[str, str]] = {
     "caa": "allow this CA in the domain's CAA records",
     "externalAccountRequired": "have an admin run `swarmpy swarm update` with `--acme-eab-kid` and `--acme-eab-secret`",
     "invalidContact": _CHECK_EMAIL,
     "invalidEmail": _CHECK_EMAIL,
-    "rateLimited": "wait: the order is retried when the CA allows it",
     "rejectedIdentifier": _OTHER_NAME,
     "unsupportedContact": _CHECK_EMAIL,
     "unsupportedIdentifier": _OTHER_NAME,
+    "userActionRequired": "open the link in the CA's message, and do what it asks for",
 }
 _CHECK_SETTINGS: Final = "have an admin check the `--acme-*` settings of `swarmpy swarm update`"
 _CHECK_CA: Final = "check that the CA is up and that every manager can reach it; the order is retried automatically"
+_OPEN_STATUSES: Final = ("pending", "processing")
+
+
+class _NewOrder(messages.NewOrder):
+    replaces: str | None = field("replaces", omitempty=True)
 
 
 class _TrustAdapter(HTTPAdapter):
     """Verifies servers with the system's roots and those in `ca_pem`, in addition to the roots of `requests`."""
 
     def __init__(self, ca_pem: str) -> None:
-        self._context = ssl.create_default_context()
+        self._context = client_context()
         if ca_pem:
             self._context.load_verify_locations(cadata=ca_pem)
         super().__init__()
@@ -74,19 +88,25 @@ class AcmeClient:
         self._net.session.mount("https://", _TrustAdapter(settings.ca_pem))
         self._net.session.hooks["response"].append(self._record_response)
         self._directory = messages.Directory({})
+        self._has_directory = False
         self._account_url = ""
         self._answered: set[str] = set()
-        self._last_status, self._retry_after_s = 0, 0.0
+        self._last_response = requests.Response()
 
     def close(self) -> None:
         self._net.session.close()
 
     def log_in(self, account_url: str) -> str:
         with self._translating_errors():
-            self._directory = client.ClientV2.get_directory(self._settings.directory, self._net)
+            self._load_directory()
             self._account_url = account_url or self._register()
         self._net.account = messages.RegistrationResource(uri=self._account_url, body=messages.Registration())
         return self._account_url
+
+    def _load_directory(self) -> None:
+        if not self._has_directory:
+            self._directory = client.ClientV2.get_directory(self._settings.directory, self._net)
+            self._has_directory = True
 
     def _register(self) -> str:
         acme = client.ClientV2(self._directory, self._net)
@@ -120,10 +140,13 @@ class AcmeClient:
         try:
             with self._translating_errors():
                 for url in reversed(self._order_urls()[-MAX_ORDERS_SEARCHED:]):
-                    order = messages.Order.from_json(self._post(url).json())
-                    is_open = order.status in (messages.STATUS_PENDING, messages.STATUS_READY)
-                    if is_open and [one.value for one in order.identifiers] == [host]:
+                    order = self._fetch(url, Order)
+                    if order.status in ("pending", "ready") and [one.value for one in order.identifiers or ()] == [
+                        host
+                    ]:
                         return url
+        except msgspec.DecodeError as error:
+            log.info("acme_orders_not_listed", reason=str(error))
         except IssuanceError as error:
             if error.is_transient:
                 raise
@@ -141,57 +164,110 @@ class AcmeClient:
             page = response.links.get("next", {}).get("url")
         return urls
 
-    def place_order(self, host: str) -> str:
-        order = messages.NewOrder(identifiers=[messages.Identifier(typ=messages.IDENTIFIER_FQDN, value=host)])
+    def place_order(self, host: str, replaced_pem: bytes) -> str:
+        if replaced_pem and self._renewal_info_url and (replaces := certificate_id(replaced_pem)):
+            try:
+                return self._new_order(host, replaces)
+            except IssuanceError as error:
+                if error.retry_after_s or not isinstance(error.__cause__, errors.Error):
+                    raise
+                # Such as when an abandoned order already names the certificate, or another account ordered it.
+                log.info("acme_replacement_refused", host=host, reason=error.problem)
+        return self._new_order(host, None)
+
+    def _new_order(self, host: str, replaces: str | None) -> str:
+        order = _NewOrder(
+            identifiers=[messages.Identifier(typ=messages.IDENTIFIER_FQDN, value=host)], replaces=replaces
+        )
         with self._translating_errors():
             return self._post(self._directory["newOrder"], order).headers["Location"]
 
     def advance_order(self, url: str, host: str, key_pem: bytes) -> OrderProgress:
         with self._translating_errors(rejection_ends_order=True):
-            order = messages.Order.from_json(self._post(url).json())
-            if order.status == messages.STATUS_VALID:
+            order = self._fetch(url, Order)
+            if order.status == "valid":
                 return OrderProgress(chain_pem=self._post(str(order.certificate)).content)
-            if order.status == messages.STATUS_INVALID:
-                raise self._order_failure(order)
-        with self._translating_errors():
-            if order.status == messages.STATUS_PENDING:
-                for authorization_url in order.authorizations:
-                    self._answer_challenge(self._authorization(authorization_url))
-            elif order.status == messages.STATUS_READY:
+            if order.status == "pending":
+                for authorization_url in order.authorizations or ():
+                    self._answer_challenge(self._fetch(authorization_url, Authorization))
+            elif order.status == "ready":
                 csr = x509.load_pem_x509_csr(crypto_util.make_csr(key_pem, [host]))
-                self._post(order.finalize, messages.CertificateRequest(csr=csr))
+                self._post(str(order.finalize), messages.CertificateRequest(csr=csr))
+            elif order.status != "processing":
+                raise _validation_failure(self._find_cause(order), f"the order is {order.status}")
         return OrderProgress(retry_after_s=self._retry_after_s)
 
-    def _authorization(self, url: str) -> messages.Authorization:
-        authorization: messages.Authorization = messages.Authorization.from_json(self._post(url).json())
-        return authorization
-
-    def _answer_challenge(self, authorization: messages.Authorization) -> None:
-        if authorization.status != messages.STATUS_PENDING:
+    def _answer_challenge(self, authorization: Authorization) -> None:
+        """Ask for a validation, once per attempt. Raises IssuanceError if it has failed, even if the CA would retry."""
+        if authorization.status == "valid":
             return
-        challenge = next((one for one in authorization.challenges if isinstance(one.chall, challenges.HTTP01)), None)
+        if authorization.status not in _OPEN_STATUSES:
+            raise _validation_failure(authorization.error, f"the name's authorization is {authorization.status}")
+        challenge = next((one for one in authorization.challenges or () if one.type == challenges.HTTP01.typ), None)
         if challenge is None:
             raise IssuanceError("the CA offers no HTTP-01 challenge for this name", _OTHER_NAME, ends_order=True)
-        if challenge.status == messages.STATUS_PENDING and challenge.uri not in self._answered:
-            self._post(challenge.uri, challenge.chall.response(self._key))
-            self._answered.add(challenge.uri)
+        # A CA may keep a failed challenge open. Answering it again requests another validation (RFC 8555, 8.2).
+        needs_answer = challenge.status == "pending" or (challenge.status == "processing" and challenge.error)
+        if needs_answer and challenge.url not in self._answered:
+            self._answered.add(challenge.url)
+            try:
+                challenge = self._fetch(challenge.url, Challenge, challenges.HTTP01Response(key_authorization=""))
+            except errors.Error as error:
+                if not challenge.error or self._is_overloaded:
+                    raise
+                raise _validation_failure(challenge.error, "") from error  # the CA refuses to validate again
+        if challenge.status == "invalid":
+            raise _validation_failure(challenge.error, "the challenge is invalid")
+        if challenge.error and challenge.status in _OPEN_STATUSES:
+            raise _validation_failure(challenge.error, "", is_final=False)
 
-    def _order_failure(self, order: messages.Order) -> IssuanceError:
-        attempts = (one for url in order.authorizations for one in self._authorization(url).challenges)
-        cause = next((one.error for one in attempts if one.error is not None), order.error)
-        if cause is None:
-            return IssuanceError("the order expired or was rejected without a reason", _CHECK_CA, ends_order=True)
-        problem = f"the CA could not validate the name: {_describe(cause)}"
-        return IssuanceError(problem, _FIXES.get(cause.code, _POINT_DNS), ends_order=True)
+    def _find_cause(self, order: Order) -> Problem | None:
+        """Return why an order has failed. The order ends even if its authorizations cannot be read."""
+        try:
+            causes = (self._fetch(url, Authorization).error for url in order.authorizations or ())
+            return next(filter(None, causes), order.error)
+        except (errors.Error, requests.RequestException, ValueError) as error:
+            log.info("acme_authorization_unreadable", reason=_root_cause(error))
+            return order.error
+
+    def renewal_window(self, chain_pem: bytes) -> RenewalWindow | None:
+        with self._translating_errors():
+            self._load_directory()
+            if not self._renewal_info_url or not (name := certificate_id(chain_pem)):
+                return None
+            try:
+                response = self._net.get(f"{self._renewal_info_url}/{name}")
+                window = msgspec.json.decode(response.content, type=RenewalInfo).suggested_window
+            except (errors.Error, msgspec.DecodeError) as error:
+                if self._is_overloaded:
+                    raise
+                log.info("acme_renewal_info_missing", certificate=name, reason=str(error))
+                return None
+        start, end = window.start.timestamp(), window.end.timestamp()
+        return RenewalWindow(start, end, self._retry_after_s) if start < end else None
+
+    @property
+    def _renewal_info_url(self) -> str:
+        return str(getattr(self._directory, "renewalInfo", None) or "").rstrip("/")
+
+    def _fetch(self, url: str, kind: type[T], body: Any = None) -> T:
+        return msgspec.json.decode(self._post(url, body).content, type=kind)
 
     def _post(self, url: str, body: Any = None) -> requests.Response:
         """Send a signed request; without a body, a POST-as-GET."""
         return self._net.post(url, body, new_nonce_url=self._directory["newNonce"])
 
     def _record_response(self, response: requests.Response, **_options: Any) -> None:
-        """Keep the status and `Retry-After`, which the library's exceptions do not carry."""
-        self._last_status = response.status_code
-        self._retry_after_s = parse_retry_after(response.headers.get("Retry-After", ""), time.time())
+        """Keep the response, since the library's exceptions lack its status, its headers and parts of its body."""
+        self._last_response = response
+
+    @property
+    def _retry_after_s(self) -> float:
+        return parse_retry_after(self._last_response.headers.get("Retry-After", ""), time.time())
+
+    @property
+    def _is_overloaded(self) -> bool:
+        return self._last_response.status_code in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
 
     @contextmanager
     def _translating_errors(self, *, rejection_ends_order: bool = False) -> Iterator[None]:
@@ -204,21 +280,50 @@ class AcmeClient:
             problem = f"cannot reach the CA at {self._settings.directory}: {_root_cause(error)}"
             raise IssuanceError(problem, _CHECK_CA, is_transient=True) from error
         except errors.Error as error:
-            raise self._response_failure(error, rejection_ends_order) from error
+            raise self._response_failure(rejection_ends_order) from error
 
-    def _response_failure(self, error: errors.Error, rejection_ends_order: bool) -> IssuanceError:
-        status = self._last_status
-        code, detail = (error.code, _describe(error)) if isinstance(error, messages.Error) else (None, "")
-        is_limited = status == HTTPStatus.TOO_MANY_REQUESTS or code == "rateLimited"
-        is_transient = status >= HTTPStatus.INTERNAL_SERVER_ERROR or code in ("badNonce", "orderNotReady")
-        fix = _FIXES.get("rateLimited" if is_limited else code, _CHECK_CA if is_transient else _CHECK_SETTINGS)
+    def _response_failure(self, rejection_ends_order: bool) -> IssuanceError:
+        status, problem = self._last_response.status_code, _parse_problem(self._last_response.content)
+        is_limited = status == HTTPStatus.TOO_MANY_REQUESTS or problem.code == "rateLimited"
+        is_transient = status >= HTTPStatus.INTERNAL_SERVER_ERROR or problem.code in ("badNonce", "orderNotReady")
+        if is_limited:
+            # Let's Encrypt reports a name that it has paused as a rate limit; only the link tells the two apart.
+            fix = _FOLLOW_LINK if "/unpause" in problem.describe() else _WAIT
+        else:
+            fix = _FIXES.get(problem.code, _CHECK_CA if is_transient else _CHECK_SETTINGS)
         return IssuanceError(
-            f"the CA responded with status {status}: {detail or 'not an ACME response'}",
+            f"the CA responded with status {status}: {problem.describe() or 'not an ACME response'}",
             fix,
             is_transient=is_transient,
-            retry_after_s=self._retry_after_s,
+            retry_after_s=self._retry_after_s if is_limited or self._is_overloaded else 0.0,
             ends_order=rejection_ends_order and not is_transient and not is_limited,
         )
+
+
+def _validation_failure(cause: Problem | None, state: str, *, is_final: bool = True) -> IssuanceError:
+    """Return the error for a failed order. `state` describes it if the CA gives no cause."""
+    if not cause:
+        return IssuanceError(f"{state}, and the CA gives no reason", _CHECK_CA, ends_order=True)
+    problem = f"the CA could not validate the name: {cause.describe()}"
+    return IssuanceError(problem, _FIXES.get(cause.code, _POINT_DNS), is_transient=not is_final, ends_order=is_final)
+
+
+def _parse_problem(body: bytes) -> Problem:
+    try:
+        return msgspec.json.decode(body, type=Problem)
+    except ValueError:
+        return Problem()
+
+
+def certificate_id(chain_pem: bytes) -> str:
+    """Return the name by which a CA knows a certificate (RFC 9773, 4.1), or "" if it has no authority key id."""
+    leaf = x509.load_pem_x509_certificate(chain_pem)
+    try:
+        key_id = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
+    except x509.ExtensionNotFound:
+        return ""
+    serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)  # as in DER
+    return f"{b64.b64encode(key_id).decode()}.{b64.b64encode(serial).decode()}" if key_id else ""
 
 
 def parse_retry_after(header: str, now: float) -> float:
@@ -229,10 +334,6 @@ def parse_retry_after(header: str, now: float) -> float:
         return max(0.0, email.utils.parsedate_to_datetime(header).timestamp() - now)
     except (ValueError, OverflowError):
         return 0.0
-
-
-def _describe(error: messages.Error) -> str:
-    return str(error.detail or error.description or error.typ)
 
 
 def _root_cause(error: BaseException) -> str:

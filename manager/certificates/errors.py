@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-MAX_PROBLEM_LENGTH: Final = 500
+MAX_PROBLEM_LENGTH: Final = 1000
+"""Long enough for a CA's message with a signed link in it."""
 
 
 class IssuanceError(Exception):
@@ -13,7 +14,7 @@ class IssuanceError(Exception):
     Args:
         problem: the cause. It may quote a CA, so it is shortened and loses its control characters.
         is_transient: whether an early retry may succeed and does not count against a CA's limits.
-        retry_after_s: the delay that the CA asked for, or 0.
+        retry_after_s: the delay that the CA asked for when it refused a request, or 0.
         ends_order: whether the ACME order can no longer succeed.
     """
 

@@ -17,6 +17,7 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.keys import read_secret, seal_key, unseal_key
 from swarmpy.manager.certificates.orders import AcmeOrders, acme_settings
+from swarmpy.manager.certificates.renewal_info import RenewalInfoChecker
 from swarmpy.manager.certificates.routes import (
     ROUTE_TABLES,
     Need,
@@ -25,7 +26,7 @@ from swarmpy.manager.certificates.routes import (
     find_secret,
     needed_certificates,
 )
-from swarmpy.manager.certificates.rows import store_certificate, store_failure, update_row
+from swarmpy.manager.certificates.rows import start_requested_renewal, store_certificate, store_failure, update_row
 from swarmpy.manager.certificates.schedule import due_at, obsolete_rows, renewal_time, replacement_time
 from swarmpy.manager.certificates.status import replace_secret_fix
 from swarmpy.manager.store.store import Store
@@ -59,6 +60,8 @@ class CertificateLoop:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
         self._orders = orders
         self._attempts: dict[str, _Attempt] = {}
+        self._renewal_info = RenewalInfoChecker(store, clock, orders)
+        self._renewal_check: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
 
     async def run(self) -> None:
@@ -86,6 +89,7 @@ class CertificateLoop:
 
     async def _reconcile(self, group: asyncio.TaskGroup) -> float | None:
         """Start or do what is due. Return the Unix time of the next work, or None if there are no certificates."""
+        await self._start_requested_renewals()
         view, now = self._store.view(), self._clock.now()
         needs, settings = needed_certificates(view), _settings_digest(view)
         self._cancel_outdated_attempts(needs, settings)
@@ -94,12 +98,25 @@ class CertificateLoop:
         times = {host: due_at(view.get(CERTIFICATES, host), need, settings, now) for host, need in needs.items()}
         due = sorted((host for host, at in times.items() if at <= now), key=times.__getitem__)
         self._start_attempts(group, [host for host in due if needs[host].tls is TlsMode.ACME], needs, settings)
+        self._start_renewal_check(group, needs, now)
         await self._update_unused(needs, now)
         local = [host for host in due if needs[host].tls is not TlsMode.ACME][:BATCH_SIZE]
         if any(needs[host].tls is TlsMode.INTERNAL for host in local):
             await self._store.update(self._create_root)
         await self._store.update_each(local, lambda tx, host: self._issue_locally(tx, host, needs[host], settings))
         return min((at for at in times.values() if at > now), default=math.inf)
+
+    async def _start_requested_renewals(self) -> None:
+        rows = self._store.view().all(CERTIFICATES)
+        hosts = [row.id for row in rows if row.renewals_requested > row.renewals_started]
+        for host in self._attempts.keys() & hosts:
+            self._attempts[host].task.cancel()  # its key is older than the request
+        await self._store.update_each(hosts, start_requested_renewal)
+
+    def _start_renewal_check(self, group: asyncio.TaskGroup, needs: Mapping[str, Need], now: float) -> None:
+        is_idle = self._renewal_check is None or self._renewal_check.done()
+        if is_idle and (rows := self._renewal_info.due_rows(needs, now)):
+            self._renewal_check = group.create_task(self._renewal_info.check(rows))
 
     def _cancel_outdated_attempts(self, needs: Mapping[str, Need], settings: str) -> None:
         for host, attempt in self._attempts.items():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import closing
 from functools import partial
 from typing import Final, Protocol, TypeVar, cast
@@ -15,17 +15,18 @@ from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.ids import RandomBytes
-from swarmpy.manager.certificates.acme_api import AcmeApi, AcmeSettings, account_thumbprint, connect
+from swarmpy.manager.certificates.acme_api import AcmeApi, AcmeSettings, RenewalWindow, account_thumbprint, connect
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.keys import read_secret, seal_key, unseal_key
 from swarmpy.manager.certificates.routes import acme_directory, edge_settings
 from swarmpy.manager.certificates.rows import store_certificate, store_failure, update_row
 from swarmpy.manager.certificates.schedule import renewal_time
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
+from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.certificate import ACME_ACCOUNT, IssuerKey, PendingOrder
+from swarmpy.model import features
+from swarmpy.model.certificate import ACME_ACCOUNT, Certificate, IssuerKey, PendingOrder
 from swarmpy.model.route_status import EdgeNodeStatus
 from swarmpy.security.server_certificates import ServerCertificate, parse_bundle
 from swarmpy.security.x509 import new_key_pem
@@ -39,10 +40,13 @@ ORDER_TIMEOUT_S: Final = 120.0
 """How long one attempt polls an order. The next attempt continues the same order."""
 FIRST_POLL_DELAY_S: Final = 0.25
 MAX_POLL_DELAY_S: Final = 5.0
+MAX_SUGGESTED_DELAY_S: Final = 20.0
+"""The limit on a `Retry-After` for a poll. Some CAs ask for a day, and have the result within a minute."""
 SLOW_NODE_TIMEOUT_S: Final = 30.0
 """How long an order waits for all serving nodes. After that, one is enough, so that a broken node blocks nothing."""
 
 _RETRIED: Final = "check the CA and `--acme-directory`; the order is retried automatically"
+_STILL_OPEN: Final = "wait, and check that the name points at nodes that serve routes, with port 80 open to the CA"
 
 
 class EdgeNodes(Protocol):
@@ -92,6 +96,14 @@ class AcmeOrders:
         renew_at = renewal_time(issued.expires_at, self._clock.now())
         await self._store.update(lambda tx: store_certificate(tx, host, source, issued, renew_at, self._random_bytes))
         log.info("certificate_issued", host=host, issuer=issued.issuer, expires_at=issued.expires_at)
+
+    async def renewal_windows(
+        self, settings: AcmeSettings, rows: Sequence[Certificate]
+    ) -> AsyncGenerator[tuple[Certificate, RenewalWindow | None], None]:
+        """Yield each certificate with its CA's suggestion. Raises IssuanceError if the CA cannot be asked."""
+        with closing(await self._call(self._connect, settings, await self._account_key())) as api:
+            for row in rows:
+                yield row, await self._call(api.renewal_window, row.chain_pem)
 
     async def _obtain(self, host: str, source: str, settings: AcmeSettings) -> ServerCertificate:
         if settings.eab_kid and not settings.eab_key:
@@ -149,7 +161,12 @@ class AcmeOrders:
             key_pem, url = new_key_pem(), ""
 
             def begin(tx: Transaction) -> PendingOrder:
-                intent = PendingOrder(source=source, sealed_key=seal_key(tx, host, key_pem, self._random_bytes))
+                (cluster,) = tx.all(CLUSTERS)
+                intent = PendingOrder(
+                    source=source,
+                    sealed_key=seal_key(tx, host, key_pem, self._random_bytes),
+                    placed_at=self._clock.now() if cluster.feature_level >= features.CERTIFICATE_RENEWAL else 0.0,
+                )
                 update_row(tx, host, order=intent)
                 return intent
 
@@ -158,7 +175,8 @@ class AcmeOrders:
             key_pem = unseal_key(view, host, order.sealed_key)
             url = order.url or await self._call(api.find_order, host)
         if not order.url:
-            url = url or await self._call(api.place_order, host)
+            replaced_pem = row.chain_pem if row is not None and row.source == source else b""
+            url = url or await self._call(api.place_order, host, replaced_pem)
             placed = msgspec.structs.replace(order, url=url)
             await self._store.update(lambda tx: update_row(tx, host, order=placed))
         return url, key_pem
@@ -166,10 +184,9 @@ class AcmeOrders:
     async def _complete_order(self, api: AcmeApi, url: str, host: str, key_pem: bytes) -> bytes:
         deadline_s, delay_s = self._clock.monotonic() + ORDER_TIMEOUT_S, FIRST_POLL_DELAY_S
         while not (progress := await self._call(api.advance_order, url, host, key_pem)).chain_pem:
-            wait_s = max(delay_s, progress.retry_after_s)
+            wait_s = max(delay_s, min(progress.retry_after_s, MAX_SUGGESTED_DELAY_S))
             if self._clock.monotonic() + wait_s > deadline_s:
-                problem = "the CA has not completed the order yet"
-                raise IssuanceError(problem, _RETRIED, is_transient=True, retry_after_s=progress.retry_after_s)
+                raise IssuanceError("the CA has not completed the order yet", _STILL_OPEN, is_transient=True)
             await self._clock.sleep(wait_s)
             delay_s = min(delay_s * 1.5, MAX_POLL_DELAY_S)
         return progress.chain_pem

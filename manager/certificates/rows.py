@@ -9,7 +9,7 @@ import msgspec
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.keys import seal_key
-from swarmpy.manager.certificates.schedule import MAX_RETRY_AFTER_S, retry_delay_s
+from swarmpy.manager.certificates.schedule import MAX_RETRY_AFTER_S, is_order_stuck, retry_delay_s
 from swarmpy.manager.store.tables import CERTIFICATES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.certificate import Certificate, IssuanceFailure
@@ -28,6 +28,7 @@ def update_row(tx: Transaction, host: str, **fields: Any) -> None:
 def store_certificate(
     tx: Transaction, host: str, source: str, issued: ServerCertificate, renew_at: float, random_bytes: RandomBytes
 ) -> None:
+    row = tx.get(CERTIFICATES, host) or Certificate(id=host)
     update_row(
         tx,
         host,
@@ -39,7 +40,15 @@ def store_certificate(
         renew_at=renew_at,
         order=None,
         failure=None,
+        renewals_completed=row.renewals_started,
     )
+
+
+def start_requested_renewal(tx: Transaction, host: str) -> None:
+    """Make a renewal due at once, with a new order and key. The last failure stays, so that its alert does too."""
+    if (row := tx.get(CERTIFICATES, host)) is not None:
+        failure = row.failure and msgspec.structs.replace(row.failure, retry_at=0.0)
+        update_row(tx, host, renewals_started=row.renewals_requested, order=None, failure=failure)
 
 
 def store_failure(tx: Transaction, host: str, source: str, error: IssuanceError, settings: str, now: float) -> None:
@@ -57,4 +66,5 @@ def store_failure(tx: Transaction, host: str, source: str, error: IssuanceError,
         retry_at=now + delay_s,
         settings="" if error.retry_after_s else settings,
     )
-    update_row(tx, host, failure=failure, order=None if error.ends_order else row.order)
+    ends_order = error.ends_order or (row.order is not None and is_order_stuck(row.order, failure, now))
+    update_row(tx, host, failure=failure, order=None if ends_order else row.order)

@@ -6,8 +6,9 @@ import math
 from collections.abc import Collection, Container
 from typing import Final
 
+from swarmpy.manager.certificates.acme_api import RenewalWindow
 from swarmpy.manager.certificates.routes import ACME_PREFIX, Need
-from swarmpy.model.certificate import Certificate
+from swarmpy.model.certificate import Certificate, IssuanceFailure, PendingOrder
 from swarmpy.model.route import TlsMode
 
 HOUR_S: Final = 3600.0
@@ -15,6 +16,7 @@ DAY_S: Final = 24 * HOUR_S
 MIN_RENEWAL_DELAY_S: Final = 5.0
 MAX_RETRY_AFTER_S: Final = 7 * DAY_S
 """The longest `Retry-After` that is honored. A later retry time can only come from a wrong clock."""
+MAX_ORDER_AGE_S: Final = 4 * HOUR_S
 KEEP_UNUSED_S: Final = 30 * DAY_S
 MAX_UNUSED: Final = 1000
 
@@ -30,7 +32,7 @@ def due_at(row: Certificate | None, need: Need, settings: str, now: float) -> fl
     if row is None:
         return 0.0
     due = 0.0
-    if row.source == need.source:
+    if row.source == need.source and row.renewals_completed == row.renewals_started:
         due = math.inf if need.tls is TlsMode.SECRET else row.renew_at
     failure = row.failure
     if failure is None or failure.source != need.source or failure.settings not in ("", settings):
@@ -41,6 +43,29 @@ def due_at(row: Certificate | None, need: Need, settings: str, now: float) -> fl
 def renewal_time(expires_at: float, now: float) -> float:
     """Return the time at which a certificate that was issued just now has a third of its lifetime left."""
     return now + max((expires_at - now) * 2 / 3, MIN_RENEWAL_DELAY_S)
+
+
+def renewal_time_in_window(
+    window: RenewalWindow, fraction: float, valid_from: float, expires_at: float, now: float
+) -> float:
+    """Return the time at `fraction` of the CA's window, but leave a sixth of the lifetime for retries."""
+    suggested = window.start + (window.end - window.start) * fraction
+    return max(now, min(suggested, expires_at - (expires_at - valid_from) / 6))
+
+
+def next_window_check(window: RenewalWindow, renew_at: float, now: float) -> float:
+    """Return when to ask the CA again about a host's certificate.
+
+    After a renewal that it has asked for, that is an hour later at the earliest. Otherwise a CA that wants every
+    certificate renewed at once would get an order per check.
+    """
+    check_at = now + min(max(window.retry_after_s or 6 * HOUR_S, 60.0), DAY_S)
+    return max(check_at, renew_at + HOUR_S) if renew_at <= check_at else check_at
+
+
+def is_order_stuck(order: PendingOrder, failure: IssuanceFailure, now: float) -> bool:
+    """Return whether to give up an order after a failed attempt. A CA may keep a hopeless one open for months."""
+    return now - (order.placed_at or failure.since) >= MAX_ORDER_AGE_S
 
 
 def replacement_time(valid_from: float, expires_at: float) -> float:

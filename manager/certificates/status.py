@@ -47,15 +47,17 @@ def _status(row: Certificate, need: Need, now: float) -> CertificateStatus:
     else:
         state = CertificateState.RENEWAL_FAILED if problem else CertificateState.PENDING
     is_automatic = need.tls is not TlsMode.SECRET
+    is_backing_off = is_automatic and row.renewals_started == row.renewals_requested
     return CertificateStatus(
         host=row.id,
         state=state.value,
         issuer=row.issuer,
         expires_at=row.expires_at,
         renew_at=row.renew_at if is_automatic and row.source == need.source else 0.0,
-        retry_at=failure.retry_at if is_automatic and failure is not None else 0.0,
+        retry_at=failure.retry_at if is_backing_off and failure is not None else 0.0,
         problem=problem,
         fix=fix,
+        renewals_completed=row.renewals_completed,
     )
 
 

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.route_status import RouteListing
+from swarmpy.errors import Code, SwarmError, not_found, precondition
+from swarmpy.model.route_status import CertificateStatus, RouteListing
 from swarmpy.rpc.convert import unpack
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.edge_pb2_grpc import RoutesAsyncStub  # exists only in the type stubs
+
+RENEWAL_TIMEOUT_S: Final = 300.0
+_POLL_INTERVAL_S: Final = 0.25
 
 
 class Routes:
@@ -32,3 +36,44 @@ class Routes:
             SwarmError: NOT_FOUND until a route has used an internal certificate.
         """
         return (await self._call(self._stub.GetInternalRoot, pb.GetInternalRootRequest(), timeout_s)).cert_pem
+
+    async def renew(
+        self, host: str, *, wait_s: float = RENEWAL_TIMEOUT_S, timeout_s: float | None = None
+    ) -> CertificateStatus:
+        """Get a new certificate and key for a host name, and return its status once the connected nodes serve it.
+
+        The current certificate stays in use until then. After a failure or a timeout, the swarm keeps trying.
+
+        Raises:
+            SwarmError: NOT_FOUND if no route has the host; FAILED_PRECONDITION if the swarm does not issue its
+                certificate, or the attempt fails; DEADLINE_EXCEEDED after `wait_s` seconds.
+        """
+        request = pb.ForceRenewalRequest(request_id=self._call.request_id(), host=host)
+        number = (await self._call(self._stub.ForceRenewal, request, timeout_s)).number
+        deadline_s = self._call.clock.monotonic() + wait_s
+        while True:
+            status, obstacle = _renewal_progress(await self.list(timeout_s=timeout_s), host, number)
+            if not obstacle:
+                return status
+            if self._call.clock.monotonic() >= deadline_s:
+                message = f"after {wait_s:g} s, {obstacle}; the swarm keeps trying: see `swarmpy route explain {host}`"
+                raise SwarmError(Code.DEADLINE_EXCEEDED, message, retryable=False)
+            await self._call.clock.sleep(_POLL_INTERVAL_S)
+
+
+def _renewal_progress(listing: RouteListing, host: str, number: int) -> tuple[CertificateStatus, str]:
+    """Return a host's status, and what its renewal `number` still waits for: "" if nothing."""
+    status = next((one for route in listing.routes for one in route.certificates if one.host == host), None)
+    if status is None:
+        raise not_found(f"the route of {host} was removed or lost its TLS during the renewal")
+    if status.renewals_completed < number:
+        if status.retry_at:  # a request ends the back-off, so this failure came after it
+            raise precondition(
+                f"the certificate of {host} was not renewed, and the swarm keeps trying: {status.problem}; {status.fix}"
+            )
+        return status, f"{host} has no new certificate yet"
+    connected = [node for node in listing.nodes if node.is_connected]
+    if not connected:
+        return status, f"{host} has a new certificate, but no running node serves routes"
+    behind = ", ".join(node.name for node in connected if not node.is_current)
+    return status, behind and f"{host} has a new certificate, but these nodes do not serve it yet: {behind}"

@@ -1,4 +1,6 @@
-"""The stored certificates of routes. Only the leader's certificate loop writes them, and no API returns them.
+"""The stored certificates of routes. No API returns them.
+
+The API writes `Certificate.renewals_requested`, and the leader's certificate loop writes everything else.
 
 A `source` identifies where a certificate comes from: `internal`, `secret:<payload id>` or `acme:<directory URL>`.
 Every `sealed_key` is a PEM key, encrypted with the cluster's `data_key`. Times are Unix times.
@@ -29,6 +31,7 @@ class PendingOrder(Model, frozen=True):
     source: str
     sealed_key: bytes
     url: str = ""
+    placed_at: float = 0.0
 
 
 class IssuanceFailure(Model, frozen=True):
@@ -51,6 +54,9 @@ class Certificate(Model, frozen=True):
     """The current certificate of the host name `id`, if it has one, and the progress of getting the next.
 
     `unused_since` is 0 while a route needs the certificate.
+
+    Renewals that users ask for are numbered. The loop sets `renewals_started` to `renewals_requested` when it discards
+    the order in progress, and `renewals_completed` to `renewals_started` with the next certificate.
     """
 
     id: str
@@ -64,3 +70,6 @@ class Certificate(Model, frozen=True):
     order: PendingOrder | None = None
     failure: IssuanceFailure | None = None
     unused_since: float = 0.0
+    renewals_requested: int = 0
+    renewals_started: int = 0
+    renewals_completed: int = 0

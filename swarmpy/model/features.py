@@ -139,6 +139,9 @@ QUOTAS: Final = 8
 FIREWALL_PROBLEMS: Final = 8
 """Minimum feature level for recording the firewalls that block a node's task traffic."""
 
+CERTIFICATE_RENEWAL: Final = 8
+"""Minimum feature level for forced renewals of certificates, and for recording when an ACME order was placed."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -25,6 +25,7 @@ class CertificateStatus(Model, frozen=True):
     """The certificate of one host name. `state` holds a `CertificateState` value.
 
     Times are Unix times, or 0 if they do not apply. `problem` is the cause of the last failure, and `fix` its remedy.
+    `renewals_completed` is the number of the last renewal that a user requested and that has succeeded.
     """
 
     host: str
@@ -35,6 +36,7 @@ class CertificateStatus(Model, frozen=True):
     retry_at: float = 0.0
     problem: str = ""
     fix: str = ""
+    renewals_completed: int = 0
 
 
 class RouteStatus(Model, frozen=True):
@@ -50,6 +52,11 @@ class RouteStatus(Model, frozen=True):
     ready_tasks: int = 0
     certificates: tuple[CertificateStatus, ...] = ()
     former_ports: tuple[int, ...] = ()
+
+    @property
+    def troubled_redirects(self) -> tuple[CertificateStatus, ...]:
+        """The certificates of `redirect_from` names that are not valid or have a problem."""
+        return tuple(one for one in self.certificates[1:] if one.problem or one.state != CertificateState.VALID)
 
     @property
     def worst_certificate(self) -> CertificateStatus | None:

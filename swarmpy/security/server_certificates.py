@@ -57,6 +57,11 @@ def format_time(at: float) -> str:
     return f"{datetime.datetime.fromtimestamp(at, datetime.UTC):%Y-%m-%d %H:%M} UTC"
 
 
+def issued_at(chain_pem: bytes) -> float:
+    """Return the Unix time from which a stored chain's leaf is valid."""
+    return x509.load_pem_x509_certificate(chain_pem).not_valid_before_utc.timestamp()
+
+
 def parse_bundle(pem: bytes) -> ServerCertificate:
     """Parse PEM text with a certificate chain and its key, in any order. Anything else in the text is dropped.
 

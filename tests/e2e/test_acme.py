@@ -8,6 +8,7 @@ import time
 
 import aiohttp
 import pytest
+from aiohttp import web
 from msgspec.structs import replace
 
 from scripts.cluster import Cluster, until
@@ -89,3 +90,27 @@ async def test_no_request_fails_during_a_renewal(tmp_path):
                 async with session.get(url, **options) as response:
                     assert (response.status, bool(await response.read())) == (200, True)
                 await asyncio.sleep(0.01)
+
+
+async def test_a_forced_renewal_succeeds_only_once_the_new_certificate_is_served(tmp_path):
+    http, https = free_port(), free_port()
+    spec = replace(SLOW_HEARTBEAT_SPEC, edge=EdgeSpec(http_port=http, https_port=https))
+    async with Cluster(spec=spec) as cluster, run_pebble(tmp_path, cluster[0].address, http) as ca:
+        node, context = cluster.manager, await ca.client_context()
+        await use_ca(node, ca, tmp_path)
+        ca.suggest_renewal(-20, -10)  # as for a revoked certificate
+        await node.cli("service", "create", "-d", "--name", "shop", f"--route=shop.test:{TARGET}", "--process", *WHOAMI)
+
+        async def is_renewed():
+            return ca.count(DOWNLOAD) == 2
+
+        await until(is_renewed, what="the CA's window has caused a renewal")
+        first = await wait_until_served(cluster, https, "shop.test", context)
+        assert "shop.test: renewed" in (await node.cli("route", "renew", "SHOP.test")).out
+        second = await served_certificate(node.address, https, "shop.test", context)
+        assert (second not in (first, None), ca.count(DOWNLOAD)) == (True, 3)
+
+        ca.responses[NEW_ORDER] = lambda: web.json_response({"detail": "closed today"}, status=403)
+        failed = await node.cli("route", "renew", "shop.test", check=False)
+        assert (failed.status, "closed today" in failed.err) == (1, True)
+        assert await served_certificate(node.address, https, "shop.test", context) == second

@@ -7,19 +7,21 @@ import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from email.utils import formatdate
+from functools import partial
 
 import pytest
 from aiohttp import web
 
 from swarmpy.clock import SystemClock
 from swarmpy.manager.certificates.acme_api import AcmeSettings
+from swarmpy.manager.certificates.acme_client import certificate_id
 from swarmpy.manager.certificates.orders import AcmeOrders
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.model.certificate import ACME_ACCOUNT
 from swarmpy.model.route import EdgeSpec
 from swarmpy.model.route_status import EdgeNodeStatus
 from tests.support.certificates import set_settings
-from tests.support.pebble import FINALIZE, LOCALHOST, NEW_ORDER, run_pebble
+from tests.support.pebble import AUTHORIZATION, CHALLENGE, FINALIZE, LOCALHOST, NEW_ORDER, ORDER, run_pebble
 from tests.support.ports import free_port
 from tests.support.store import running_store
 
@@ -50,6 +52,11 @@ class Rig:
         orders = AcmeOrders(self.store, SystemClock(), os.urandom, self)
         await orders.attempt(host, "acme:pebble", replace(self.settings, **settings), "digest")
         return self.store.view().get(CERTIFICATES, host)
+
+    async def window(self, row):
+        orders = AcmeOrders(self.store, SystemClock(), os.urandom, self)
+        (found,) = [window async for _, window in orders.renewal_windows(self.settings, [row])]
+        return found
 
 
 @asynccontextmanager
@@ -102,8 +109,85 @@ async def test_a_ca_that_limits_or_fails_delays_the_one_order(tmp_path):
             assert failure.problem == "the CA responded with status 429: too many [2J orders"
         rig.ca.responses = {FINALIZE: lambda: web.Response(status=503, text="<html>")}
         assert "status 503" in (await rig.attempt("a.test")).failure.problem
-        rig.ca.responses = {"/my-order/": lambda: web.Response(text="<html>", headers={"Replay-Nonce": "AAAA"})}
+        rig.ca.responses = {ORDER: lambda: web.Response(text="<html>", headers={"Replay-Nonce": "AAAA"})}
         assert (await rig.attempt("a.test")).order.url
         rig.ca.responses = {}
         assert (await rig.attempt("a.test")).chain_pem
         assert rig.ca.count(NEW_ORDER) == 1
+
+
+REFUSED = {"type": "urn:ietf:params:acme:error:connection", "detail": "port 80 refused the connection"}
+
+
+def setting(**fields):
+    return lambda document: document.update(fields)
+
+
+def authorization_with(status, /, **challenge):
+    def edit(document):
+        document.update(status=status, expires="never")
+        for one in document["challenges"]:
+            one.update(challenge)
+
+    return edit
+
+
+async def test_failures_that_other_cas_report_in_their_own_way(tmp_path):
+    async with running_rig(tmp_path) as rig:
+        for number, (order, authorization, problem) in enumerate(
+            (
+                ("pending", authorization_with("invalid", error=REFUSED), "port 80 refused"),
+                ("pending", authorization_with("pending", status="invalid", error=REFUSED), "port 80 refused"),
+                ("pending", authorization_with("expired", error={}), "authorization is expired"),
+                ("invalid", authorization_with("expired"), "the order is invalid"),
+                ("invalid", setting(challenges="malformed"), "the order is invalid"),
+                ("expired", authorization_with("revoked"), "the order is expired"),
+            )
+        ):
+            rig.ca.edits = {ORDER: setting(status=order), AUTHORIZATION: authorization}
+            row = await rig.attempt(f"a{number}.test")
+            assert (problem in row.failure.problem, row.order) == (True, None), row.failure
+
+        still_open = {"status": "pending", "error": REFUSED}
+        rig.ca.edits = {AUTHORIZATION: authorization_with("pending", **still_open), CHALLENGE: setting(**still_open)}
+        row = await rig.attempt("open.test")
+        assert ("port 80 refused" in row.failure.problem, "A and AAAA records" in row.failure.fix) == (True, True)
+        rig.ca.responses = {CHALLENGE: partial(web.json_response, {"detail": "no retries"}, status=400)}
+        row = await rig.attempt("final.test")
+        assert ("port 80 refused" in row.failure.problem, row.order) == (True, None)
+        rig.ca.responses = {}
+        rig.ca.edits, orders = {}, rig.ca.count(NEW_ORDER)
+        assert (bool((await rig.attempt("open.test")).chain_pem), rig.ca.count(NEW_ORDER)) == (True, orders)
+
+        link = f"https://ca.test/sfe/v1/unpause?jwt={'x' * 600}"
+        paused = {"type": "urn:ietf:params:acme:error:rateLimited", "detail": f"Paused. Visit: {link}"}
+        terms = {"type": "urn:ietf:params:acme:error:userActionRequired", "detail": "New terms", "instance": link}
+        for problem, status in ((paused, 429), (terms, 403)):
+            rig.ca.responses = {NEW_ORDER: partial(web.json_response, problem, status=status)}
+            failure = (await rig.attempt("paused.test")).failure
+            assert (link in failure.problem, "open the link" in failure.fix) == (True, True)
+
+
+async def test_renewal_information_is_used_if_the_ca_has_it(tmp_path):
+    async with running_rig(tmp_path) as rig:
+        await rig.attempt("a.test")
+        first = await rig.attempt("a.test")
+        assert await rig.window(first) is None
+        rig.ca.suggest_renewal(100, 200)
+        window = await rig.window(first)
+        assert (window.start, window.end - window.start) == (
+            pytest.approx(time.time() + 100, abs=30),
+            pytest.approx(100, abs=1),
+        )
+        second = await rig.attempt("a.test")
+
+        conflict = web.json_response({"type": "urn:ietf:params:acme:error:alreadyReplaced"}, status=409)
+        rig.ca.responses[NEW_ORDER] = lambda: conflict if "replaces" in rig.ca.orders[-1] else None
+        assert (await rig.attempt("a.test")).chain_pem != second.chain_pem
+        names = [certificate_id(row.chain_pem) for row in (first, second)]
+        assert [order.get("replaces") for order in rig.ca.orders] == [None, None, *names, None]
+
+        rig.ca.suggest_renewal(200, 100)
+        assert await rig.window(first) is None
+        rig.ca.responses["/renewal-info/"] = partial(web.Response, status=404)
+        assert await rig.window(first) is None

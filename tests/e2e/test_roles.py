@@ -82,6 +82,7 @@ CLUSTER_CALLS = {
     None: "WhoAmI ListTokens RevokeToken GetLoginSettings Login",
     VIEWER: "GetCluster GetConsensus ListNodes GetNode ListIssues Watch ListServices ListTasks ListNetworks "
     "ListConfigs ListSecrets ListEvents FollowDetailedEvents ListRoutes GetInternalRoot ListServiceStats ListNodeStats",
+    DEPLOYER: "ForceRenewal",
 }
 """Calls that name no object of a stack, by the role that they need. Any call in neither table needs an admin."""
 OBJECT_CALLS = {

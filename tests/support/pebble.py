@@ -6,6 +6,7 @@ Everything listens on loopback. Every name resolves to `address`, where Pebble v
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import os
 import ssl
@@ -13,8 +14,9 @@ import subprocess
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import aiohttp
 from aiohttp import web
@@ -27,6 +29,7 @@ from tests.support.swarm import is_listening
 LOCALHOST: Final = "127.0.0.1"
 NEW_ACCOUNT, NEW_ORDER, CHALLENGE = "/sign-me-up", "/order-plz", "/chalZ/"
 FINALIZE, DOWNLOAD = "/finalize-order/", "/certZ/"
+DIRECTORY, ORDER, AUTHORIZATION = "/dir", "/my-order/", "/authZ/"
 """The prefixes of Pebble's paths."""
 
 _ENVIRONMENT: Final = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0", "PEBBLE_AUTHZREUSE": "0"}
@@ -38,7 +41,9 @@ class Pebble:
 
     Attributes:
         accepted: the paths of the requests that Pebble accepted.
-        responses: by path prefix, makes a response that is sent instead of asking Pebble.
+        responses: by path prefix, makes a response that is sent instead of asking Pebble, or returns None.
+        edits: by path prefix, changes the JSON of Pebble's response in place, to act like another CA.
+        orders: the payloads of all requests for a new order.
         after: by path prefix, runs once when Pebble has accepted a request, before the client gets the response.
     """
 
@@ -47,8 +52,16 @@ class Pebble:
         self.port, self.pebble_port, self.management_port = free_port(), free_port(), free_port()
         self.directory = f"https://localhost:{self.port}/dir"
         self.accepted: list[str] = []
-        self.responses: dict[str, Callable[[], web.Response]] = {}
+        self.responses: dict[str, Callable[[], web.Response | None]] = {}
+        self.edits: dict[str, Callable[[dict[str, Any]], object]] = {}
+        self.orders: list[dict[str, Any]] = []
         self.after: dict[str, Callable[[], object]] = {}
+
+    def suggest_renewal(self, start_s: float, end_s: float) -> None:
+        """Serve renewal information (RFC 9773), which Debian's Pebble lacks. The times are relative to now."""
+        start, end = (datetime.fromtimestamp(time.time() + one, UTC).isoformat() for one in (start_s, end_s))
+        self.edits[DIRECTORY] = lambda urls: urls.update(renewalInfo=f"https://localhost:{self.port}/renewal-info")
+        self.responses["/renewal-info/"] = lambda: web.json_response({"suggestedWindow": {"start": start, "end": end}})
 
     def count(self, prefix: str) -> int:
         return sum(path.startswith(prefix) for path in self.accepted)
@@ -64,9 +77,11 @@ class Pebble:
         return response
 
     async def _respond(self, request: web.BaseRequest) -> web.Response:
+        if request.path == NEW_ORDER:
+            self.orders.append(json.loads(base64.urlsafe_b64decode((await request.json())["payload"] + "==")))
         for prefix, respond in self.responses.items():
-            if request.path.startswith(prefix):
-                return respond()
+            if request.path.startswith(prefix) and (scripted := respond()) is not None:
+                return scripted
         url = f"https://localhost:{self.pebble_port}{request.path_qs}"
         sent = self._session.request(request.method, url, headers=request.headers, data=await request.read() or None)
         async with sent as response:
@@ -75,6 +90,9 @@ class Pebble:
             self.accepted.append(request.path)
             for prefix in [one for one in self.after if request.path.startswith(one)]:
                 self.after.pop(prefix)()
+            for edit in [one for prefix, one in self.edits.items() if request.path.startswith(prefix)]:
+                edit(document := json.loads(body))
+                body = json.dumps(document).encode()
         headers = [(name, value) for name, value in response.headers.items() if name.lower() in _RELAYED_HEADERS]
         return web.Response(status=response.status, body=body, headers=headers)
 

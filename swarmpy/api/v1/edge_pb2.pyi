@@ -89,6 +89,48 @@ class GetInternalRootResponse(_message.Message):
 Global___GetInternalRootResponse: _TypeAlias = GetInternalRootResponse  # noqa: Y015
 
 @_typing.final
+class ForceRenewalRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    host: _builtins.str
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        host: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ForceRenewalRequest: _TypeAlias = ForceRenewalRequest  # noqa: Y015
+
+@_typing.final
+class ForceRenewalResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    """the renewal is done when the host's `renewals_completed` has reached this"""
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["number", b"number"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ForceRenewalResponse: _TypeAlias = ForceRenewalResponse  # noqa: Y015
+
+@_typing.final
 class EdgeUpdate(_message.Message):
     """The routes that a node should serve. A `complete` update replaces everything; any other changes only what it lists.
     The first update of a session is complete. A complete update without routes means: stop serving and delete the keys.

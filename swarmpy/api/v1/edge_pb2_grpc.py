@@ -45,6 +45,11 @@ class RoutesStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_edge__pb2.GetInternalRootRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_edge__pb2.GetInternalRootResponse.FromString,
                 _registered_method=True)
+        self.ForceRenewal = channel.unary_unary(
+                '/swarmpy.api.v1.Routes/ForceRenewal',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_edge__pb2.ForceRenewalRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_edge__pb2.ForceRenewalResponse.FromString,
+                _registered_method=True)
 
 
 class RoutesServicer:
@@ -65,6 +70,13 @@ class RoutesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ForceRenewal(self, request, context):
+        """Returns once the request is stored. `ListRoutes` shows its progress.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RoutesServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -77,6 +89,11 @@ def add_RoutesServicer_to_server(servicer, server):
                     servicer.GetInternalRoot,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_edge__pb2.GetInternalRootRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_edge__pb2.GetInternalRootResponse.SerializeToString,
+            ),
+            'ForceRenewal': grpc.unary_unary_rpc_method_handler(
+                    servicer.ForceRenewal,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_edge__pb2.ForceRenewalRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_edge__pb2.ForceRenewalResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -134,6 +151,33 @@ class Routes:
             '/swarmpy.api.v1.Routes/GetInternalRoot',
             swarmpy_dot_api_dot_v1_dot_edge__pb2.GetInternalRootRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_edge__pb2.GetInternalRootResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ForceRenewal(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Routes/ForceRenewal',
+            swarmpy_dot_api_dot_v1_dot_edge__pb2.ForceRenewalRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_edge__pb2.ForceRenewalResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -37,6 +37,8 @@ class RoutesStub:
     """Only the leader knows the status of the serving nodes, so a stale read may show them as disconnected."""
     GetInternalRoot: _grpc.UnaryUnaryMultiCallable[_edge_pb2.GetInternalRootRequest, _edge_pb2.GetInternalRootResponse]
     """NOT_FOUND until a route has used an internal certificate."""
+    ForceRenewal: _grpc.UnaryUnaryMultiCallable[_edge_pb2.ForceRenewalRequest, _edge_pb2.ForceRenewalResponse]
+    """Returns once the request is stored. `ListRoutes` shows its progress."""
 
 @_typing.type_check_only
 class RoutesAsyncStub(RoutesStub):
@@ -47,6 +49,8 @@ class RoutesAsyncStub(RoutesStub):
     """Only the leader knows the status of the serving nodes, so a stale read may show them as disconnected."""
     GetInternalRoot: _aio.UnaryUnaryMultiCallable[_edge_pb2.GetInternalRootRequest, _edge_pb2.GetInternalRootResponse]  # type: ignore[assignment]
     """NOT_FOUND until a route has used an internal certificate."""
+    ForceRenewal: _aio.UnaryUnaryMultiCallable[_edge_pb2.ForceRenewalRequest, _edge_pb2.ForceRenewalResponse]  # type: ignore[assignment]
+    """Returns once the request is stored. `ListRoutes` shows its progress."""
 
 class RoutesServicer(metaclass=_abc_1.ABCMeta):
     """Served to managers only. No response contains a private key."""
@@ -66,5 +70,13 @@ class RoutesServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_edge_pb2.GetInternalRootResponse, _abc.Awaitable[_edge_pb2.GetInternalRootResponse]]:
         """NOT_FOUND until a route has used an internal certificate."""
+
+    @_abc_1.abstractmethod
+    def ForceRenewal(
+        self,
+        request: _edge_pb2.ForceRenewalRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_edge_pb2.ForceRenewalResponse, _abc.Awaitable[_edge_pb2.ForceRenewalResponse]]:
+        """Returns once the request is stored. `ListRoutes` shows its progress."""
 
 def add_RoutesServicer_to_server(servicer: RoutesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from swarmpy import units
+from swarmpy.cli.batch import collect_each
 from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output import table
 from swarmpy.cli.output.formats import list_options, show_list
@@ -15,6 +16,9 @@ from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.route import LETS_ENCRYPT_DIRECTORY
 from swarmpy.model.route_status import RouteStatus
 from swarmpy.parsing.routes import format_options
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
 
 COLUMNS: Final = {
     "ROUTE": "Route",
@@ -77,6 +81,27 @@ def explain(session: Session, address: str) -> int:
 
 
 @route.command()
+@click.argument("hosts", metavar="HOST...", nargs=-1, required=True)
+@click.pass_obj
+def renew(session: Session, hosts: tuple[str, ...]) -> int:
+    """Replace the certificate and key of host names now, and wait until the nodes serve them.
+
+    The old certificate is not revoked. CAs limit how often a name can get a new one.
+    """
+    from swarmpy.parsing.routes import parse_address
+
+    async def renew_host(client: Client, address: str) -> None:
+        status = await client.routes.renew(parse_address(address.removeprefix("https://"))[0])
+        expires = units.human_duration(status.expires_at - session.now()).lower()
+        session.echo(f"{status.host}: renewed by {status.issuer}, expires in {expires}")
+        for node in (await client.routes.list()).nodes:
+            if not node.is_connected:
+                session.warn(f"Warning: node {node.name} is not connected, and keeps the old certificate until it is")
+
+    return collect_each(session, hosts, renew_host)[1]
+
+
+@route.command()
 @click.pass_obj
 def ca(session: Session) -> None:
     """Print the root certificate that clients need to trust `--tls internal`."""
@@ -105,7 +130,13 @@ def settings(session: Session) -> None:
 
 
 def _row(status: RouteStatus, now: float) -> dict[str, Any]:
-    spec, certificate = status.spec, status.worst_certificate
+    spec, certificate, redirects = status.spec, next(iter(status.certificates), None), status.troubled_redirects
+    states = ", ".join(f"{one.host}: {one.state}" for one in redirects)
+    problems = [
+        one.problem if one is certificate else f"{one.host}: {one.problem}"
+        for one in status.certificates
+        if one.problem
+    ]
     expires_at = certificate.expires_at if certificate else 0.0
     return {
         "Route": spec.address,
@@ -115,9 +146,9 @@ def _row(status: RouteStatus, now: float) -> dict[str, Any]:
         "Port": str(spec.port),
         "Ready": str(status.ready_tasks),
         "TLS": spec.tls_setting,
-        "Certificate": certificate.state if certificate else "",
+        "Certificate": certificate.state + (states and f" ({states})") if certificate else "",
         "Expires": f"in {units.human_duration(expires_at - now).lower()}" if expires_at > now else "",
         "ExpiresAt": format_timestamp(expires_at) if expires_at else "",
-        "Problem": certificate.problem if certificate else "",
+        "Problem": "; ".join(problems),
         "Options": ",".join(format_options(spec)),
     }

@@ -11,13 +11,15 @@ from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.certificates import orders
-from swarmpy.manager.certificates.acme_api import OrderProgress
+from swarmpy.manager.certificates.acme_api import OrderProgress, RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.keys import unseal_key
 from swarmpy.manager.certificates.loop import CertificateLoop
+from swarmpy.manager.certificates.rows import update_row
 from swarmpy.manager.certificates.schedule import DAY_S, HOUR_S, MAX_UNUSED, obsolete_rows, retry_delay_s
 from swarmpy.manager.certificates.status import route_statuses
-from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS, NODES
+from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS, NODES
+from swarmpy.model import features
 from swarmpy.model.certificate import Certificate
 from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
@@ -47,6 +49,7 @@ class Rig:
         self.store, self.clock = store, FakeClock(1.8e9)
         self.root = new_internal_root("ca", self.clock.now())
         self.applied, self.placed, self.failures, self.logins = [True], [], [], 0
+        self.replaced, self.progress, self.window, self.window_checks = [], None, None, 0
 
     def edge_revision(self):
         return 1
@@ -58,14 +61,23 @@ class Rig:
         self.logins += 1
         return "account"
 
-    def place_order(self, host):
+    def place_order(self, host, replaced_pem):
         self.placed.append(host)
+        self.replaced.append(replaced_pem)
         return f"order/{len(self.placed)}"
 
     def advance_order(self, url, host, key_pem):
         if self.failures:
             raise self.failures.pop(0)
+        if self.progress is not None:
+            return self.progress
         return OrderProgress(chain_pem=certificate_for_key(self.root, key_pem, host, self.clock.now(), 90 * DAY_S))
+
+    def renewal_window(self, chain_pem):
+        self.window_checks += 1
+        if isinstance(self.window, Exception):
+            raise self.window
+        return self.window
 
     def close(self):
         pass
@@ -88,6 +100,13 @@ class Rig:
     async def route(self, *routes):
         await set_routes(self.store, *routes)
         await settle(200)
+
+    async def request_renewal(self):
+        await self.store.update(lambda tx: update_row(tx, HOST, renewals_requested=self.row().renewals_requested + 1))
+        await settle(200)
+
+    def suggest(self, start_s, end_s, retry_after_s=0.0):
+        self.window = RenewalWindow(self.clock.now() + start_s, self.clock.now() + end_s, retry_after_s)
 
     async def own_certificate(self, host=HOST, days=90, key_pem=None):
         issued = issue_internal(self.root, host, self.clock.now(), days * DAY_S)
@@ -193,6 +212,106 @@ async def test_changed_settings_end_our_own_back_off(rig):
         await set_settings(rig.store, replace(ACME, http_port=8080))
         await settle(200)
     assert (rig.status().state, len(rig.placed)) == ("valid", 2)
+
+
+async def test_a_polling_hint_of_a_day_is_not_a_rate_limit(rig):
+    rig.progress = OrderProgress(retry_after_s=DAY_S)
+    async with rig.leading():
+        await rig.route(ROUTE)
+        await rig.clock.advance(orders.ORDER_TIMEOUT_S + 1)
+        assert rig.status().retry_at < rig.clock.now() + 60
+        rig.progress = None
+        await rig.clock.advance(60)
+    assert (rig.status().state, rig.placed) == ("valid", [HOST])
+
+
+@pytest.mark.parametrize("level", [features.ROUTES, features.CERTIFICATE_RENEWAL])
+async def test_an_order_that_stays_open_for_hours_is_replaced(rig, level):
+    await put(rig.store, CLUSTERS, replace(rig.store.view().get(CLUSTERS, "c"), feature_level=level))
+    rig.failures = [IssuanceError("connection refused", "open the port", is_transient=True)] * 3
+    async with rig.leading():
+        await rig.route(ROUTE)
+        await rig.wait(HOUR_S)
+        assert bool(rig.row().order.placed_at) == (level == features.CERTIFICATE_RENEWAL)
+        await rig.wait(4 * HOUR_S)
+        assert (rig.placed, rig.row().order) == ([HOST], None)
+        await rig.wait(60)
+    assert (rig.status().state, len(rig.placed)) == ("valid", 2)
+
+
+@pytest.mark.parametrize("tls", [TlsMode.INTERNAL, TlsMode.ACME])
+async def test_a_requested_renewal_replaces_the_certificate_and_its_key_once(rig, tls):
+    async with rig.leading():
+        await rig.route(replace(ROUTE, tls=tls))
+    first = rig.row()
+    await rig.request_renewal()
+    async with rig.leading():
+        second = rig.row()
+        await rig.wait(DAY_S)
+    keys = {unseal_key(rig.store.view(), HOST, row.sealed_key) for row in (first, second)}
+    assert (len(keys), rig.row(), rig.status().renewals_completed) == (2, second, 1)
+    assert rig.replaced == ([b"", first.chain_pem] if tls is TlsMode.ACME else [])
+
+
+async def test_a_requested_renewal_discards_the_running_order(rig):
+    rig.progress = OrderProgress()
+    async with rig.leading():
+        await rig.route(ROUTE)
+        rig.progress = None
+        await rig.request_renewal()
+    assert (rig.status().state, rig.status().renewals_completed, len(rig.placed)) == ("valid", 1, 2)
+
+
+async def test_a_requested_renewal_ends_a_back_off_and_is_retried_until_it_succeeds(rig):
+    async with rig.leading():
+        await rig.route(ROUTE)
+        rig.failures = [IssuanceError("too many", "wait", retry_after_s=DAY_S), IssuanceError("refused", "open it")]
+        await rig.request_renewal()
+    await rig.request_renewal()
+    assert (rig.status().problem, rig.status().retry_at) == ("too many", 0)  # not the result of this request
+    async with rig.leading():
+        status = rig.status()
+        assert (status.state, status.problem, status.renewals_completed) == ("renewal-failed", "refused", 0)
+        assert status.retry_at > rig.clock.now()
+        await rig.wait(HOUR_S)
+    assert (rig.status().state, rig.status().renewals_completed) == ("valid", 2)
+
+
+async def test_the_renewal_follows_the_window_of_the_ca(rig):
+    rig.suggest(10 * DAY_S, 12 * DAY_S)
+    async with rig.leading():
+        await rig.route(ROUTE)
+        first = rig.row()
+        assert rig.window.start <= first.renew_at <= rig.window.end
+        await rig.wait(5 * HOUR_S)
+        assert rig.window_checks == 1
+        await rig.wait(2 * HOUR_S)
+        assert (rig.window_checks, rig.row()) == (2, first)
+        rig.suggest(200 * DAY_S, 201 * DAY_S)
+        await rig.wait(7 * HOUR_S)
+        assert rig.row().renew_at == pytest.approx(first.expires_at - 15 * DAY_S, abs=HOUR_S)
+
+
+async def test_a_window_in_the_past_renews_at_once_but_not_in_a_loop(rig):
+    async with rig.leading():
+        await rig.route(ROUTE)
+        rig.suggest(-2 * HOUR_S, -HOUR_S, retry_after_s=1)
+        await rig.wait(7 * HOUR_S)
+        assert (len(rig.placed), rig.issues()) == (2, [])
+        for _ in range(5):
+            await rig.wait(600)
+    assert len(rig.placed) == 2
+
+
+@pytest.mark.parametrize("error", [IssuanceError("down", "wait", is_transient=True), KeyError("malformed")])
+async def test_a_failed_check_of_the_window_changes_nothing(rig, error):
+    rig.window = error
+    async with rig.leading():
+        await rig.route(ROUTE)
+        first = rig.row()
+        await rig.wait(600)
+        await rig.wait(HOUR_S)
+    assert (rig.window_checks, rig.row(), rig.issues()) == (2, first, [])
 
 
 def test_failed_validations_stay_below_five_an_hour():
