@@ -26,12 +26,12 @@ MAX_QUOTE_LENGTH: Final = 400
 
 _PENDING_FIXES: Final[Mapping[str, str]] = {
     Reason.WAITING_FOR_VOLUME: "wait for the tasks that still use the data of {} to stop",
-    Reason.INSUFFICIENT_RESOURCES: "add a node, or lower the reservations of {}",
-    Reason.HOST_PORT_IN_USE: "add a node, or publish another port for {}",
-    Reason.MAX_REPLICAS: "add a node, or raise the limit: `swarmpy service update --replicas-max-per-node N {}`",
-    Reason.UNMET_CONSTRAINT: "label a node (`swarmpy node update --label-add`), or change the constraints of {}",
-    Reason.NODE_NOT_ACTIVE: "activate a node for {}: `swarmpy node update --availability active NODE`",
-    Reason.NODE_NOT_READY: "start the nodes that are down, or add a node for {}",
+    Reason.INSUFFICIENT_RESOURCES: "lower the reservations of {}, or have an admin add a node",
+    Reason.HOST_PORT_IN_USE: "publish another port for {}, or have an admin add a node",
+    Reason.MAX_REPLICAS: "scale {} down, raise its `--replicas-max-per-node`, or have an admin add a node",
+    Reason.UNMET_CONSTRAINT: "change the constraints of {}, or have an admin run `swarmpy node update --label-add`",
+    Reason.NODE_NOT_ACTIVE: "have an admin activate a node for {}: `swarmpy node update --availability active NODE`",
+    Reason.NODE_NOT_READY: "have an admin start the nodes that are down, or add a node for {}",
     Reason.NO_FREE_ADDRESS: "scale down the network's largest service, or move {} to a network with a larger subnet",
 }
 """Fixes by pending cause, most specific first. `{}` is the service's name."""
@@ -67,7 +67,7 @@ def for_unreachable_manager(node: Node) -> IssueAdvice:
 def for_unserved_routes() -> IssueAdvice:
     return IssueAdvice(
         "no node that is up has HAProxy and meets the constraints for routes",
-        "install the package haproxy on a node and restart swarmpyd there, or check the nodes' labels",
+        "have an admin install the package haproxy on a node and restart swarmpyd there, or check the nodes' labels",
     )
 
 
@@ -123,7 +123,7 @@ def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> Iss
     if task.is_wanted and task.node_id in down:
         node = down[task.node_id]
         cause = f"task {_task_name(service, task)} is on node {node.name}, which is down"
-        return IssueAdvice(cause, f"bring {node.name} back, or add a node that can run {name}")
+        return IssueAdvice(cause, f"have an admin bring {node.name} back, or add a node that can run {name}")
     if task.is_wanted and not task.node_id and (task.pending_reason or service.allocation_problem):
         return for_pending_task(service, task)
     restart = f"`swarmpy service update --force {name}`"

@@ -116,7 +116,7 @@ async def test_a_pending_task_gives_the_schedulers_reason_and_a_matching_fix():
     issue = await only_issue(NODE, service(2), task(), pending)
     assert (issue.summary, issue.severity) == ("service web has 1 of 2 replicas ready", "warning")
     assert issue.cause == "task web.2 cannot be scheduled: insufficient resources"
-    assert issue.fix.startswith("add a node, or lower the reservations of web")
+    assert issue.fix.startswith("lower the reservations of web, or have an admin add a node")
 
 
 async def test_a_crash_loop_lasts_until_a_task_has_stayed_up():
