@@ -153,7 +153,7 @@ class AssignmentTracker:
         version = view.get(SERVICE_VERSIONS, key)
         if version is None:
             return 0
-        self._versions[key], template = True, self._templates.get(version)
+        self._versions[key], template = True, self._templates.get(view, version)
         batch.service_versions.append(template.message)
         return template.size_bytes
 
@@ -184,7 +184,7 @@ class AssignmentTracker:
         for version_id in dict.fromkeys(task.service_version_id for task in tasks if not task.state.is_stopped):
             version = view.get(SERVICE_VERSIONS, version_id)
             if version is not None:
-                template = self._templates.get(version)
+                template = self._templates.get(view, version)
                 found.append(template.message)
                 size_bytes += template.size_bytes
                 if size_bytes > self._message_bytes and len(found) > 1:

@@ -5,7 +5,10 @@ from __future__ import annotations
 from typing import Final, NamedTuple, cast
 
 from swarmpy.api.v1 import types_pb2
+from swarmpy.manager.policy.deployers import has_deployer
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.service import ServiceVersion
+from swarmpy.model.spec import STACK_LABEL
 from swarmpy.rpc.convert import to_proto
 
 MAX_CACHE_BYTES: Final = 8 * 1024 * 1024
@@ -32,7 +35,7 @@ class TaskTemplateCache:
         if (cached := self._entries.pop(version_id, None)) is not None:
             self._size_bytes -= max(cached.size_bytes, _MIN_ENTRY_BYTES)
 
-    def get(self, row: ServiceVersion) -> CachedTaskTemplate:
+    def get(self, view: StoreView, row: ServiceVersion) -> CachedTaskTemplate:
         cached = self._entries.get(row.id)
         if cached is not None and cached.row is row:
             return cached
@@ -40,6 +43,7 @@ class TaskTemplateCache:
         if self._size_bytes >= MAX_CACHE_BYTES:
             self._entries, self._size_bytes = {}, 0
         message = cast(types_pb2.ServiceVersion, to_proto(row))
+        message.has_deployer = has_deployer(view, row.labels.get(STACK_LABEL, ""))
         template = self._entries[row.id] = CachedTaskTemplate(row, message, message.ByteSize())
         self._size_bytes += max(template.size_bytes, _MIN_ENTRY_BYTES)
         return template

@@ -221,7 +221,8 @@ class ServiceVersion(Model, frozen=True):
 
     It is kept while the service exists or a task refers to it, and is sent once to each worker that needs it.
     `pull_auth` holds the image pull credentials; they may be renewed and are never returned to users. `labels` track
-    the service's labels while this is its current version.
+    the service's labels while this is its current version. `has_deployer` is not stored: the dispatcher sets it for
+    workers if a user other than an admin may deploy the service's stack.
     """
 
     id: str
@@ -234,6 +235,7 @@ class ServiceVersion(Model, frozen=True):
     version: int = 0
     created_at: float = 0.0
     pull_auth: RegistryAuth | None = None
+    has_deployer: bool = False
 
 
 def version_id(service_id: str, number: int) -> str:

@@ -131,3 +131,16 @@ async def test_an_example_stack_lists_the_exceptions_that_it_needs(swarm):
     assert refused.err.count("`--allow process`") == refused.err.count("`--allow host=localhost`") == 2
     with pytest.raises(SwarmError, match="no such service"):
         await swarm.client.services.get("site_web")
+
+
+async def test_a_stack_that_overfills_a_network_leaves_addresses_for_another(swarm):
+    await swarm.create_network("backend", subnet="10.77.0.0/27")
+    app = await deployer(swarm, "app", "app", "network=backend")
+    create = "service create --no-resolve-image --network backend --update-monitor 1ms --stop-grace-period 0s"
+    greedy = f"-d -l {STACK_LABEL}=app --name app_web --replicas 40 --replicas-max-per-node 1"
+    assert (await app(f"{create} {greedy} web:1 sleep 1000")).status == 0
+    await swarm.manager.cli(*create.split(), "--name", "db", "--replicas", "4", "web:1", "sleep", "1000")
+    await swarm.manager.cli("service", "update", "--force", "--update-parallelism", "0", "db")
+    assert any("service app_web holds the most" in task.pending_reason for task in await swarm.tasks("app_web"))
+    for name in ("app_web", "db"):
+        await swarm.remove(name)

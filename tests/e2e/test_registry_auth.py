@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import Node
+from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from tests.support.docker_registry import USER, DockerRegistry
@@ -83,13 +84,20 @@ async def test_nodes_pull_with_the_credentials_of_the_user(tmp_path: Path) -> No
             assert await user.image() != pinned
             assert len(await swarm.running("web", 2)) == 2
 
+            # The image is now on both nodes, but not for a stack that has a deployer.
+            await user("token", "create", "--role", "deployer", "--stack", "blog", "ci")
+            await user("service", "create", "-d", "--name", "blog_peek", "-l", f"{STACK_LABEL}=blog", name, *SLEEP)
+            refused = await swarm.until(lambda: _rejected(swarm, "blog_peek"), what="the other stack is rejected")
+            assert "--with-registry-auth" in refused.error
+            await swarm.remove("blog_peek")
+
             left = [path for node in swarm.nodes for path in _with(node.state_dir, USER.username.encode())]
             assert left == []
             await swarm.remove("web")
 
 
-async def _rejected(swarm: Swarm) -> Task | None:
-    return next((task for task in await swarm.tasks("web") if task.state is TaskState.REJECTED), None)
+async def _rejected(swarm: Swarm, service: str = "web") -> Task | None:
+    return next((task for task in await swarm.tasks(service) if task.state is TaskState.REJECTED), None)
 
 
 def _with(folder: Path, text: bytes) -> list[Path]:

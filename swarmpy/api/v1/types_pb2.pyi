@@ -2851,12 +2851,15 @@ class ServiceVersion(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     CREATED_AT_FIELD_NUMBER: _builtins.int
     PULL_AUTH_FIELD_NUMBER: _builtins.int
+    HAS_DEPLOYER_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     number: _builtins.int
     name: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
+    has_deployer: _builtins.bool
+    """sent to workers only"""
     @_builtins.property
     def task(self) -> Global___TaskSpec: ...
     @_builtins.property
@@ -2880,10 +2883,11 @@ class ServiceVersion(_message.Message):
         version: _builtins.int = ...,
         created_at: _builtins.float = ...,
         pull_auth: Global___RegistryAuth | None = ...,
+        has_deployer: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["pull_auth", b"pull_auth", "task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "id", b"id", "labels", b"labels", "name", b"name", "number", b"number", "ports", b"ports", "pull_auth", b"pull_auth", "service_id", b"service_id", "task", b"task", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "has_deployer", b"has_deployer", "id", b"id", "labels", b"labels", "name", b"name", "number", b"number", "ports", b"ports", "pull_auth", b"pull_auth", "service_id", b"service_id", "task", b"task", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,7 +15,7 @@ from swarmpy.ids import short_id
 from swarmpy.model.container import HostConfig
 from swarmpy.model.endpoints import HostPort
 from swarmpy.model.kernel import DOMAIN_NAME
-from swarmpy.model.spec import ContainerSpec, Isolation, TaskSpec
+from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
@@ -32,6 +32,7 @@ from swarmpy.worker.executor.container.protocols import ContainerdClient, ImageP
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.exit import signal_number
 from swarmpy.worker.executor.plan import identity_env, spec_env
+from swarmpy.worker.image.access import ImageUser
 from swarmpy.worker.image.types import Image, ProgressCallback, RootfsSnapshot, image_labels
 from swarmpy.worker.machine.namespace import is_pinned
 from swarmpy.worker.machine.node import NodeInfoForTasks
@@ -122,8 +123,9 @@ class ContainerPreparer:
             auth = Credentials(given.username, given.password, given.identity_token, given.registry_token)
         version_id = "" if assignment.local else version.id
         reference = version.task.container.image
+        user = ImageUser(version.labels.get(STACK_LABEL, ""), is_restricted=version.has_deployer)
         return await self._images.ensure(
-            reference, task_id=assignment.id, version_id=version_id, auth=auth, watch=watch
+            reference, task_id=assignment.id, version_id=version_id, auth=auth, watch=watch, user=user
         )
 
     async def resolve_user(self, assignment: Assignment, image: Image, root: RootfsSnapshot) -> User:

@@ -141,6 +141,13 @@ async def test_the_replaced_spec_counts_until_its_update_has_ended(api):
     await ci.services.create(limited("shop_db"))
 
 
+async def test_scaling_during_an_update_counts_what_an_abort_would_restore(api):
+    ci = await user(api, "memory=4g")
+    await ci.services.create(limited(memory_gib=4))
+    await ci.services.modify("shop_web", lambda _: limited())
+    await refusal(ci.services.scale("shop_web", 4))
+
+
 def test_a_grant_without_a_quota_does_not_lift_that_of_another():
     grants = (
         Grant(Role.DEPLOYER, ("shop",), quota=Quota(replicas=4, memory_bytes=GIB)),

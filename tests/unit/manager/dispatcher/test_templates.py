@@ -2,40 +2,59 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from swarmpy.manager.dispatcher.templates import MAX_CACHE_BYTES, TaskTemplateCache
-from swarmpy.manager.store.tables import SERVICE_VERSIONS
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, TOKENS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.access import Grant, Role, Token
 from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.spec import STACK_LABEL, TaskSpec
 from tests.support.clock import settle
 from tests.support.dispatcher_harness import run_dispatcher
+from tests.support.store import put, running_store
 
 
 def version(number: int, name: str = "web") -> ServiceVersion:
     return ServiceVersion(id=f"web.{number}", service_id="web", number=number, name=name, task=TaskSpec())
 
 
-def test_message_is_cached_until_its_row_changes() -> None:
+@pytest.fixture
+async def view() -> AsyncIterator[StoreView]:
+    async with running_store() as store:
+        grants = (Grant(Role.DEPLOYER, ("shop-*",)), Grant(Role.OPERATOR, ("*",)))
+        await put(store, TOKENS, Token(id="t", name="ci", grants=grants))
+        yield store.view()
+
+
+@pytest.mark.parametrize(("stack", "expected"), [("shop-eu", True), ("blog", False), ("", False)])
+async def test_workers_learn_whether_the_stack_has_a_deployer(view: StoreView, stack: str, expected: bool) -> None:
+    row = msgspec.structs.replace(version(1), labels={STACK_LABEL: stack})
+    assert TaskTemplateCache().get(view, row).message.has_deployer is expected
+
+
+async def test_message_is_cached_until_its_row_changes(view: StoreView) -> None:
     templates, row = TaskTemplateCache(), version(1)
-    assert templates.get(row).message is templates.get(row).message
-    assert templates.get(msgspec.structs.replace(row, name="shop")).message.name == "shop"
+    assert templates.get(view, row).message is templates.get(view, row).message
+    assert templates.get(view, msgspec.structs.replace(row, name="shop")).message.name == "shop"
 
 
-def test_cache_size_is_bounded() -> None:
+async def test_cache_size_is_bounded(view: StoreView) -> None:
     templates, first = TaskTemplateCache(), version(1)
-    message = templates.get(first).message
+    message = templates.get(view, first).message
     for number in range(2, 5):
-        templates.get(version(number, "x" * (MAX_CACHE_BYTES // 2)))
-    assert templates.get(first).message is not message
+        templates.get(view, version(number, "x" * (MAX_CACHE_BYTES // 2)))
+    assert templates.get(view, first).message is not message
 
 
 async def test_removed_version_is_evicted(tmp_path: Path) -> None:
     async with run_dispatcher(tmp_path) as harness:
         (row,) = harness.store.view().all(SERVICE_VERSIONS)
-        message = harness.dispatcher.templates.get(row).message
+        message = harness.dispatcher.templates.get(harness.store.view(), row).message
         await harness.store.update(lambda tx: tx.delete(SERVICE_VERSIONS, row.id))
         await settle()
-        assert harness.dispatcher.templates.get(row).message is not message
+        assert harness.dispatcher.templates.get(harness.store.view(), row).message is not message
