@@ -18,7 +18,7 @@ import requests
 import structlog
 from acme import challenges, client, crypto_util, errors, messages
 from cryptography import x509
-from josepy import b64, field, jwa, jwk
+from josepy import b64, json_util, jwa, jwk
 from requests.adapters import HTTPAdapter
 
 from swarmpy import __version__
@@ -59,7 +59,7 @@ _OPEN_STATUSES: Final = ("pending", "processing")
 
 
 class _NewOrder(messages.NewOrder):
-    replaces: str | None = field("replaces", omitempty=True)
+    replaces: str | None = json_util.field("replaces", omitempty=True)
 
 
 class _TrustAdapter(HTTPAdapter):
