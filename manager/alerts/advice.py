@@ -168,10 +168,12 @@ def for_task_without_data(
         node: the node with the data; None if it was removed.
         waits: the task does not start without the data.
     """
+    release = f"`swarmpy service release {_task_name(service, task)}`"
     if node is None:
-        fix = f"node {claim.node_name} was removed: restore {claim.label} on another node, and constrain the service"
-        fix = f"{fix} to that node"
-    elif node.state is NodeState.DOWN:
+        fix = f"have an admin restore {claim.label} on another node, and constrain the service to that node"
+        then = f"; then a deployer can run {release}" if waits else ""
+        return IssueAdvice(found.cause, f"{fix}{then}; unless it is restored, the task starts without that data")
+    if node.state is NodeState.DOWN:
         fix = f"bring back node {node.name}, which has its data ({claim.label})"
     elif node.spec.availability is not Availability.ACTIVE:
         activate = f"`swarmpy node update --availability active {_node_argument(node)}`"
@@ -183,7 +185,6 @@ def for_task_without_data(
         fix = f"let node {node.name}, which has its data ({claim.label}), run it: {explain} shows what prevents that"
     if not waits:
         return IssueAdvice(found.cause, f"{fix}; on any other node it starts without that data")
-    release = f"`swarmpy service release {_task_name(service, task)}`"
     return IssueAdvice(found.cause, f"{fix}; to start it without that data instead, a deployer can run {release}")
 
 

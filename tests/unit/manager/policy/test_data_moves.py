@@ -174,3 +174,12 @@ async def test_a_task_that_waits_for_another_to_stop_is_not_advised_to_give_up_i
         await swarm.remove("db")
         await swarm.deploy(database(**REQUIRE), "second")
         assert issue(swarm, "replicas_missing").fix.startswith("wait for the tasks")
+
+
+async def test_the_advice_for_a_removed_node_restores_the_data_before_the_release():
+    async with three_nodes() as swarm:
+        await swarm.deploy(database(**REQUIRE))
+        await swarm.remove_node("a")
+        await swarm.settle()
+        fix = issue(swarm, "replicas_missing").fix
+        assert "constrain the service to that node; then a deployer can run `swarmpy service release db.1`" in fix
