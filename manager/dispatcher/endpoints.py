@@ -155,7 +155,7 @@ class EndpointSet:
         self._releasing = {s.id: s for s in view.all(SERVICES) if traffic_settings(s) is not None}
         self._analyzed = {s.id for s in self._releasing.values() if is_under_analysis(s)}
         self._autoscaled = {s.id for s in view.all(SERVICES) if s.spec.follows_load}
-        self._port_aliases = {s.id: found for s in view.all(SERVICES) if (found := aliases_by_version(view, s))}
+        self._port_aliases = {s.id: moves for s in view.all(SERVICES) if (moves := aliases_by_version(view, s))}
         backends: dict[str, Backend] = {}
         neighbours: dict[str, Neighbour] = {}
         for task in view.all(TASKS):

@@ -142,6 +142,9 @@ FIREWALL_PROBLEMS: Final = 8
 CERTIFICATE_RENEWAL: Final = 8
 """Minimum feature level for forced renewals of certificates, and for recording when an ACME order was placed."""
 
+ROUTE_TAKEOVER: Final = 8
+"""Minimum feature level for moving a route between the services of a stack in one transaction."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

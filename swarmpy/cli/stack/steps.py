@@ -71,7 +71,7 @@ class StepRunner:
 
     async def _submit_with_releases(self, step: DeployStep, releases: Sequence[DeployStep]) -> None:
         taken = [one for one in releases if one.frees_routes]
-        if taken and (await self._client.cluster.get()).cluster.feature_level < features.ROUTE_OPTIONS:
+        if taken and (await self._client.cluster.get()).cluster.feature_level < features.ROUTE_TAKEOVER:
             taken = []
         for release in releases:
             if release not in taken:

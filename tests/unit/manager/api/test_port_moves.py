@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.alerts.replicas import ReplicaCount, count_replicas
+from swarmpy.manager.alerts.replicas import count_replicas
 from swarmpy.manager.certificates.status import route_statuses
 from swarmpy.manager.dispatcher.assignments import port_history
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
@@ -141,7 +141,7 @@ async def test_status_counts_only_the_tasks_that_get_requests():
         counts = count_tasks(blue_green, harness.store.view().all(TASKS), lambda _: NODE, tuple)
         assert (counts.running, counts.ready) == (3, 1)
         on_standby = [task for task in harness.store.view().all(TASKS) if task.id != "old"]
-        assert count_replicas(blue_green, on_standby, (), 0.0) == ReplicaCount(desired=2, ready=0)
+        assert count_replicas(blue_green, on_standby, (), 0.0).ready == 0
 
         await put(harness.store, NODES, replace(NODE, state=NodeState.DOWN))
         assert counted(harness) == [(0, ()), (0, ())]

@@ -87,7 +87,7 @@ async def admit(swarm, text, *allow, role=Role.DEPLOYER):
     session, desired = Session(out=io.StringIO(), err=io.StringIO(), environ={}), converted(text)
     resolver = ServiceImageResolver(session, remote, ResolveImagePolicy.NEVER, with_auth=False)
     existing = await list_stack_services(user, "shop")
-    return await admit_stack(session, remote, "shop", desired, load_data(desired.data), existing, resolver)
+    return await admit_stack(session, remote, "shop", desired, load_data(desired.data), existing, resolver, prune=False)
 
 
 async def test_every_refused_key_is_reported_with_its_file_and_line(swarm):
