@@ -82,7 +82,13 @@ def converted(text):
 async def admit(swarm, text, *allow, role=Role.DEPLOYER):
     user = await swarm.user(Grant(role, ("shop",), allow))
     remote = SimpleNamespace(
-        has_node=False, services=user.services, networks=user.networks, secrets=user.secrets, configs=user.configs
+        has_node=False,
+        users=user.users,
+        nodes=user.nodes,
+        services=user.services,
+        networks=user.networks,
+        secrets=user.secrets,
+        configs=user.configs,
     )
     session, desired = Session(out=io.StringIO(), err=io.StringIO(), environ={}), converted(text)
     resolver = ServiceImageResolver(session, remote, ResolveImagePolicy.NEVER, with_auth=False)
