@@ -48,6 +48,7 @@ from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine import routes
 from swarmpy.worker.machine.docker_resources import read_docker_resources
+from swarmpy.worker.machine.haproxy_support import haproxy_problem
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.machine.permissions import read_permissions
@@ -148,7 +149,7 @@ class TaskRuntime:
             containers=self._containerd.missing or no_network,
             networks=no_network,
             encryption=no_network or encryption_unsupported_reason(),
-            edge="" if find_haproxy(os.environ) else NO_HAPROXY,
+            edge=haproxy_problem(haproxy) if (haproxy := find_haproxy(os.environ)) else NO_HAPROXY,
             generic={kind: len(one) if isinstance(one, tuple) else one for kind, one in self._resources.items()},
         )
         named = ((kind, names) for kind, names in self._resources.items() if isinstance(names, tuple))

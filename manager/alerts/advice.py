@@ -66,7 +66,7 @@ def for_unreachable_manager(node: Node) -> IssueAdvice:
 
 def for_unserved_routes() -> IssueAdvice:
     return IssueAdvice(
-        "no node that is up has HAProxy and meets the constraints for routes",
+        "no node that is up has HAProxy 2.6 or later and meets the constraints for routes",
         "have an admin install the package haproxy on a node and restart swarmpyd there, or check the nodes' labels",
     )
 

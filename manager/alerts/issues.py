@@ -86,10 +86,11 @@ def find_issues(
             _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
     settings = edge_settings(view)
     has_edge = any(node.id not in down and serves_routes(node, settings) for node in view.all(NODES))
-    if has_edge and any(service.spec.routes for service in view.all(SERVICES)):
+    if any(service.spec.routes for service in view.all(SERVICES)):
         for node in view.all(NODES):
-            if serves_routes(node, settings):
-                _record(findings, "node", node, _check_serving_node(node, (route_problems or {}).get(node.id)))
+            problems = (route_problems or {}).get(node.id)
+            if problems or (has_edge and serves_routes(node, settings)):
+                _record(findings, "node", node, _check_serving_node(node, problems))
     for service in view.all(SERVICES):
         if is_hook_job(service.name):  # its failure is that of its service's update
             continue

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -25,7 +25,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
 from swarmpy.model.certificate import INTERNAL_ROOT
 from swarmpy.model.route import TlsMode
-from swarmpy.model.route_status import RouteListing
+from swarmpy.model.route_status import EdgeNodeStatus, RouteListing
 from swarmpy.rpc.convert import pack
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
@@ -33,13 +33,19 @@ from swarmpy.rpc.convert import pack
 _HIDDEN_PROBLEMS: Final = ("it has a problem, which an admin can see",)
 
 
+class RouteNodes(EdgeNodes, Protocol):
+    def unusable_edge_nodes(self) -> list[EdgeNodeStatus]:
+        """Return the nodes that would serve routes if their HAProxy could."""
+
+
 class RoutesServicer(edge_pb2_grpc.RoutesServicer):
-    def __init__(self, store: ApiStore, clock: Clock, edge: EdgeNodes) -> None:
+    def __init__(self, store: ApiStore, clock: Clock, edge: RouteNodes) -> None:
         self._store, self._clock, self._edge = store, clock, edge
 
     async def ListRoutes(self, request: pb.ListRoutesRequest, context: Any) -> pb.ListRoutesResponse:
         view = self._store.view()
-        nodes = sorted(self._edge.edge_nodes(self._edge.edge_revision()), key=lambda node: node.name)
+        nodes = [*self._edge.edge_nodes(self._edge.edge_revision()), *self._edge.unusable_edge_nodes()]
+        nodes.sort(key=lambda node: node.name)
         if not current_caller().is_admin:  # a node's problems may name the routes of any stack
             nodes = [msgspec.structs.replace(node, problems=node.problems and _HIDDEN_PROBLEMS) for node in nodes]
         statuses = route_statuses(unfiltered(view), self._clock.now())

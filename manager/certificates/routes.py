@@ -68,9 +68,11 @@ def needed_certificates(view: StoreView) -> dict[str, Need]:
 
 def serves_routes(node: Node, settings: EdgeSpec) -> bool:
     """Return whether a node may have the routes and their keys."""
-    return Capability.EDGE in node.description.capabilities and all(
-        constraints.matches(constraints.parse(text), node) for text in settings.constraints
-    )
+    return Capability.EDGE in node.description.capabilities and meets_route_constraints(node, settings)
+
+
+def meets_route_constraints(node: Node, settings: EdgeSpec) -> bool:
+    return all(constraints.matches(constraints.parse(text), node) for text in settings.constraints)
 
 
 def affects_routes(commit: Commit) -> bool:

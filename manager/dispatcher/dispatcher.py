@@ -13,7 +13,7 @@ import structlog
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed
-from swarmpy.manager.certificates.routes import ROUTE_TABLES, affects_routes, serves_routes
+from swarmpy.manager.certificates.routes import ROUTE_TABLES, affects_routes, meets_route_constraints, serves_routes
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases
@@ -210,14 +210,26 @@ class Dispatcher:
                     addr=node.addr,
                     is_connected=session is not None,
                     is_current=session is not None and session.edge.applied >= revision,
-                    problems=() if session is None else session.edge.problems,
+                    problems=() if session is None else (*session.edge.problems, *self._edge.release_problems(node)),
                 )
                 statuses.append(status)
         return statuses
 
+    def unusable_edge_nodes(self) -> list[EdgeNodeStatus]:
+        """Return the nodes that meet the constraints for routes and report an HAProxy that cannot serve them."""
+        settings = self.spec.edge
+        return [
+            EdgeNodeStatus(node.id, node.name, node.addr, is_connected=True, problems=session.edge.problems)
+            for node_id, session in self._sessions.items()
+            if session.edge.problems and (node := self.view.get(NODES, node_id)) is not None
+            if meets_route_constraints(node, settings) and not serves_routes(node, settings)
+        ]
+
     def route_problems(self) -> dict[str, tuple[str, ...]]:
         """Return the problems of each node that has reported on its routes, by node id."""
-        return {key: one.edge.problems for key, one in self._sessions.items() if one.edge.applied or one.edge.problems}
+        reported = {key for key, one in self._sessions.items() if one.edge.applied or one.edge.problems}
+        nodes = (*self.edge_nodes(0), *self.unusable_edge_nodes())
+        return {node.node_id: node.problems for node in nodes if node.node_id in reported}
 
     def _catch_up(self) -> bool:
         """Process pending commits. Return False if the watch fell behind; the loop then ends every session."""

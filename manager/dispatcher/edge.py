@@ -14,7 +14,7 @@ from swarmpy.manager.certificates.routes import all_routes, edge_settings, find_
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.certificate import ACME_ACCOUNT
-from swarmpy.model.node import Node
+from swarmpy.model.node import Capability, Node
 from swarmpy.model.route import DEFAULT_EDGE, RouteSpec, TlsMode
 from swarmpy.rpc.convert import to_proto
 
@@ -58,9 +58,14 @@ class EdgeSet:
         self._entries: dict[_Key, _Route | _Certificate] = {}
         self._changed_at: dict[_Key, int] = {}  # oldest first, including removed entries
         self._complete_before = 0
+        self._older_node_problems: tuple[str, ...] = ()
 
     def is_served_by(self, node: Node | None) -> bool:
         return bool(self._entries) and node is not None and serves_routes(node, self.settings)
+
+    def release_problems(self, node: Node) -> tuple[str, ...]:
+        """Return the problems that a serving node has because its release is too old for some routes."""
+        return () if _knows_route_options(node) else self._older_node_problems
 
     @property
     def estimated_bytes(self) -> int:
@@ -81,6 +86,7 @@ class EdgeSet:
             return False
         self.revision += 1
         self._entries, self.settings, self._thumbprint = entries, settings, thumbprint
+        self._older_node_problems = tuple(_describe_newer_routes(entries.values()))
         for key in changed:
             self._changed_at.pop(key, None)
             self._changed_at[key] = self.revision
@@ -88,7 +94,7 @@ class EdgeSet:
             self._changed_at, self._complete_before = {}, self.revision
         return True
 
-    def update_since(self, view: StoreView, revision: int) -> pb.EdgeUpdate:
+    def update_since(self, view: StoreView, revision: int, *, is_older_node: bool = False) -> pb.EdgeUpdate:
         """Return the update for a node that has `revision`; 0 is nothing. `view` must be that of the last refresh."""
         is_complete = revision == 0 or revision < self._complete_before
         update = pb.EdgeUpdate(
@@ -100,6 +106,8 @@ class EdgeSet:
         for host, path in self._entries if is_complete else self._keys_changed_since(revision):
             entry = self._entries.get((host, path))
             if isinstance(entry, _Route):
+                if is_older_node and entry.spec.backend_tls:  # it would send in plain text what should be encrypted
+                    entry = entry._replace(spec=msgspec.structs.replace(entry.spec, maintenance=True))
                 update.routes.append(_route_message(view, entry))
             elif isinstance(entry, _Certificate):
                 key_pem = unseal_key(view, host, entry.sealed_key)
@@ -140,16 +148,30 @@ class EdgeSubscription:
 
     def take_update(self, view: StoreView, edge: EdgeSet, node: Node | None) -> pb.EdgeUpdate | None:
         """Return the update that the node needs now, if any. It counts as sent."""
-        if edge.is_served_by(node):
+        if node is not None and edge.is_served_by(node):
             if self._sent == edge.revision:
                 return None
-            update = edge.update_since(view, self._sent)
+            update = edge.update_since(view, self._sent, is_older_node=not _knows_route_options(node))
             self._sent, self._may_hold_routes = edge.revision, True
             return update
         if not self._may_hold_routes:
             return None
         self._sent, self.applied, self._may_hold_routes = 0, 0, False
         return pb.EdgeUpdate(revision=edge.revision, complete=True)
+
+
+def _knows_route_options(node: Node) -> bool:
+    return Capability.ROUTE_OPTIONS in node.description.capabilities
+
+
+def _describe_newer_routes(entries: Iterable[_Route | _Certificate]) -> Iterator[str]:
+    """Yield the problem of a node that does not know the options in use."""
+    options = {option for entry in entries if isinstance(entry, _Route) for option in entry.spec.level_8_options}
+    if options:
+        yield (
+            f"its release is too old for routes with {', '.join(sorted(options))}; it responds with 503 where tasks "
+            "speak HTTPS, and ignores the other options: upgrade the node, or exclude it with `--route-constraint`"
+        )
 
 
 def _read_entries(view: StoreView) -> Iterator[tuple[_Key, _Route | _Certificate]]:

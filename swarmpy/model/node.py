@@ -37,6 +37,7 @@ class Capability(enum.StrEnum):
     ENCRYPTION: encrypted overlay networks.
     MACVLAN: macvlan networks, which earlier releases would treat as overlays.
     EDGE: serving routes, which needs HAProxy.
+    ROUTE_OPTIONS: the route options of feature level 8, which earlier releases would ignore.
     """
 
     PROCESS = "process"
@@ -55,6 +56,7 @@ class Capability(enum.StrEnum):
     LOGS = "logs"
     PRIVILEGED = "privileged"
     EDGE = "edge"
+    ROUTE_OPTIONS = "route-options"
 
 
 class Platform(Model, frozen=True):

@@ -59,3 +59,33 @@ async def test_the_example_stack_is_served_and_explained():
             return any(one.condition == "routes_failing" and str(CONTROL_PORT) in one.cause for one in issues)
 
         await until(is_reported, what="the taken port is an issue")
+
+
+async def test_an_haproxy_that_is_too_old_is_not_used_and_is_named_in_the_status(tmp_path, monkeypatch):
+    (tmp_path / "haproxy").write_text("#!/bin/sh\necho 'HAProxy version 2.4.24 2023/10/31'\n")
+    (tmp_path / "haproxy").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    async with Cluster(managers=1) as cluster:
+        node = cluster.manager
+        await node.cli(
+            "service",
+            "create",
+            "-d",
+            "--name",
+            "web",
+            "--runtime",
+            "process",
+            "--route",
+            "localhost:80,tls=off",
+            "sleep",
+            "60",
+        )
+
+        async def is_reported():
+            return (await node.client.routes.list()).nodes
+
+        await until(is_reported, what="the node has reported its HAProxy")
+        listed, info = await asyncio.gather(node.cli("route", "ls"), node.cli("info"))
+        for text in (listed.err, info.out):
+            assert "haproxy is version 2.4, so this node serves no routes: install HAProxy 2.6 or later" in text
+        assert "haproxy" not in node.pids()

@@ -46,6 +46,12 @@ class MachineInfo:
     def may_switch_user(self) -> bool:
         return Capability.SWITCH_USER in self.capabilities
 
+    @property
+    def haproxy_problem(self) -> str:
+        """Why the installed HAProxy cannot serve routes. A node without HAProxy is not meant to, and has no problem."""
+        reason = self.missing.get(Capability.EDGE, "")
+        return "" if reason == NO_HAPROXY else reason
+
     def describe(self) -> NodeDescription:
         """Return the node description. It always includes the data plane capability."""
         capabilities = {*self.capabilities, *self.permissions, Capability.DATA_PLANE}
@@ -95,6 +101,8 @@ def detect_machine(
     if first_port > _FIRST_LOW_PORT and not effective >> _CAP_NET_BIND_SERVICE & 1:
         missing[Capability.LOW_PORTS] = f"swarmpyd does not run as root, so ports below {first_port} cannot be bound"
     present = frozenset(Capability) - missing.keys() - {Capability.DATA_PLANE, Capability.PRIVILEGED}
+    if edge:
+        present -= {Capability.ROUTE_OPTIONS}
     machine = platform.machine()
     return MachineInfo(
         hostname=socket.gethostname(),

@@ -110,7 +110,9 @@ class ClusterComponents:
         self.endpoints = EndpointUpdateForwarder(
             self._connect_data_plane, clock, rng, runtime.kernel_tables, publishing
         )
-        self.edge = RouteUpdateForwarder(node_env, self.endpoints, self._report_edge, clock)
+        self.edge = RouteUpdateForwarder(
+            node_env, self.endpoints, self._report_edge, clock, self.machine.haproxy_problem
+        )
         if runtime.networks is not None:
             runtime.networks.lost_tasks.subscribe(self.edge.set_unreachable)
         self._tunnels = TunnelRunner(
@@ -236,7 +238,8 @@ class ClusterComponents:
         if not self._leaving:
             return description
         # Connections are still drained while tasks stop, and routes must outlast a reboot.
-        kept = tuple(each for each in description.capabilities if each in (Capability.DATA_PLANE, Capability.EDGE))
+        serving = (Capability.DATA_PLANE, Capability.EDGE, Capability.ROUTE_OPTIONS)
+        kept = tuple(each for each in description.capabilities if each in serving)
         return msgspec.structs.replace(description, capabilities=kept)
 
     async def _report_routes(self) -> None:

@@ -33,7 +33,11 @@ STATE_FILE: Final = "worker/routes.msgpack"
 
 
 class RouteUpdateForwarder:
-    """Passes updates of routes to the `controller`, and its status to `report`."""
+    """Passes updates of routes to the `controller`, and its status to `report`.
+
+    Args:
+        haproxy_problem: why the node's HAProxy is unusable, if it is. The node gets no routes then, but reports this.
+    """
 
     def __init__(
         self,
@@ -41,7 +45,9 @@ class RouteUpdateForwarder:
         endpoints: EndpointUpdateForwarder,
         report: Callable[[edge_pb2.EdgeStatus], None],
         clock: Clock,
+        haproxy_problem: str,
     ) -> None:
+        self._haproxy_problem = haproxy_problem
         self._node_env = node_env
         self._endpoints = endpoints
         self._report = report
@@ -53,6 +59,8 @@ class RouteUpdateForwarder:
 
     @property
     def problems(self) -> tuple[str, ...]:
+        if self._haproxy_problem:
+            return (self._haproxy_problem,)
         return () if self.controller is None else self.controller.status[1]
 
     async def run(self) -> None:
@@ -70,9 +78,10 @@ class RouteUpdateForwarder:
             self.controller.set_unreachable(ports)
 
     def on_session_start(self) -> None:
-        """Report that this node has routes, so that the leader sends an update even if it has none."""
+        """Report that this node has routes, so that the leader sends an update even if it has none, or a problem."""
         if self.controller is not None:
             self.controller.on_session_start()
+        if self.controller is not None or self.problems:
             self._report_status()
 
     async def take_traffic(self) -> tuple[Traffic, ...] | None:
@@ -95,9 +104,8 @@ class RouteUpdateForwarder:
         return [] if self.controller is None else await self.controller.read_route_traffic()
 
     def _report_status(self) -> None:
-        assert self.controller is not None, "only a controller has a status"
-        revision, problems = self.controller.status
-        self._report(edge_pb2.EdgeStatus(revision=revision, problems=problems))
+        revision = 0 if self.controller is None else self.controller.status[0]
+        self._report(edge_pb2.EdgeStatus(revision=revision, problems=self.problems))
 
     def _create_controller(self) -> EdgeController:
         from swarmpy.worker.edge.controller import EdgeController

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.manager.certificates.rows import store_certificate
-from swarmpy.manager.dispatcher.edge import MAX_REMOVALS, EdgeSet
+from swarmpy.manager.dispatcher.edge import MAX_REMOVALS, EdgeSet, EdgeSubscription
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.node import NodeSpec
+from swarmpy.model.node import Capability, NodeSpec
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 from tests.support.certificates import set_routes, set_secret, set_settings
@@ -106,6 +106,22 @@ async def test_a_node_is_current_once_it_reports_the_revision(leader):
         await worker.sync(1)
         (node,) = leader.dispatcher.edge_nodes(revision)
     assert (node.is_current, node.problems) == (True, ("port 80 is in use",))
+
+
+async def test_an_older_node_refuses_what_it_cannot_encrypt_and_is_reported(leader):
+    await set_routes(leader.store, replace(A, backend_tls=True), replace(B, sticky=True))
+    async with leader.worker(edge=True) as worker:
+        assert [route.spec.maintenance for route in (await worker.next("edge")).routes] == [True, False]
+        (status,) = leader.dispatcher.edge_nodes(0)
+        assert "too old for routes with scheme=https, sticky" in status.problems[0]
+
+    node, edge = leader.store.view().get(NODES, status.node_id), EdgeSet()
+    upgraded = replace(
+        node, description=replace(node.description, capabilities=(Capability.EDGE, Capability.ROUTE_OPTIONS))
+    )
+    edge.refresh(leader.store.view())
+    update = EdgeSubscription().take_update(leader.store.view(), edge, upgraded)
+    assert ([route.spec.maintenance for route in update.routes], edge.release_problems(upgraded)) == ([False] * 2, ())
 
 
 async def test_a_session_that_is_behind_too_many_removals_starts_over():

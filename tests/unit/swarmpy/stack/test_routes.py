@@ -83,6 +83,7 @@ def test_a_service_keeps_a_route_until_the_step_that_takes_it(before, after, exp
 
 
 PORT = "traefik.http.services.web.loadbalancer.server.port=8000"
+BALANCER = "traefik.http.services.web.loadbalancer"
 
 
 @pytest.mark.parametrize(
@@ -92,6 +93,10 @@ PORT = "traefik.http.services.web.loadbalancer.server.port=8000"
         ("Host(`a.test`, `b.test`)", [], '["a.test:PORT", "b.test:PORT"]}'),
         ("Host(`a.test`) && PathPrefix(`/api/`) || Host(`b.test`)", [PORT], '["a.test/api:8000", "b.test:8000"]}'),
         ("Host(`a.test`)", [PORT, "traefik.http.routers.web.middlewares=auth"], "are not included"),
+        ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie=true"], '["a.test:8000,sticky"]}'),
+        ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie=false"], '["a.test:8000"]}'),
+        ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie.name=x"], "name and attributes cannot be set"),
+        ("Host(`a.test`)", [PORT, f"{BALANCER}.server.scheme=https"], '["a.test:8000,scheme=https"]}'),
         ("Host(`a.test`) && ClientIP(`10.0.0.0/8`)", [PORT], None),
         ("Host(`a.test`)", ["traefik.http.routers.web.service=api@internal"], None),
         ("Host(`a.test`)", ["traefik.enable=false"], None),
