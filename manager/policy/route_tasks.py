@@ -25,7 +25,14 @@ def with_ready_tasks(view: StoreView, routes: Iterable[RouteStatus]) -> Iterator
         target = TargetPort(route.spec.port)
         chosen = ((task, aliases.get(target, target)) for task, aliases in serving[route.service_id])
         ports = [port.port for task, port in chosen if _listens_on(task, port)]
-        yield replace(route, ready_tasks=len(ports), former_ports=tuple(sorted(p for p in ports if p != target.port)))
+        former_ports = tuple(sorted(port for port in ports if port != target.port))
+        firewalls = _firewall_problems(view, {task.node_id for task, _ in serving[route.service_id]})
+        yield replace(route, ready_tasks=len(ports), former_ports=former_ports, firewall_problems=firewalls)
+
+
+def _firewall_problems(view: StoreView, node_ids: Iterable[str]) -> dict[str, str]:
+    nodes = filter(None, (view.get(NODES, node_id) for node_id in sorted(node_ids)))
+    return {node.name: "; ".join(problems) for node in nodes if (problems := node.description.firewall_problems)}
 
 
 def _serving_tasks(view: StoreView, service_id: str) -> Iterator[tuple[Task, PortAliases]]:

@@ -43,7 +43,8 @@ class RouteStatus(Model, frozen=True):
     """A route with its service. `certificates` is for its host, then its `redirect_from` names; empty without TLS.
 
     `ready_tasks` counts the tasks that answer its requests. `former_ports` has the port of each of them that belongs to
-    a version in which the route had another port.
+    a version in which the route had another port. `firewall_problems` has the messages of the nodes whose firewall
+    blocks task traffic and that run one of those tasks, by node name.
     """
 
     service_id: str
@@ -52,6 +53,7 @@ class RouteStatus(Model, frozen=True):
     ready_tasks: int = 0
     certificates: tuple[CertificateStatus, ...] = ()
     former_ports: tuple[int, ...] = ()
+    firewall_problems: dict[str, str] = {}
 
     @property
     def troubled_redirects(self) -> tuple[CertificateStatus, ...]:

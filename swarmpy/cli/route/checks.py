@@ -70,6 +70,10 @@ def check_route(
         yield Check(Outcome.OK, "Route", f"{host} redirects to {spec.host}")
     else:
         yield from map(_check_tasks, routes)
+        firewalls = {node: problem for route in routes for node, problem in route.firewall_problems.items()}
+        for node, problem in firewalls.items():
+            fix = f"have root on {node} make that change, and save it in the firewall's configuration"
+            yield Check(Outcome.FAILED, "Firewall", f"{node} blocks the traffic of its tasks: {problem}", fix)
 
 
 def _check_dns(host: str, probes: Probes, nodes: Sequence[EdgeNodeStatus]) -> Check:

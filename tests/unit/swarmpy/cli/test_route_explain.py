@@ -38,6 +38,7 @@ def test_a_working_route_has_no_findings():
         ({"http_port": 8080}, "warning Port", "connects to port 80"),
         (with_certificate(state="failed", problem="CA down", retry_at=600.0), "FAILED Cert", "10 minutes: CA down"),
         (with_certificate(state="renewal-failed", problem="limit", fix="wait"), "warning Cert", "11 days: limit; wait"),
+        ({"route": replace(ROUTE, firewall_problems={"node2": "add a rule"})}, "FAILED Firewall", "add a rule; have"),
         ({"route": replace(ROUTE, ready_tasks=0)}, "FAILED Route", "swarmpy service ps web"),
     ],
 )
