@@ -214,8 +214,8 @@ def _add_entrance(batch: NftBatch, table: str, links: EgressConfig, *, knows_nod
     batch.add_rule(table, chain, *from_task, *LOAD_DESTINATION, NftSetLookup(TASK_PORTS, FIRST_WORD), DROP)
     # A plain process on this node may listen on all addresses, including the task's gateway.
     port = (LoadPacketMetadata(PacketMetadataKey.PROTOCOL, FIRST_WORD), destination_port(FIRST_WORD + 1))
-    to_own_port = (*port, NftSetLookup(OWN_TASK_PORTS, FIRST_WORD), *destination_local())
-    batch.add_rule(table, chain, *from_task, *to_own_port, DROP)
+    is_own = NftSetLookup(OWN_TASK_PORTS, FIRST_WORD)
+    batch.add_rule(table, chain, *from_task, *port, is_own, *destination_local(), DROP)
     # The task's own table rejects these with an error, but a program with a raw socket can bypass it.
     enclosed = (LoadPacketMetadata(PacketMetadataKey.IN_INTERFACE), NftSetLookup(INTERNAL_ONLY_SET))
     batch.add_rule(table, chain, *enclosed, destination(), NftSetLookup(GATEWAYS), ACCEPT)
