@@ -25,7 +25,8 @@ services:
       ETCD_INITIAL_CLUSTER: etcd-1=http://etcd-1:2380,etcd-2=http://etcd-2:2380,etcd-3=http://etcd-3:2380
       # Read only by a member with an empty volume. Set it to `existing` once the cluster has formed.
       ETCD_INITIAL_CLUSTER_STATE: ${ETCD_CLUSTER_STATE:-new}
-      ETCD_AUTO_COMPACTION_RETENTION: "1"
+      ETCD_ENABLE_V2: "true"  # see patroni.yml
+      ETCD_PRE_VOTE: "true"  # a member that returns from a network cut does not force an election
     volumes:
       - etcd-{{.Task.Slot}}:/var/lib/etcd
     # It passes only with a quorum, so an update waits until each member has rejoined.

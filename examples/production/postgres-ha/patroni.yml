@@ -8,7 +8,9 @@ restapi:
     username: patroni
     password: '{{ secret "superuser_password" }}'
 
-etcd3:
+# Not `etcd3`: with that API, Patroni 3.0.2 overwrites the leader key without comparing it. A primary that returns from a
+# network cut can read its old key from a stale etcd member and take the lock back, which loses acknowledged writes.
+etcd:
   hosts: etcd-1:2379,etcd-2:2379,etcd-3:2379
 
 bootstrap:
@@ -26,6 +28,7 @@ bootstrap:
         # Commits wait for the synchronous replica until it times out and another takes its place.
         wal_sender_timeout: 5s
         wal_receiver_timeout: 5s
+        wal_retrieve_retry_interval: 1s
         wal_keep_size: 64MB
 
 postgresql:

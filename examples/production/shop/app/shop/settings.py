@@ -28,5 +28,7 @@ LOGGING = {
     "version": 1,
     "disable_existing_loggers": False,
     "handlers": {"console": {"class": "logging.StreamHandler"}},
+    # Without Django's default handler, whose error report queries the database again for each queryset in a traceback.
+    "loggers": {"django": {"handlers": []}},
     "root": {"handlers": ["console"], "level": "WARNING"},
 }
