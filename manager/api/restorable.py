@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.errors import precondition
+from swarmpy.manager.access.admission import confine_rollback
 from swarmpy.manager.policy.restored_policy import newest_payload
 from swarmpy.manager.store.tables import NETWORKS
 from swarmpy.manager.store.view import StoreView
@@ -24,8 +25,9 @@ def check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> No
         )
 
 
-def check_undo_has_effect(service: Service, spec: ServiceSpec, description: str) -> None:
+def check_undo_has_effect(view: StoreView, service: Service, spec: ServiceSpec, description: str) -> None:
     """Reject a rollback that would change nothing."""
+    spec = confine_rollback(view, spec, service)
     if keep_restrictions(service.spec, spec) != service.spec:
         return
     advice = f"choose a version from `swarmpy service history {service.name}` and give it with --to"

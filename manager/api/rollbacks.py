@@ -24,7 +24,7 @@ from swarmpy.manager.api.services import restore_spec
 from swarmpy.manager.api.version_check import check_version
 from swarmpy.manager.api.warnings import service_warnings
 from swarmpy.manager.policy.data_moves import spec_warnings
-from swarmpy.manager.policy.history import current_entry, earlier_versions
+from swarmpy.manager.policy.history import current_entry, earlier_versions, spec_to_restore
 from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICES
@@ -75,8 +75,8 @@ class RollbacksApi:
             check_version(f"service {service.name}", version, service.spec_revision)
             check_feature_level(tx, "service history", features.RELEASES)
             entry = _find_entry(tx, service, number)
-            spec = _with_current_scale(entry.spec, service)
-            check_undo_has_effect(service, spec, f"the spec of version {number}")
+            spec = _with_current_scale(spec_to_restore(tx, service, entry), service)
+            check_undo_has_effect(tx, service, spec, f"the spec of version {number}")
             description = f"version {number} of service {service.name}"
             check_restorable(tx, spec, description)
             if spec.autoscaling != entry.spec.autoscaling and (problems := validate_service(spec)):
@@ -178,7 +178,7 @@ def _check_all(view: StoreView, records: Sequence[DeployRecord], *, force: bool)
     changed = []
     for record in records:
         service = view.get(SERVICES, record.id)
-        if service is None or record.before is None or _reason_to_skip(record, service):
+        if service is None or record.before is None or _reason_to_skip(view, record, service):
             continue
         check_restorable(view, record.before, f"service {record.name}")
         confine_rollback(view, record.before, service)
@@ -208,23 +208,23 @@ def _undo_next(
 
 def _undo(tx: Transaction, record: DeployRecord, now_s: float) -> StackRollbackStep:
     service = tx.get(SERVICES, record.id)
-    if reason := _reason_to_skip(record, service):
+    if reason := _reason_to_skip(tx, record, service):
         return StackRollbackStep(service_id=record.id, name=record.name, skip_reason=reason)
     assert service is not None and record.before is not None
-    spec = _spec_to_restore(record, record.before, service)
+    spec = _spec_before_deploy(record, record.before, service)
     restored = restore_spec(tx, service, spec, now_s)
     warnings = (*undo_warnings(tx, service.spec, spec), *spec_warnings(tx, restored.spec, service.spec))
     return StackRollbackStep(service_id=record.id, name=record.name, warnings=warnings)
 
 
-def _spec_to_restore(record: DeployRecord, before: ServiceSpec, service: Service) -> ServiceSpec:
+def _spec_before_deploy(record: DeployRecord, before: ServiceSpec, service: Service) -> ServiceSpec:
     """Return the spec before a deploy. Its replica count is restored only if no one has scaled the service since."""
     if service.spec.mode.kind.is_job:
         return _with_current_scale(before, service)
     return before if service.spec.mode.replicas == record.replicas else replace(before, mode=service.spec.mode)
 
 
-def _reason_to_skip(record: DeployRecord, service: Service | None) -> str:
+def _reason_to_skip(view: StoreView, record: DeployRecord, service: Service | None) -> str:
     if service is None:
         return "the deploy removed it; deploy the earlier Compose file to create it again"
     if record.change is DeployChange.CREATED:
@@ -233,7 +233,7 @@ def _reason_to_skip(record: DeployRecord, service: Service | None) -> str:
         return "its earlier spec was too large to keep; use `swarmpy service rollback`"
     if service.spec.mode.kind.is_job and record.before.mode.schedule is None:
         return "it is a job, which would run again; use `swarmpy service rollback` for that"
-    spec = _spec_to_restore(record, record.before, service)
+    spec = confine_rollback(view, _spec_before_deploy(record, record.before, service), service)
     if service.previous_spec is None:  # the managers have rolled it back
         spec, _ = keep_safeguards(spec, service.spec.release)
     if spec == service.spec:

@@ -143,7 +143,7 @@ class ServicesApi:
             service = find_service(tx, service_id)
             check_version(f"service {service.name}", version, service.spec_revision)
             if spec is None:
-                previous = _previous_spec(service)
+                previous = _previous_spec(tx, service)
                 warnings[:] = [*undo_warnings(tx, service.spec, previous), *rollback_warnings(service, previous)]
                 restored = restore_spec(tx, service, previous, now_s, auth=auth)
                 amend_deploy_record(tx, service, restored.spec)
@@ -321,9 +321,9 @@ def _check_name(tx: Transaction, spec: ServiceSpec) -> None:
         )
 
 
-def _previous_spec(service: Service) -> ServiceSpec:
+def _previous_spec(tx: Transaction, service: Service) -> ServiceSpec:
     if (previous := service.previous_spec) is not None:
-        check_undo_has_effect(service, previous, "its previous spec")
+        check_undo_has_effect(tx, service, previous, "its previous spec")
         return previous
     if service.spec_version == 1:
         raise precondition(f"service {service.name} has no previous spec: there is nothing to roll back to")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import pairwise, takewhile
 from typing import Final
 
 import msgspec
@@ -93,6 +94,19 @@ def amend_history(tx: Transaction, service: Service, spec: ServiceSpec) -> None:
     """Apply a change of a service's live settings to its earlier versions, so that a rollback keeps it."""
     if service.spec.task == spec.task:
         _rewrite_history(tx, service.id, partial(apply_live_change, unscaled(service.spec, spec), spec))
+
+
+def spec_to_restore(view: StoreView, service: Service, entry: HistoryEntry) -> ServiceSpec:
+    """Return an earlier version's spec, with the routes and ports that the versions right after it added or removed.
+
+    Another target port takes a new version of the same task. Only a rollback between such versions undoes that.
+    """
+    spec = entry.spec
+    if spec.task != service.spec.task:
+        later = (one.spec for one in reversed(earlier_versions(view, service.id)) if one.number > entry.number)
+        for before, after in pairwise((spec, *takewhile(lambda one: one.task == entry.spec.task, later))):
+            spec = apply_live_change(before, after, spec)
+    return spec
 
 
 def unscaled(old: ServiceSpec, new: ServiceSpec) -> ServiceSpec:

@@ -55,6 +55,8 @@ def rollback_target(service: Service, spec: ServiceSpec) -> ServiceSpec:
     is_new_version = (spec.task, target_ports(spec)) != (service.spec.task, target_ports(service.spec))
     if is_new_version and service.release.min_serving_version == service.spec_version:
         return service.spec
+    if before.task == service.spec.task != spec.task:  # the unfinished update only changed ports, so they stay
+        return apply_live_change(before, service.spec, before)
     return apply_live_change(service.spec, spec, before)
 
 

@@ -74,7 +74,7 @@ def apply_live_change(old: ServiceSpec, new: ServiceSpec, earlier: ServiceSpec) 
     ports = _PortMapping(old, earlier)
     merged = replace(
         _merge(replace(old, routes=()), replace(new, routes=()), earlier),
-        routes=ports.merge(old.routes, new.routes, earlier.routes, "port", _route_key),
+        routes=_with_schemes(ports.merge(old.routes, new.routes, earlier.routes, "port", _route_key), new, earlier),
         endpoint=replace(
             earlier.endpoint,
             mode=_merge(old.endpoint.mode, new.endpoint.mode, earlier.endpoint.mode),
@@ -145,6 +145,16 @@ class _PortMapping:
     def _translate(self, port: int) -> int:
         """Return the earlier port for a new route or published port; 0 if only a later version has that port."""
         return self._moved.get(port, 0) if port in self._current else port
+
+
+def _with_schemes(routes: Iterable[RouteSpec], new: ServiceSpec, earlier: ServiceSpec) -> tuple[RouteSpec, ...]:
+    """Give each route that was mapped to another port the scheme that the earlier version speaks there."""
+    asked = {route.address: route.port for route in new.routes}
+    tls_ports = {route.port for route in earlier.routes if route.backend_tls}
+    return tuple(
+        one if asked.get(one.address, one.port) == one.port else replace(one, backend_tls=one.port in tls_ports)
+        for one in routes
+    )
 
 
 def _entry_targets(spec: ServiceSpec) -> dict[Hashable, int]:

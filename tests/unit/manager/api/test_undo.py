@@ -46,6 +46,13 @@ async def test_rollback_to_a_version_restores_what_changed_together_with_the_ima
         assert c.get().spec == routed("app:1", OFFICE, WWW)
 
 
+async def test_rollback_to_a_version_keeps_a_route_whose_port_took_a_version_of_its_own():
+    async with cluster() as c:
+        await c.apply(routed("app:1"), routed("app:1", SHOP), routed("app:2", SHOP))
+        await c.roll_back(1)
+        assert c.get().spec == routed("app:1", SHOP)
+
+
 async def test_rollback_during_an_update_keeps_a_later_route_change():
     async with cluster() as c:
         await c.apply(routed("app:1", SHOP))

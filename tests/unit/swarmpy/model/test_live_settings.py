@@ -39,8 +39,8 @@ def test_every_spec_field_is_part_of_a_version_or_a_live_setting():
 
 
 def test_every_route_option_is_known_to_restrict_requests_or_not():
-    address, https = {"host", "path", "port", "redirect_from"}, {"tls", "tls_secret"}
-    unrestricted = {"strip_prefix", "timeout_s"}
+    address, https = {"host", "path", "port", "backend_tls", "redirect_from"}, {"tls", "tls_secret"}
+    unrestricted = {"strip_prefix", "keep_redirects", "timeout_s", "sticky", "http2"}
     assert set(RouteSpec.__struct_fields__) == {*RESTRICTIONS, *address, *https, *unrestricted}
 
 
@@ -62,6 +62,13 @@ def test_an_earlier_version_keeps_its_target_ports():
     old = spec("app:2", replace(SHOP, port=90), RouteSpec("new.example", 91))
     new = spec("app:2", replace(SHOP, port=92, timeout_s=5.0), RouteSpec("new.example", 91, timeout_s=5.0))
     assert apply_live_change(old, new, spec("app:1", SHOP)) == spec("app:1", replace(SHOP, timeout_s=5.0))
+
+
+def test_an_earlier_version_keeps_the_scheme_of_its_ports():
+    secure, added = replace(SHOP, port=443, backend_tls=True), replace(SHOP, host="new.example")
+    assert apply_live_change(spec("app:2", SHOP), spec("app:2", secure), spec("app:1", SHOP)) == spec("app:1", SHOP)
+    new = spec("app:2", secure, replace(secure, host=added.host))
+    assert apply_live_change(spec("app:2", secure), new, spec("app:1", SHOP)) == spec("app:1", SHOP, added)
 
 
 def test_a_setting_that_the_earlier_version_cannot_have_is_left_out():
