@@ -28,7 +28,7 @@ from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.retries import is_retried
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import RestartCondition, TaskState, UpdateState
+from swarmpy.model.states import NodeState, RestartCondition, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.template import Template, target_ports, task_template
 from swarmpy.model.wishes import desired_node_ids
@@ -65,7 +65,7 @@ class Convergence:
         self._templates: dict[int, ServiceVersion] = {}
 
     def reset(self, service: Service, tasks: Iterable[Task], nodes: Iterable[Node] = ()) -> None:
-        """Replace the tracked state. `nodes` are needed for global modes."""
+        """Replace the tracked state. For `nodes`, see `needs_nodes`."""
         self._nodes = {node.id: node for node in nodes}
         self._service = service
         self._tasks = {task.id: task for task in tasks if task.service_id == service.id}
@@ -194,7 +194,7 @@ class Convergence:
         return newest.is_settled and (completed or bool(policy.max_attempts))
 
     def _slot_progress(self, place: SlotId, tasks: list[Task]) -> SlotProgress:
-        serving = [task for task in tasks if task.is_endpoint and self._is_current(task)]
+        serving = [task for task in tasks if task.is_endpoint and self._is_current(task) and not self._outage(task)]
         newest = max(serving or tasks, key=_recency_key)
         is_final = not serving and self._is_final(newest)
         done = bool(serving) or (is_final and newest.state is TaskState.COMPLETE)
@@ -205,6 +205,8 @@ class Convergence:
             reason = newest.warning
         elif is_final:
             reason = reason or newest.desired_reason or newest.message
+        elif not reason and newest.is_wanted and self._outage(newest):
+            reason = self._outage(newest)
         elif not reason and not self._is_current(newest):
             reason, awaits_update = OUTDATED, True
         elif not reason and failed is not None and failed.spec_version == newest.spec_version:
@@ -219,6 +221,11 @@ class Convergence:
             node_id=newest.node_id or place.node_id,
             awaits_update=awaits_update,
         )
+
+    def _outage(self, task: Task) -> str:
+        """Return a reason if the task's node is down. A task that is kept there still has its last state."""
+        node = self._nodes.get(task.node_id)
+        return f"node {node.name} is down" if node is not None and node.state is NodeState.DOWN else ""
 
     def _is_current(self, task: Task) -> bool:
         """Return whether a task matches the current spec and is not due to move to another node."""
@@ -271,6 +278,12 @@ class Convergence:
 def goes_by_nodes(service: Service) -> bool:
     """Return whether the service is global, with one task on each eligible node."""
     return service.spec.mode.kind.is_global
+
+
+def needs_nodes(service: Service) -> bool:
+    """Return whether the service's progress depends on nodes: it is global, or its tasks may be tied to theirs."""
+    task = service.spec.task
+    return goes_by_nodes(service) or bool(task.placement.constraints or task.container.mounts)
 
 
 def _has_same_template(version: ServiceVersion, spec: ServiceSpec) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import aclosing, asynccontextmanager
 from typing import Final, Protocol
 
-from swarmpy.client.convergence import Convergence, Progress, goes_by_nodes
+from swarmpy.client.convergence import Convergence, Progress, needs_nodes
 from swarmpy.client.nodes import Nodes
 from swarmpy.client.results import Changes, ObjectKind
 from swarmpy.client.selection import TaskFilter
@@ -83,7 +83,7 @@ async def converge(
         tasks, revision = await client.tasks.snapshot(TaskFilter(service_ids=(service.id,)))
         kinds = [ObjectKind.SERVICE, ObjectKind.TASK]
         nodes: list[Node] = []
-        if goes_by_nodes(service):
+        if needs_nodes(service):
             kinds.append(ObjectKind.NODE)
             nodes = await client.nodes.list()
         state.reset((await client.services.get(service.id)).service, tasks, nodes)

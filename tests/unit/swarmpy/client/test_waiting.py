@@ -67,6 +67,13 @@ def test_every_slot_must_run_and_be_ready() -> None:
     assert (half.done, half.converged, half.slots[1].reason) == (1, False, "GET /healthz answered 503")
 
 
+def test_a_task_that_is_kept_on_a_down_node_is_not_done() -> None:
+    service = make_service(1)
+    state = Convergence(service)
+    state.reset(service, [make_task(1, node_id="n")], [Node(id="n", spec=NodeSpec(name="db"), state=NodeState.DOWN)])
+    assert (state.progress().converged, state.progress().slots[0].reason) == (False, "node db is down")
+
+
 def test_extra_slot_blocks_convergence_until_it_is_stopping() -> None:
     tasks = [make_task(1), make_task(2), make_task(3)]
     assert not progress_of(make_service(), *tasks).converged
