@@ -69,6 +69,8 @@ def check_route(
     if host in spec.redirect_from:
         yield Check(Outcome.OK, "Route", f"{host} redirects to {spec.host}")
     else:
+        redirects = {one.host: one for route in routes for one in route.troubled_redirects}
+        yield from (_check_redirect(one, now) for one in redirects.values())
         yield from map(_check_tasks, routes)
         firewalls = {node: problem for route in routes for node, problem in route.firewall_problems.items()}
         for node, problem in firewalls.items():
@@ -122,6 +124,12 @@ def _check_certificate(certificate: CertificateStatus, now: float) -> Check:
     text = ", ".join(str(part) for part in parts if part) + (certificate.problem and f": {certificate.problem}")
     outcome = Outcome.FAILED if not is_usable else Outcome.WARNING if certificate.problem else Outcome.OK
     return Check(outcome, "Certificate", text, certificate.fix)
+
+
+def _check_redirect(certificate: CertificateStatus, now: float) -> Check:
+    """Report the certificate of a name that redirects here. It does not affect requests for the route's own host."""
+    check = _check_certificate(certificate, now)
+    return Check(Outcome.WARNING, "Redirect", f"the certificate of {certificate.host}: {check.text}", check.fix)
 
 
 def _check_tasks(route: RouteStatus) -> Check:

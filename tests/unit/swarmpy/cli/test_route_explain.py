@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.route.checks import Outcome, Probes, check_route, find_routes
+from swarmpy.cli.route.group import _row
 from swarmpy.errors import SwarmError
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
@@ -52,6 +53,15 @@ def test_tasks_that_are_reached_on_a_former_port_are_named():
     route = replace(ROUTE, ready_tasks=3, former_ports=(81, 81))
     checks = check_route("a.test", [route], RouteListing((route,), (NODE,)), PROBES, 0.0)
     assert any(one.text.endswith("with 3 ready tasks, 2 of them still on port 81") for one in checks)
+
+
+def test_a_failed_order_of_a_redirected_name_is_shown_under_that_name():
+    failed = CertificateStatus("www.a.test", "failed", problem="no address", fix="add one")
+    route = replace(ROUTE, spec=replace(ROUTE.spec, redirect_from=(failed.host,)), certificates=(VALID, failed))
+    assert findings(route) == ["warning Redirect: the certificate of www.a.test: failed: no address; add one"]
+    row = _row(route, 0.0)
+    assert (row["Certificate"], row["Expires"]) == ("valid (www.a.test: failed)", "in 11 days")
+    assert row["Problem"] == "www.a.test: no address"
 
 
 def test_the_longest_path_and_the_exact_host_win():
