@@ -1,0 +1,166 @@
+"""A real manager's API, access control, control loops and dispatcher, with simulated nodes and virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+from swarmpy.api.v1 import control_pb2 as pb
+from swarmpy.api.v1 import edge_pb2
+from swarmpy.manager.access.admission import check_changes
+from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
+from swarmpy.manager.access.guarded_store import GuardedStore
+from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.allocator.allocator import Allocator
+from swarmpy.manager.api.raft_status import RaftStatusReporter
+from swarmpy.manager.api.routes_servicer import RoutesServicer
+from swarmpy.manager.api.servicer import ControlServicer
+from swarmpy.manager.dispatcher.dispatcher import Dispatcher
+from swarmpy.manager.dispatcher.logs import LogBroker
+from swarmpy.manager.dispatcher.servicer import DispatcherServicer
+from swarmpy.manager.orchestrator.enforcer import ConstraintEnforcer
+from swarmpy.manager.orchestrator.loop import Orchestrator
+from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
+from swarmpy.manager.orchestrator.reaper import TaskReaper
+from swarmpy.manager.scheduler.loop import Scheduler
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
+from swarmpy.model import features
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.endpoints import Backend, TargetPort, backends_for
+from swarmpy.model.issues import ClusterIssue
+from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.route_status import RouteListing
+from swarmpy.model.service import Service
+from swarmpy.model.states import NodeRole
+from swarmpy.rpc.convert import from_proto, unpack
+from swarmpy.security.names import CertificateSubject
+from tests.sim.production.virtual_time import LoopClock
+from tests.sim.production.worker import TICK_S, Observer, Process, Worker
+from tests.support.api import JOIN_ADDRESS, no_logs, reason_manager_is_needed
+from tests.support.cluster import random_source
+from tests.support.store import put, running_store
+
+MANAGER = "m1"
+NODE_NAMES = (MANAGER, "w1", "w2", "w3")
+
+
+class SimulatedCluster:
+    def __init__(self, store: Store, group: asyncio.TaskGroup, observer: Observer) -> None:
+        self.store, self.clock, self._group = store, LoopClock(), group
+        self.workers = {name: Worker(name, self.clock, observer) for name in NODE_NAMES}
+        self._random_bytes, self._request_ids = random_source(), itertools.count(1)
+        self._api_store = GuardedStore(store, (check_roles, check_changes))
+        status = RaftStatusReporter(store, MANAGER, no_logs)
+        self._control = ControlServicer(
+            self._api_store, self.clock, self._random_bytes, no_logs, JOIN_ADDRESS, status, reason_manager_is_needed
+        )
+        self._term: list[asyncio.Task] = []
+
+    async def elect_leader(self) -> None:
+        """Replace everything that a leader keeps in memory."""
+        await self.stop_leader()
+        store, clock, random_bytes = self.store, self.clock, self._random_bytes
+        dispatcher = Dispatcher(store, clock)
+        self._routes = RoutesServicer(self._api_store, clock, dispatcher)
+        sessions = DispatcherServicer(
+            dispatcher,
+            LogBroker(dispatcher, random_bytes),
+            store,
+            clock,
+            random_bytes=random_bytes,
+            peer=lambda worker: CertificateSubject("c", worker.name, NodeRole.WORKER),
+        )
+        loops = (
+            dispatcher,
+            Allocator(store, clock),
+            Scheduler(store, clock),
+            Orchestrator(store, clock=clock, random_bytes=random_bytes),
+            ConstraintEnforcer(store),
+            TaskReaper(store),
+            SecretAndConfigDataReaper(store, clock),
+        )
+        work = [*(loop.run() for loop in loops), *(worker.connect(sessions) for worker in self.workers.values())]
+        self._term = [self._group.create_task(one) for one in work]
+
+    async def stop_leader(self) -> None:
+        for task in self._term:
+            task.cancel()
+        await asyncio.gather(*self._term, return_exceptions=True)  # the task group raises real failures
+
+    async def wait(self, seconds: float) -> None:
+        """Let time pass, and a moment more, in which the nodes get the endpoints."""
+        for _ in range(round(seconds / TICK_S)):
+            await self.clock.sleep(TICK_S)
+            for worker in self.workers.values():
+                worker.tick()
+        revision = -1
+        while revision != self.store.revision:
+            revision = self.store.revision
+            await self.clock.sleep(0.01)
+
+    async def call(self, caller: Principal, method: str, **fields):
+        """Call the control API as a user. Structs in `fields` must be converted already."""
+        request = getattr(pb, f"{method}Request")(**fields)
+        if "request_id" in request.DESCRIPTOR.fields_by_name:
+            request.request_id = str(next(self._request_ids))
+        with acting_as(replace(caller, method=f"/swarmpy.api.v1.Control/{method}")):
+            return await getattr(self._control, method)(request, None)
+
+    def service(self, name: str) -> Service:
+        (service,) = self.store.view().find(SERVICES, "name", name)
+        return service
+
+    def node(self, name: str) -> Node:
+        return self.store.view().get(NODES, name)
+
+    async def issues(self) -> list[ClusterIssue]:
+        return [from_proto(issue, ClusterIssue) for issue in (await self.call(LOCAL_ADMIN, "ListIssues")).issues]
+
+    async def route_listing(self) -> RouteListing:
+        return unpack((await self._routes.ListRoutes(edge_pb2.ListRoutesRequest(), None)).listing, RouteListing)
+
+    @property
+    def entry_node(self) -> Worker:
+        """The node to which clients connect."""
+        return next(worker for worker in self.workers.values() if worker.is_reachable)
+
+    def serving(self, name: str) -> list[Process]:
+        """Return the ready tasks of a service on reachable nodes."""
+        processes = (
+            one for worker in self.workers.values() if worker.is_reachable for one in worker.processes.values()
+        )
+        return [process for process in processes if process.version.name == name and process.status.ready]
+
+    def backends(self, service_id: str) -> list[Backend]:
+        """Return the tasks that get a service's traffic, unless all are on a lost node and are only a last resort."""
+        backends = self.entry_node.endpoints.backends(service_id)
+        return list(backends) if any(self.workers[one.node_id].is_reachable for one in backends) else []
+
+    def responders(self, service_id: str, target: int) -> Iterator[Process | None]:
+        """Yield each task to which a load balancer sends a port's requests; None for one that would not respond."""
+        for backend in backends_for(self.backends(service_id), TargetPort(target)):
+            worker = self.workers[backend.node_id]
+            process = worker.processes.get(backend.task_id) if worker.is_reachable else None
+            own_ports = process.status.host_ports if process and process.status.ready else ()
+            for port in (port for port in backend.ports if port.target == target):
+                yield process if any((own.port, own.target) == (port.port, process.port) for own in own_ports) else None
+
+
+@asynccontextmanager
+async def simulated_cluster(observer: Observer) -> AsyncIterator[SimulatedCluster]:
+    async with running_store() as store, asyncio.TaskGroup() as group:
+        await put(store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
+        for name in NODE_NAMES:
+            role = NodeRole.MANAGER if name == MANAGER else NodeRole.WORKER
+            await put(store, NODES, Node(id=name, spec=NodeSpec(name=name, role=role)))
+        cluster = SimulatedCluster(store, group, observer)
+        await cluster.elect_leader()
+        try:
+            await cluster.wait(1)
+            yield cluster
+        finally:
+            await cluster.stop_leader()

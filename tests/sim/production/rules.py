@@ -1,0 +1,97 @@
+"""The rules that hold after every operation.
+
+1. An undo takes back only what failed.
+2. No task is parted from its data without notice, and data that is left behind is an issue.
+3. While one member of a quorum is missing, we stop no other.
+4. Success means done.
+5. Status agrees with traffic.
+
+`operations.py` checks the parts of rules 1 and 4 that concern a single command.
+"""
+
+from __future__ import annotations
+
+from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.model.issues import Condition
+from swarmpy.model.states import NodeState
+from tests.sim.production.cluster import SimulatedCluster
+from tests.sim.production.model import ADMIN, OFFICE, QUORUM, SERVICE_NAMES, SITE, WEB, LiveSettings, Model
+from tests.sim.production.worker import Process
+
+
+class TaskObserver:
+    """Checks rules 2 and 3 at the moment when a node starts or stops a task."""
+
+    cluster: SimulatedCluster
+
+    def __init__(self, model: Model) -> None:
+        self._model = model
+
+    def started(self, process: Process) -> None:
+        model = self._model
+        for volume in process.volumes:
+            if model.data_nodes.setdefault(volume, process.node) != process.node:
+                if volume not in model.excused:
+                    model.violations.append(f"rule 2: {volume} was left on {model.data_nodes[volume]} without notice")
+                model.data_nodes[volume] = process.node
+                model.excused.discard(volume)
+                model.left_behind.add(process.version.name)
+
+    def stopping(self, process: Process) -> None:
+        if process.version.name != QUORUM:
+            return
+        # A member that has only just vanished does not count: the manager cannot know yet.
+        tasks = self.cluster.store.view().find(TASKS, "service_id", process.version.service_id)
+        ready = {task.slot for task in tasks if task.ready and self.cluster.node(task.node_id).state is NodeState.READY}
+        if missing := {1, 2, 3} - {process.slot} - ready:
+            self._model.violations.append(
+                f"rule 3: member {process.slot} was stopped ({process.reason}) while {sorted(missing)} was missing"
+            )
+
+
+async def check_rules(cluster: SimulatedCluster, model: Model) -> None:
+    assert not model.violations, model.violations[0]
+    _check_live_settings(cluster, model)
+    await _check_data_issues(cluster, model)
+    _check_waiting_clients(cluster, model)
+    await _check_status(cluster)
+
+
+def _check_live_settings(cluster: SimulatedCluster, model: Model) -> None:
+    actual, routes = LiveSettings.of(cluster.service(WEB).spec), cluster.entry_node.routes
+    assert actual == model.live, f"rule 1: the service has {actual}, but its users set {model.live}"
+    assert routes.keys() == model.live.hosts, "rule 5: the nodes serve other hosts than the spec has"
+    assert routes[SITE][1].allow == (OFFICE if model.live.is_restricted else ()), "rule 5: the nodes admit others"
+
+
+async def _check_data_issues(cluster: SimulatedCluster, model: Model) -> None:
+    reported = {issue.name for issue in await cluster.issues() if issue.condition == Condition.DATA_LEFT_BEHIND}
+    assert reported == model.left_behind, f"rule 2: {model.left_behind} left data behind, but issues name {reported}"
+
+
+def _check_waiting_clients(cluster: SimulatedCluster, model: Model) -> None:
+    view = cluster.store.view()
+    for name, wait in list(model.waits.items()):
+        service = cluster.service(name)
+        wait.reset(service, view.all(TASKS), view.all(NODES))
+        progress = wait.progress()
+        if progress.failure or progress.verified:
+            del model.waits[name]
+        if progress.verified and not progress.failure:
+            images = [process.image for process in cluster.serving(name)]
+            wanted = [service.spec.task.container.image] * service.desired_replicas
+            assert images == wanted, f"rule 4: the client reports that {name} is done, but it runs {images}"
+
+
+async def _check_status(cluster: SimulatedCluster) -> None:
+    for name in SERVICE_NAMES:
+        backends = cluster.backends(cluster.service(name).id)
+        ready = (await cluster.call(ADMIN, "GetService", ref=name)).status.ready
+        assert ready == len(backends), f"rule 5: {name} shows {ready} ready tasks, but {len(backends)} get traffic"
+        assert {one.task_id for one in backends} <= {one.id for one in cluster.serving(name)}, "rule 5: a dead backend"
+    for route in (await cluster.route_listing()).routes:
+        responders = list(cluster.responders(route.service_id, route.spec.port))
+        assert all(responders), f"rule 5: requests for {route.spec.host} go to a port without a listener"
+        assert route.ready_tasks == len(responders), (
+            f"rule 5: {route.spec.host} shows {route.ready_tasks} ready tasks, but {len(responders)} get its requests"
+        )

@@ -1,0 +1,179 @@
+"""A simulated node that speaks the dispatcher's protocol, with tasks, volumes and a load balancer's tables.
+
+An image's tag says how its tasks behave: `app:7-9000` listens on port 9000, and `app:8-8000-crash` exits at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from dataclasses import dataclass
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import dispatcher_pb2 as pb
+from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
+from swarmpy.model.endpoints import HostPort, decoder
+from swarmpy.model.node import Capability, NodeDescription
+from swarmpy.model.route import RouteSpec
+from swarmpy.model.service import ServiceVersion, version_id
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import TaskStatus
+from swarmpy.rpc.convert import from_proto, to_proto
+from swarmpy.worker.dataplane.endpoints import EndpointTable
+
+TICK_S = 0.5
+STARTUP_S = 2.0
+DESCRIPTION = NodeDescription(capabilities=tuple(map(str, Capability)))
+
+
+@dataclass
+class Process:
+    """A task as it really is, whatever the manager believes."""
+
+    id: str
+    node: str
+    slot: int
+    version: ServiceVersion
+    status: TaskStatus
+    desired: TaskState = TaskState.READY
+    reason: str = ""
+
+    @property
+    def image(self) -> str:
+        return self.version.task.container.image
+
+    @property
+    def port(self) -> int:
+        return listening_port(self.image)
+
+    @property
+    def volumes(self) -> list[str]:
+        return [mount.source.replace("{{.Task.Slot}}", str(self.slot)) for mount in self.version.task.container.mounts]
+
+
+def listening_port(image: str) -> int:
+    return int(image.split("-")[1])
+
+
+class Observer(Protocol):
+    def started(self, process: Process) -> None: ...
+
+    def stopping(self, process: Process) -> None:
+        """Called before a ready task is stopped on the manager's order."""
+
+
+class Worker:
+    def __init__(self, name: str, clock: Clock, observer: Observer) -> None:
+        self.name, self._clock, self._observer = name, clock, observer
+        self.processes: dict[str, Process] = {}
+        self.volumes: set[str] = set()
+        self.endpoints = EndpointTable()
+        self.routes: dict[str, tuple[str, RouteSpec]] = {}
+        self.is_reachable = True
+        self._versions: dict[str, ServiceVersion] = {}
+        self._outbox: asyncio.Queue[pb.WorkerMessage | None] | None = None
+        self._ports, self._sequence = itertools.count(20_000), itertools.count(1)
+
+    async def connect(self, servicer) -> None:
+        """Keep a session with one leader, whenever the node is reachable."""
+        while True:
+            if self.is_reachable:
+                self._outbox = outbox = asyncio.Queue()
+                hello = pb.Hello(protocol_min=1, protocol_max=1, addr=self.name, data_addr=self.name)
+                hello.description.CopyFrom(to_proto(replace(DESCRIPTION, hostname=self.name)))
+                hello.reports.extend(map(_report, self.processes.values()))
+                self._send(hello=hello)
+                self._send(local_volumes=pb.LocalVolumeNames(names=sorted(self.volumes)))
+                with contextlib.suppress(SwarmError):  # the leader ended the session
+                    await servicer.Session(_read(outbox), self)
+            await self._clock.sleep(TICK_S)
+
+    def disconnect(self, *, loses_power: bool) -> None:
+        if self._outbox is not None:
+            self._outbox.put_nowait(None)
+        self._outbox, self.is_reachable = None, False
+        for process in self.processes.values():
+            if loses_power and not process.status.state.is_stopped:
+                self._set_status(process, state=TaskState.FAILED, ready=False, error="the node restarted")
+
+    def tick(self) -> None:
+        self._send(heartbeat=pb.Heartbeat())
+        now_s = self._clock.now()
+        for process in self.processes.values():
+            if process.status.state is not TaskState.RUNNING or process.status.ready:
+                continue
+            if "crash" in process.image:
+                self._set_status(process, state=TaskState.FAILED, exit_code=1, error="exit code 1")
+            elif now_s >= process.status.at + STARTUP_S:
+                self._set_status(process, ready=True, ready_since=now_s)
+
+    async def write(self, message: pb.ManagerMessage) -> None:
+        """Receive a message. The worker is its own session's gRPC context."""
+        kind = message.WhichOneof("message") if self.is_reachable else None
+        if kind == "assignments":
+            self._assign(message.assignments)
+        elif kind == "endpoints":
+            self.endpoints.apply(decoder().decode(message.endpoints.update))
+            self._send(endpoints_applied=pb.EndpointsApplied(revision=self.endpoints.revision))
+        elif kind == "edge":
+            if message.edge.complete:
+                self.routes.clear()
+            for removed in message.edge.removed_routes:
+                del self.routes[removed.host]
+            for route in message.edge.routes:
+                self.routes[route.spec.host] = route.service_id, from_proto(route.spec, RouteSpec)
+
+    def _assign(self, assignments: pb.Assignments) -> None:
+        for message in assignments.service_versions:
+            self._versions[message.id] = from_proto(message, ServiceVersion)
+        listed = {task.id for task in assignments.tasks}
+        for task_id in list(self.processes):
+            if task_id in assignments.removed_tasks or (assignments.complete and task_id not in listed):
+                self._stop(self.processes[task_id])
+                del self.processes[task_id]
+        for task in sorted(assignments.tasks, key=lambda task: -task.desired_state):  # a slot's old task stops first
+            if task.id not in self.processes and not TaskState(task.state).is_stopped:
+                version = self._versions[version_id(task.service_id, task.spec_version)]
+                ports = tuple(HostPort(target=port.target, port=next(self._ports)) for port in version.ports)
+                self.processes[task.id] = Process(task.id, self.name, task.slot, version, TaskStatus(TaskState.NEW))
+                self._set_status(self.processes[task.id], state=TaskState.READY, host_ports=ports)
+            if process := self.processes.get(task.id):
+                process.desired, process.reason = TaskState(task.desired_state), task.desired_reason
+                if process.desired > TaskState.RUNNING:
+                    self._stop(process)
+                elif process.desired is TaskState.RUNNING and process.status.state is TaskState.READY:
+                    self._start(process)
+
+    def _start(self, process: Process) -> None:
+        self.volumes.update(process.volumes)
+        self._send(local_volumes=pb.LocalVolumeNames(names=sorted(self.volumes)))
+        self._set_status(process, state=TaskState.RUNNING)
+        self._observer.started(process)
+
+    def _stop(self, process: Process) -> None:
+        if process.status.ready:
+            self._observer.stopping(process)
+        if not process.status.state.is_stopped:
+            self._set_status(process, state=TaskState.SHUTDOWN, ready=False)
+
+    def _set_status(self, process: Process, **fields) -> None:
+        at = self._clock.now() if "state" in fields else process.status.at
+        process.status = replace(process.status, at=at, **fields)
+        self._send(status=pb.StatusBatch(sequence=next(self._sequence), reports=[_report(process)]))
+
+    def _send(self, **message) -> None:
+        if self._outbox is not None:
+            self._outbox.put_nowait(pb.WorkerMessage(**message))
+
+
+def _report(process: Process) -> pb.TaskReport:
+    return pb.TaskReport(task_id=process.id, status=to_proto(process.status))
+
+
+async def _read(outbox):
+    while (message := await outbox.get()) is not None:
+        yield message
