@@ -135,6 +135,7 @@ NEWER_COMMANDS: Final = {
         f"secret create a {__file__}",
     ),
     7: ("service create --detach --no-resolve-image --name a --volume-affinity require alpine", "service release b"),
+    8: ("service proceed b", "service acknowledge b"),
 }
 """Commands by the feature level that they need."""
 
@@ -155,7 +156,8 @@ async def test_upgraded_follower_rejects_features_its_leader_lacks(release: Path
             assert "upgrade all managers first" in output.err, command
         await follower.cli("swarm", "update", "--task-history-limit", "3")
         output = await follower.cli("ps", "--node", follower.name, check=False)
-        assert output.status == 0 if level >= TUNNELS_LEVEL else "the leader runs an older release" in output.err
+        reached_the_node = "containers are disabled on this node"
+        assert (reached_the_node if level >= TUNNELS_LEVEL else "the leader runs an older release") in output.err
 
 
 async def _is_reported_as_too_old(cluster: Cluster, node: Node) -> bool:

@@ -48,3 +48,20 @@ def test_handover_works_beyond_the_soft_open_files_limit(tmp_path: Path) -> None
     taken = take_over(str(path))
     assert list(taken) == ["port"]
     os.close(taken["port"])
+
+
+WITH_DATA_PLANE: Final = """
+import socket, sys
+from swarmpy.daemon import handover
+from swarmpy.linux.syscalls import pidfd_open
+handover.SERVING_TIMEOUT_S = 0.05
+with socket.socket() as sock:
+    handover.SocketHandoverSender(sys.argv[1], {"port": sock.fileno()}, pidfd_open(int(sys.argv[2]))).hold()
+"""
+
+
+def test_data_plane_is_stopped_if_swarmpyd_does_not_return(tmp_path: Path) -> None:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as data_plane:
+        command = [sys.executable, "-c", WITH_DATA_PLANE, str(tmp_path / "handover.sock"), str(data_plane.pid)]
+        subprocess.run(command, capture_output=True, check=True)
+        assert data_plane.wait(10) == -15

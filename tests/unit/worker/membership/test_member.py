@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
@@ -27,12 +27,16 @@ from tests.support.task_host_process import remove_cgroups
 from tests.support.worker_parts import PlainDialer, WorkerParts
 
 
+class FakeMachine:
+    haproxy_problem = ""
+
+
 @dataclass
 class FakeTaskRuntime:
     """Has tasks, none of which it ever stops: its runner does not run."""
 
     parts: WorkerParts
-    machine: None = None
+    machine: FakeMachine = field(default_factory=FakeMachine)
     networks: None = None
     api: None = None
     kernel_tables: tuple[()] = ()
