@@ -1,4 +1,22 @@
-"""The store as API handlers get it: reads are filtered for the caller, and every transaction is checked."""
+"""The store as API handlers get it: reads are filtered for the caller, and every transaction is checked.
+
+A check of the request alone would have to foresee all that its handler does. A rollback request, for example, names
+only a service, but stores a whole spec. So permissions are checked on the effect instead: the handler runs first, and
+then hooks examine the rows that it changed, before and after, in the same transaction.
+
+    a deployer of the stack `shop` rolls back `shop_web`, whose previous version an admin gave a bind mount
+    1. the token is looked up again        it may have been revoked since the call was authenticated
+    2. the handler restores the old spec   it contains no permission check of its own
+    3. the role is checked for each row    the service belongs to `shop`, before and after: allowed
+    4. the allow-list is applied           the new row gains a bind mount: denied
+    5. the transaction is aborted          nothing was written
+
+Had all checks passed, the audit record would have been written in the same transaction, so that no change exists
+without one. A new RPC gets all this without code of its own, and nothing can change between a check and its write.
+
+Reads work the other way round. `view` and `watch` hide rows before the handler sees them, so a service that the caller
+may not see is simply not found. Only a transaction reads all rows, since ports must be unique across stacks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,24 @@
-"""The verdict on one release, from its requests by version. Pure."""
+"""The verdict on one release, from its requests by version. Pure.
+
+Comparing the new version's error ratio with the limit fails in both directions. One error in ten requests is 10 %, and
+means nothing. A database outage puts every version above the limit, and a rollback then only adds to the trouble. So a
+version fails only if it is above the limit *and* worse than the old one in the same seconds, both beyond chance;
+`comparison.py` has that test. With a limit of 2 % and steady traffic:
+
+    new version            old version   verdict
+    30 % errors in 400     0.1 %         FAILED, as soon as the evidence suffices
+    0.2 % errors in 3,000  0.1 %         PASSED, after `PASS_AFTER_S`
+    30 % errors in 400     30 %          not FAILED: the cause is not the release
+    no errors in 12        0.1 %         PENDING, then TOO_LITTLE_TRAFFIC after `TOO_LITTLE_AFTER_S`
+
+Failing is quick and passing is slow, because each second of a bad version costs requests, while a late pass costs only
+time. A latency limit is the same test with another definition of a bad request: one that is slower than the limit, of
+which 5 % are allowed.
+
+No data is not good news. The time towards TOO_LITTLE_TRAFFIC runs only while a new task is ready and every node reports
+its counts; otherwise a broken canary on a node that is cut off would look like an idle one. `MAX_WAIT_S` ends all
+waiting, so that an update never depends on traffic for ever. It then goes by health checks, and says so.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,22 @@
-"""Cluster-wide progress of connection draining. Pure.
+"""Cluster-wide progress of connection draining: when may a task get its stop signal? Pure.
 
-A task is withdrawn from the load balancers before it is stopped. This module tracks the drain watermark, which is the
-endpoints revision that all nodes have applied, and the withdrawn tasks that still have connections.
+Every node balances load, so a task's own node cannot tell that alone. "No connections now" is not enough either, since
+a node that has not yet heard of the stop may open another one. Two facts are needed from every node: that it has
+applied the change that withdrew the task, and that it has no connections left to it. Each reports them together, as an
+endpoints revision and a set of busy tasks. Here the task T on node A is withdrawn at revision 50:
+
+    report                A    B          C    lowest revision   T is busy   A's worker
+    (before)              49   49         49   49                no          waits: any node may still choose T
+    A: 50                 50   49         49   49                no          waits
+    B: 50, busy with T    50   50, busy   49   49                yes         waits
+    C: 50                 50   50, busy   50   50                yes         waits for B's request to finish
+    B: 50                 50   50         50   50                no          signals T
+
+The lowest revision is a watermark: one number confirms the withdrawal of every task up to it, however many are being
+stopped. A node that is DOWN leaves the minimum, and the drain timeout ends the wait for one that is merely slow.
+
+Connections that pass through no load balancer, such as those on an overlay network, are seen only by the task's node.
+It starts to count them once the watermark has passed (`worker/task/draining.py`).
 """
 
 from __future__ import annotations

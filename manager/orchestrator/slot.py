@@ -1,9 +1,24 @@
-"""Reconciliation of one replica slot. It has one task that is meant to run, or two while one replaces the other.
+"""Reconciliation of one replica slot. It has one task that is meant to run, or two while one replaces the other. Pure.
 
-Decisions depend on the slot's tasks in creation order. The newest task that is meant to run is called the *head*. An
-older one keeps serving until the head has proved healthy (start-first updates, drained nodes) or until the head is
-prepared (stop-first updates, and tasks that need exclusive access to their data). Tasks that the head replaces may
-still be stopping.
+Tasks never change their spec or node, so a restart, an update and a drain all come down to the same thing: add a task
+to the slot, and stop the older one at the right moment. The newest task that is meant to run is called the *head*. The
+two orders of a handover differ only in that moment. With the desired states of the old task A and the head B:
+
+    start-first                  A         B          stop-first              A         B
+    B is created                 RUNNING   RUNNING    B is created            RUNNING   READY
+    B has proved healthy         SHUTDOWN  RUNNING    B has pulled its image  SHUTDOWN  READY
+                                                      A has stopped           SHUTDOWN  RUNNING
+
+READY means "prepare, but do not start". So even stop-first keeps A serving while the image is pulled, and an image that
+does not exist costs no outage. A drain uses start-first whatever the update policy says, unless the task needs
+exclusive access to its data. Start-first falls back to stop-first if B waits for a port or a GPU that A holds.
+
+Nothing records which row of this table a slot is in. `plan_slot` reads that from the tasks, in creation order, and
+returns only the next actions. A handover can thus be interrupted anywhere. If B crashes, its successor becomes the head
+while A keeps serving; if A's node is made active again first, B is stopped and A keeps the slot.
+
+Waits for another task end after `HANDOVER_TIMEOUT_S`, with one exception: a task that may still be writing to the
+slot's data is waited for until it stops or its node is lost.
 """
 
 from __future__ import annotations

@@ -1,4 +1,24 @@
-"""The stages of a release, and what may interrupt any update: a pause, an abort or a failed analysis.
+"""The stages of a release, and what may interrupt any update: a pause, an abort or a failed analysis. Pure.
+
+A release puts gates in front of the rolling update of `updater.py`. Stages that its policy lacks are skipped:
+
+    HOOK -+-> CANARY -> AWAITING_PROMOTION -+-----------> ROLLING
+          |                                 +-> STANDBY --^  ^        (blue-green)
+          +-> FIRST_BATCH -----------------------------------+        (limits, but no canary)
+
+The spec is already the new one throughout. What a gate holds back is the version that slots are planned with: until the
+promotion that is `stable_version`, so an old task that crashes is restarted as the old version. Here version 8 replaces
+7, with a migration, one canary and a promotion after five minutes:
+
+    stage               slots run   canaries   ends when
+    HOOK                7           none       the migration has succeeded
+    CANARY              7           8          the canary is ready
+    AWAITING_PROMOTION  7           8          five minutes have passed, and the verdict allows it
+    ROLLING             7, then 8   adopted    all slots run 8, which becomes the stable version
+
+An abort before ROLLING therefore replaces no task: it restores the spec and stops the canary. The hook's result, the
+verdict and the user's request each have their own field and writer; this module only reads them. A verdict that is
+missing counts as pending, so a timed promotion waits while nothing is judging the release.
 
 Slots are always planned against the stored stage. A change of stage is therefore a step of its own: it writes only the
 service, and that write triggers the next pass over the slots.

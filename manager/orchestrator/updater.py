@@ -1,8 +1,28 @@
-"""Rolling updates: choosing the next slots to switch, pausing on failure, and detecting completion.
+"""Rolling updates: choosing the next slots to switch, pausing on failure, and detecting completion. Pure.
 
-Plans are derived from stored state, so any leader can resume an update at any point. The status belongs to the current
-spec while `update_status.started_at` equals the service's `updated_at`. Any further update by the user therefore starts
-a new rollout.
+An update has no cursor, timer or running coroutine. On each pass, every slot's phase is derived from its stored tasks
+(`phase.py`), and `plan_update` derives the next step from those phases. A new leader thus continues at any point, and a
+scale or a lost node in the middle needs no special case. Here are three replicas, with a parallelism of 1, a delay of
+10 s and a monitor period of 5 s:
+
+    time  slot 1     slot 2     slot 3     plan
+     0    OUTDATED   OUTDATED   OUTDATED   switch slot 1
+     1    SWITCHING  OUTDATED   OUTDATED   nothing: the parallelism is used up; wake at the progress deadline
+     4    DONE       OUTDATED   OUTDATED   nothing: the delay counts against the parallelism too; wake at 14
+    14    DONE       OUTDATED   OUTDATED   switch slot 2
+    28    DONE       DONE       OUTDATED   switch slot 3
+    32    DONE       DONE       DONE       wake at 37, when the last task has been monitored
+    37    DONE       DONE       DONE       completed
+
+Had the new task of slot 2 exited within its monitor period, or missed the deadline, one of three slots would have
+failed. If that is above the policy's failure ratio, the plan pauses the update or asks for a rollback, which is this
+same procedure with the previous spec and the rollback policy.
+
+An outdated slot in which nothing runs (IDLE) is switched at once, since that interrupts nothing. Of the others, those
+that are already disturbed go first, so that the update does not take a healthy replica down beside a broken one.
+
+The stored status belongs to the current spec only while its `started_at` equals the service's `updated_at`. Any further
+update by the user therefore starts a new rollout, even if the last one had paused.
 """
 
 from __future__ import annotations

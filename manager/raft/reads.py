@@ -1,7 +1,22 @@
-"""The requesting side of linearizable reads, which batches them into ReadIndex requests.
+"""Linearizable reads: how any manager serves a read that sees every write acknowledged before it began.
 
-The first read sends a request immediately. Reads that arrive meanwhile share the next request, never the current one,
-which may have been answered before they arrived.
+A manager cannot simply read its own state. A follower may lag, and a leader may have been replaced without knowing it.
+Writing each read to the log would settle that, at the price of a disk write. ReadIndex (Raft thesis, 6.4) needs only a
+round of heartbeats. Here the follower B has applied the log up to index 40, and the leader A has committed 42:
+
+    B -> A      READ_INDEX             a read has arrived; A notes its commit index, 42
+    A -> B, C   HEARTBEAT, round 7
+    C -> A      HEARTBEAT_RESPONSE 7   A and C are a majority, so no newer leader had committed anything
+    A -> B      READ_INDEX_RESPONSE 42
+    B           applies 41 and 42, then serves the read from its own store
+
+Each step closes one gap. The heartbeats start after the request, so an old acknowledgement proves nothing. A new leader
+starts no round until it has committed an entry of its own term, since until then its commit index may be too low. And B
+waits for index 42, not merely for the response. No step depends on clocks, unlike a lease.
+
+This module is the requesting side, B; `read_rounds.py` is the leader's. One request is in flight at a time. A read that
+arrives meanwhile must not share it: A may already have noted 42, and then acknowledged a write at 43 before that read
+began. It waits for the next request, together with all other such reads, so a busy manager pays one round for many.
 """
 
 from __future__ import annotations

@@ -1,6 +1,19 @@
 """Feature levels, which gate what may be stored while managers run different releases.
 
-A cluster's level is the lowest among its managers, so it rises once all of them are upgraded.
+Every manager decodes every row, and any of them may become the leader. An older one would stop at a table that it does
+not know. An unknown field is worse: it would drop that silently the next time it writes the row. So nothing new may be
+stored until all managers understand it.
+
+Each manager reports its release's `LEVEL`. The cluster's level is the lowest of those, and never falls. A write that
+needs a higher level is rejected, with the advice to upgrade. Here three managers go from level 7 to 8:
+
+    managers   cluster   a route with `sticky`, which needs level 8
+    7, 7, 7    7         unknown to all of them
+    8, 8, 7    7         rejected by the upgraded ones, whichever leads
+    8, 8, 8    8         stored; from now on, no manager can be downgraded
+
+Workers do not count, since they store no rows, so each feature must also decide what an older worker does with it.
+A level that has been released never changes.
 """
 
 from __future__ import annotations
