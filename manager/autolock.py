@@ -16,7 +16,8 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.raft.log.key_file import seal_key
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.manager.store.watch import CompactedError
+from swarmpy.manager.store.view import find_cluster
+from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.security import node_key
 from swarmpy.security.identity import Identity, decrypt_identity
 
@@ -64,20 +65,19 @@ class AutolockKeyEncryptor:
 
     async def run(self) -> None:
         """Watch the cluster's autolock setting until cancelled."""
+        await keep_watching("autolock", self._store, self._follow, CLUSTERS)
+
+    async def _follow(self, watch: Watch) -> None:
         while True:
-            with self._store.watch(CLUSTERS) as watch:
-                try:
-                    while True:
-                        if await self._sync_log_key():
-                            await watch.next()
-                        else:
-                            await self._clock.sleep(POLL_INTERVAL_S)  # the worker is about to make the key
-                except CompactedError as error:
-                    log.info("autolock_watch_restarted", reason=error.message)
+            if await self._sync_log_key():
+                await watch.next()
+            else:
+                await self._clock.sleep(POLL_INTERVAL_S)  # the worker is about to make the key
 
     async def _sync_log_key(self) -> bool:
         if not self.node_key:
-            if not any(cluster.unlock_key for cluster in self._store.view().all(CLUSTERS)):
+            cluster = find_cluster(self._store.view())
+            if cluster is None or not cluster.unlock_key:
                 return True
             self.node_key = await node_key.find(self._state_dir, self._node_id)
         if not self.node_key:

@@ -17,8 +17,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.raft.types import RaftStatus, SnapshotMark
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.manager.store.view import cluster_spec
 
 log = structlog.get_logger()
 
@@ -90,5 +89,5 @@ class LogCompactor:
             yield chunk
 
     def _snapshot_interval(self) -> int:
-        spec = next((c.spec for c in self._store.view().all(CLUSTERS)), ClusterSpec())
+        spec = cluster_spec(self._store.view())
         return spec.snapshot_interval

@@ -25,6 +25,7 @@ from swarmpy.manager.ca.bootstrap import listen
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
+from swarmpy.manager.store.view import cluster_spec, find_cluster
 from swarmpy.manager.store.watch import CompactedError, next_or_deadline
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import NodeDescription
@@ -90,16 +91,15 @@ class GatewaySupervisor:
                 await self._clock.sleep(RESTART_DELAY_S)
 
     def _cluster_serving(self, port: int) -> Cluster | None:
-        return next((one for one in self._store.view().all(CLUSTERS) if one.spec.access.port == port), None)
+        cluster = find_cluster(self._store.view())
+        return cluster if cluster is not None and cluster.spec.access.port == port else None
 
     async def _wait_until_enabled(self) -> int:
-        while True:
-            with self._store.watch(CLUSTERS) as watch, contextlib.suppress(CompactedError):
-                for cluster in self._store.view().all(CLUSTERS):
-                    if cluster.spec.access.port:
-                        return cluster.spec.access.port
-                self._problem = ""
-                await watch.next()
+        while not (port := cluster_spec(self._store.view()).access.port):
+            self._problem = ""
+            with self._store.watch(CLUSTERS) as watch:
+                await watch.wait()
+        return port
 
     @contextlib.asynccontextmanager
     async def _start(self, port: int) -> AsyncIterator[asyncio.StreamWriter]:

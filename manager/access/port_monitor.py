@@ -14,8 +14,9 @@ from swarmpy.api.v1 import node_pb2
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES
+from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import cluster_spec
 from swarmpy.model.node import Node
 
 log = structlog.get_logger()
@@ -39,7 +40,7 @@ class UserPortMonitor:
     async def run(self) -> None:
         while True:
             view = self._store.view()
-            is_open = any(cluster.spec.access.port for cluster in view.all(CLUSTERS))
+            is_open = bool(cluster_spec(view).access.port)
             nodes = tuple(view.find(NODES, "group", MANAGERS))
             problems = await asyncio.gather(*map(self._query, nodes)) if is_open else [""] * len(nodes)
             for node, problem in zip(nodes, problems, strict=True):

@@ -16,10 +16,10 @@ from swarmpy.manager.alerts.policy import next_to_send
 from swarmpy.manager.alerts.urls import unseal_url
 from swarmpy.manager.alerts.webhook import WebhookDeliveryError, WebhookSender
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import ALERTS, CLUSTERS
+from swarmpy.manager.store.tables import ALERTS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
-from swarmpy.model.cluster import Cluster
 
 HEARTBEAT_INTERVAL_S: Final = 60.0
 FIRST_RETRY_S: Final = 1.0
@@ -78,7 +78,7 @@ class AlertSender:
         while (alert := next_to_send(self._store.view().find(ALERTS, "receiver_id", self._receiver.id))) is None:
             with self._store.watch(ALERTS) as watch:
                 await watch.wait()
-        message = alert_message(alert, self._receiver.kind, self._cluster())
+        message = alert_message(alert, self._receiver.kind, get_cluster(self._store.view()))
         try:
             await self._send(message)
         except WebhookDeliveryError as error:
@@ -92,7 +92,7 @@ class AlertSender:
             await self._clock.sleep(SLACK_INTERVAL_S)
 
     async def _send(self, message: WebhookMessage | None) -> None:
-        await self._sender.send(unseal_url(self._cluster(), self._receiver), message)
+        await self._sender.send(unseal_url(get_cluster(self._store.view()), self._receiver), message)
         self.last_success_at, self.last_error = self._clock.now(), ""
 
     async def _record_sent(self, alert: Alert) -> None:
@@ -103,9 +103,6 @@ class AlertSender:
             except SwarmError as error:
                 _log.info("alert_write_failed", reason=error.message)
                 await self._clock.sleep(FIRST_RETRY_S)
-
-    def _cluster(self) -> Cluster:
-        return next(iter(self._store.view().all(CLUSTERS)))
 
 
 def _mark_sent(sent: Alert, tx: Transaction) -> None:

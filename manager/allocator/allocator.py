@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-import structlog
-
 from swarmpy.clock import Clock
 from swarmpy.manager.allocator.requests import container_request, is_replacement, task_request, vip_request
 from swarmpy.manager.allocator.transactions import AllocationTransactions
@@ -15,14 +13,12 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError, next_or_deadline
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import Network
 from swarmpy.model.service import Endpoint, Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-
-log = structlog.get_logger()
 
 
 class Allocator:
@@ -41,21 +37,19 @@ class Allocator:
 
     async def run(self) -> None:
         """Allocate until cancelled."""
+        await keep_watching("allocator", self._store, self._follow, NETWORKS, SERVICES, TASKS, ATTACHMENTS)
+
+    async def _follow(self, watch: Watch) -> None:
+        self._resync(self._store.view())
         while True:
-            with self._store.watch(NETWORKS, SERVICES, TASKS, ATTACHMENTS) as watch:
-                self._resync(self._store.view())
-                try:
-                    while True:
-                        if self._has_work():
-                            await self._process_batch()
-                        elif (first := await next_or_deadline(watch, self._clock, self._deadline_s())) is not None:
-                            self._handle_commit(first)
-                        for commit in watch.drain():
-                            self._handle_commit(commit)
-                        # Also after work: a woken waiter may be gone, leaving its address to the next.
-                        self._requeue_waiters()
-                except CompactedError as error:
-                    log.warning("allocator_fell_behind", reason=error.message)
+            if self._has_work():
+                await self._process_batch()
+            elif (first := await next_or_deadline(watch, self._clock, self._deadline_s())) is not None:
+                self._handle_commit(first)
+            for commit in watch.drain():
+                self._handle_commit(commit)
+            # Also after work: a woken waiter may be gone, leaving its address to the next.
+            self._requeue_waiters()
 
     def _resync(self, view: StoreView) -> None:
         self._transactions = AllocationTransactions(self._clock)

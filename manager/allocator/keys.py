@@ -13,8 +13,8 @@ from swarmpy.manager.policy.network_requirements import encrypted_networks
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
+from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.network_keys import rotate_if_due
 
@@ -34,12 +34,7 @@ class NetworkKeyRotator:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
-        while True:
-            try:
-                with self._store.watch(NETWORKS) as watch:
-                    await self._watch_networks(watch)
-            except CompactedError as error:
-                _log.info("network_keys_watch_restarted", revision=error.revision)
+        await keep_watching("network keys", self._store, self._watch_networks, NETWORKS)
 
     async def _watch_networks(self, watch: Watch) -> None:
         while True:
@@ -56,7 +51,7 @@ class NetworkKeyRotator:
 
     def _pending_rotation(self, view: StoreView) -> Cluster | None:
         """Return the cluster row with the next key ring; None if no change is due."""
-        cluster = next(iter(view.all(CLUSTERS)), None)
+        cluster = find_cluster(view)
         if cluster is None or not encrypted_networks(view):
             return None
         ring = rotate_if_due(cluster.network_keys, self._clock.now(), self._random_bytes)

@@ -20,10 +20,10 @@ from swarmpy.manager.allocator.unplaced import UnplacedTasks
 from swarmpy.manager.allocator.wait_queues import AddressRequest, AddressWaitQueues
 from swarmpy.manager.policy.pending_reasons import PendingReason, with_pending_reason
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
-from swarmpy.model.cluster import DEFAULT_ADDR_POOL, ClusterSpec
+from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.model.cluster import DEFAULT_ADDR_POOL
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.service import Service
 from swarmpy.model.spec import cluster_network_ids
@@ -55,7 +55,7 @@ class AllocationTransactions:
         """Return a transaction that gives networks a subnet, a gateway and a VXLAN id (VNI)."""
 
         def change(tx: Transaction) -> list[str]:
-            spec = next((cluster.spec for cluster in tx.all(CLUSTERS)), ClusterSpec())
+            spec = cluster_spec(tx)
             pools = spec.default_addr_pools or (DEFAULT_ADDR_POOL,)
             # With user-configured pools, avoid only the nodes' own addresses: the user knows what else is in them.
             bits = 32 if spec.default_addr_pools else CLOUD_PREFIX_LENGTH

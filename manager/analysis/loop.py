@@ -19,7 +19,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import is_canary, is_withheld, stable_version
@@ -88,18 +88,15 @@ class ReleaseAnalyzer:
 
     async def run(self) -> None:
         """Judge releases until cancelled."""
-        while True:
-            try:
-                with self._store.watch(SERVICES) as watch:
-                    for service in self._store.view().all(SERVICES):
-                        self._track(service.id, service)
-                    await self._follow(watch)
-            except CompactedError as error:
-                log.warning("analysis_fell_behind", reason=error.message)
-            finally:
-                self._releases.clear()
+        try:
+            await keep_watching("release analysis", self._store, self._follow, SERVICES)
+        finally:
+            self._releases.clear()
 
     async def _follow(self, watch: Watch) -> None:
+        self._releases.clear()
+        for service in self._store.view().all(SERVICES):
+            self._track(service.id, service)
         due_s = self._clock.monotonic() + REPORT_INTERVAL_S
         while True:
             commit = await next_or_deadline(watch, self._clock, due_s if self._releases else None)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.manager.api.cluster import get_cluster, require_feature_level
+from swarmpy.manager.api.cluster import require_feature_level
 from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.store.tables import NETWORKS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model import features
 from swarmpy.model.network import PREDEFINED
 from swarmpy.model.spec import NetworkAttachment, ServiceSpec

@@ -7,13 +7,13 @@ from typing import Final
 import msgspec
 
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, InvalidSpecError, SwarmError, not_found, precondition
+from swarmpy.errors import InvalidSpecError, not_found, precondition
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
 from swarmpy.model.required_levels import Spec, required_levels
@@ -23,13 +23,6 @@ from swarmpy.security.tokens import new_token
 from swarmpy.security.unlock_key import new_unlock_key
 
 MAX_FORMER_KEYS: Final = 32
-
-
-def get_cluster(view: StoreView) -> Cluster:
-    """Return the single cluster row. Raises UNAVAILABLE if this manager has not applied its creation yet."""
-    for cluster in view.all(CLUSTERS):
-        return cluster
-    raise SwarmError(Code.UNAVAILABLE, "the cluster is being created: try again in a moment")
 
 
 def require_feature_level(cluster: Cluster, feature: str, needed: int) -> None:

@@ -12,7 +12,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_creation
-from swarmpy.manager.api.cluster import get_cluster, require_spec_features
+from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.dependents import dependent_services, format_names
 from swarmpy.manager.api.paging import NamesFilter, ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import encrypt_if_secret, uses_object
@@ -21,6 +21,7 @@ from swarmpy.manager.api.routes import check_secret_is_unused
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, Table
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.secret import Secret, SecretSpec
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec

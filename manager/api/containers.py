@@ -11,12 +11,12 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.manager.api.attachments import resolve_attachments
-from swarmpy.manager.api.cluster import get_cluster, require_spec_features
+from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.store.watch import next_or_deadline
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import Network, NetworkRow, to_network_row

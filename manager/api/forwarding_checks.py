@@ -8,8 +8,8 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from swarmpy.errors import InvalidSpecError, Problem
-from swarmpy.manager.api.cluster import get_cluster, require_spec_features
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.api.cluster import require_spec_features
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model import features, validate
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.cluster import ClusterSpec

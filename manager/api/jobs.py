@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from swarmpy.manager.api.cluster import get_cluster
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.job import ScheduleStatus, append_run, has_failed
 from swarmpy.model.schedule import next_run_after
 from swarmpy.model.service import Service

@@ -14,7 +14,7 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_creation
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import visible
-from swarmpy.manager.api.cluster import get_cluster, require_spec_features
+from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.containers import containers_on_network
 from swarmpy.manager.api.dependents import dependent_services, format_names
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
@@ -22,7 +22,7 @@ from swarmpy.manager.api.resolve import find_network
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NETWORKS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.subnets import parse_range, range_contains, ranges_overlap

@@ -8,14 +8,13 @@ import msgspec
 
 from swarmpy.errors import not_found, precondition
 from swarmpy.ids import RandomBytes
-from swarmpy.manager.api.cluster import get_cluster
 from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.api.secret_encryption import seal, unseal
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.config import Config
 from swarmpy.model.payloads import mounted_files
 from swarmpy.model.secret import Secret

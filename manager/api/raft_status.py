@@ -14,7 +14,8 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import SwarmError
 from swarmpy.manager.raft.types import PeerStatus, RaftRole, RaftStatus
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.view import find_cluster
 from swarmpy.model.node import Node
 
 log = structlog.get_logger()
@@ -77,7 +78,7 @@ class RaftStatusReporter:
             snapshot_index=status.snapshot.index,
             log_full=status.log_full or "",
             snapshot_problem=self._snapshot_problem(),
-            feature_level=next((c.feature_level for c in self._store.view().all(CLUSTERS)), 0),
+            feature_level=cluster.feature_level if (cluster := find_cluster(self._store.view())) else 0,
         )
         if status.role is RaftRole.LEADER:
             response.members.extend(_peer_to_proto(peer, status, nodes) for peer in status.peers)

@@ -6,8 +6,7 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.manager.api.cluster import get_cluster
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model import features
 from swarmpy.model.release_progress import requested_action
 from swarmpy.model.release_status import ReleaseAction

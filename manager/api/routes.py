@@ -9,11 +9,10 @@ from typing import Final
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.manager.access.visibility import may_see, unfiltered, visible
-from swarmpy.manager.api.cluster import get_cluster
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.certificates.keys import read_secret
 from swarmpy.manager.store.tables import SECRETS, SERVICES
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.dashboard import is_dashboard
 from swarmpy.model.endpoints import PublishMode, Transport
 from swarmpy.model.route import RouteSpec, TlsMode

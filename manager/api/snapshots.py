@@ -9,7 +9,7 @@ from typing import Final
 from swarmpy import __version__
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import CLUSTERS
+from swarmpy.manager.store.view import find_cluster
 from swarmpy.snapshot.format import SnapshotEncoder, SnapshotHeader
 
 CHUNK_BYTES: Final = 1024 * 1024
@@ -27,7 +27,7 @@ async def save_snapshot(store: ApiStore, term: int, now_s: float) -> AsyncGenera
     Raises:
         SwarmError: UNAVAILABLE, there is no state yet.
     """
-    cluster = next(iter(store.view().all(CLUSTERS)), None)
+    cluster = find_cluster(store.view())
     if cluster is None:
         raise SwarmError(Code.UNAVAILABLE, "the cluster is being created: try again in a moment")
     snapshot, encoder = store.snapshot(), SnapshotEncoder()

@@ -14,11 +14,11 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.sso.http import IssuerHttp
 from swarmpy.manager.access.sso.identity import add_user_info, identify, lacks_claims, no_role_error
 from swarmpy.manager.access.sso.provider import ProviderClient
-from swarmpy.manager.api.cluster import get_cluster
 from swarmpy.manager.api.sso_sessions import SessionWriter, find_session
 from swarmpy.manager.api.users import check_digest, token_to_proto
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SSO_ISSUERS
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.access import Token, TokenKind
 from swarmpy.model.sso import CI_SESSION_TTL_S, Issuer, IssuerKind, IssuerSpec
 from swarmpy.model.validate.sso import is_secure_url

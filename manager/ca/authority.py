@@ -7,12 +7,13 @@ from dataclasses import dataclass
 import msgspec
 
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError, node_removed
+from swarmpy.errors import node_removed
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.ca.join_tokens import check_join_token, count_use
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import Node, NodeDescription, NodeSecurity, NodeSpec
@@ -44,7 +45,7 @@ class CertificateAuthority:
 
     def root(self) -> tuple[str, bytes]:
         """Return the cluster's id, and the root certificate that its nodes trust."""
-        cluster = self._cluster()
+        cluster = get_cluster(self._store.view())
         return cluster.id, cluster.root_ca.cert_pem.encode()
 
     async def admit(
@@ -66,7 +67,7 @@ class CertificateAuthority:
             SwarmError: INVALID_ARGUMENT for a malformed token or request, PERMISSION_DENIED for a wrong,
                 expired or used-up token.
         """
-        cluster = self._cluster()
+        cluster = get_cluster(self._store.view())
         now_s = self._clock.now()
         accepted = check_join_token(self._store.view(), cluster, token, now_s)
         role = accepted.role
@@ -97,7 +98,7 @@ class CertificateAuthority:
     def renew(self, holder: CertificateSubject, csr_pem: bytes, *, takes_chain: bool = True) -> IssuedNodeCertificate:
         """Issue a new certificate to a node. Raises NODE_REMOVED if it is no longer in the cluster."""
         node = self._store.view().get(NODES, holder.node_id)
-        cluster = self._cluster()
+        cluster = get_cluster(self._store.view())
         if node is None or holder.cluster_id != cluster.id:
             raise node_removed()
         return self._issue(cluster, csr_pem, CertificateSubject(cluster.id, node.id, node.role), takes_chain)
@@ -109,11 +110,6 @@ class CertificateAuthority:
         lifetime_s = cluster.spec.node_cert_expiry_s
         cert_pem = issuer.issue_certificate(csr_pem, name, now_s=self._clock.now(), lifetime_s=lifetime_s)
         return IssuedNodeCertificate(name, cert_pem, cluster.root_ca.cert_pem.encode(), issuer.digest)
-
-    def _cluster(self) -> Cluster:
-        for cluster in self._store.view().all(CLUSTERS):
-            return cluster
-        raise SwarmError(Code.UNAVAILABLE, "the cluster is being created: try again in a moment")
 
 
 def _initial_security(cluster: Cluster, issued: IssuedNodeCertificate) -> NodeSecurity:

@@ -12,8 +12,8 @@ from swarmpy.ids import RandomBytes
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError, next_or_deadline
+from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.cluster import Cluster, JoinTokens, NextRoot, RootCA
 from swarmpy.model.rotation import all_locked_by, nodes_needing_certificate
 from swarmpy.security.tokens import new_token
@@ -38,17 +38,15 @@ class KeyRotationReconciler:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
+        await keep_watching("rotations", self._store, self._follow, CLUSTERS, NODES)
+
+    async def _follow(self, watch: Watch) -> None:
         while True:
-            with self._store.watch(CLUSTERS, NODES) as watch:
-                try:
-                    while True:
-                        if self._completed_cluster(self._store.view()) is not None:
-                            await self._store.update(self._complete)
-                        await next_or_deadline(watch, self._clock, self._clock.monotonic() + CHECK_INTERVAL_S)
-                        await self._clock.sleep(BATCH_DELAY_S)
-                        watch.drain()
-                except CompactedError as error:
-                    log.info("rotation_watch_restarted", reason=error.message)
+            if self._completed_cluster(self._store.view()) is not None:
+                await self._store.update(self._complete)
+            await next_or_deadline(watch, self._clock, self._clock.monotonic() + CHECK_INTERVAL_S)
+            await self._clock.sleep(BATCH_DELAY_S)
+            watch.drain()
 
     def _complete(self, tx: Transaction) -> None:
         changed = self._completed_cluster(tx)
@@ -58,7 +56,7 @@ class KeyRotationReconciler:
 
     def _completed_cluster(self, view: StoreView) -> Cluster | None:
         """Return the cluster row with its finished rotations completed; None if there is nothing to change."""
-        before = cluster = next(iter(view.all(CLUSTERS)), None)
+        before = cluster = find_cluster(view)
         if before is None or cluster is None:
             return None
         next_root = before.root_ca.next

@@ -5,9 +5,8 @@ from __future__ import annotations
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.routes import find_secret
 from swarmpy.manager.store.data_key import ensure_data_key
-from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.security import sealing
 
 
@@ -28,7 +27,7 @@ def read_secret(view: StoreView, name: str) -> bytes:
 
 
 def _unseal(view: StoreView, purpose: str, sealed: bytes) -> bytes:
-    (cluster,) = view.all(CLUSTERS)
+    cluster = get_cluster(view)
     return sealing.unseal(cluster.data_key, purpose, sealed) or b""
 
 

@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
-import structlog
 
 from swarmpy.clock import WALL_POLL_INTERVAL_S, Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
@@ -30,16 +29,14 @@ from swarmpy.manager.certificates.rows import start_requested_renewal, store_cer
 from swarmpy.manager.certificates.schedule import due_at, obsolete_rows, renewal_time, replacement_time
 from swarmpy.manager.certificates.status import replace_secret_fix
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS
+from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError
+from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.certificate import INTERNAL_ROOT, IssuerKey
 from swarmpy.model.route import TlsMode
 from swarmpy.security.server_certificates import issue_internal, new_internal_root, parse_bundle
 from swarmpy.security.x509 import RootCaKeyPair
-
-log = structlog.get_logger()
 
 MAX_CONCURRENT_ORDERS: Final = 4
 BATCH_SIZE: Final = 20
@@ -77,15 +74,13 @@ class CertificateLoop:
                     self._changed.set()
 
     async def _watch_store(self) -> None:
+        await keep_watching("certificates", self._store, self._follow, *ROUTE_TABLES)
+
+    async def _follow(self, watch: Watch) -> None:
+        self._changed.set()
         while True:
-            with self._store.watch(*ROUTE_TABLES) as watch:
+            if affects_routes(await watch.next()):
                 self._changed.set()
-                try:
-                    while True:
-                        if affects_routes(await watch.next()):
-                            self._changed.set()
-                except CompactedError as error:
-                    log.info("certificate_watch_restarted", reason=error.message)
 
     async def _reconcile(self, group: asyncio.TaskGroup) -> float | None:
         """Start or do what is due. Return the Unix time of the next work, or None if there are no certificates."""
@@ -150,7 +145,7 @@ class CertificateLoop:
 
     def _create_root(self, tx: Transaction) -> None:
         if tx.get(ISSUER_KEYS, INTERNAL_ROOT) is None:
-            (cluster,) = tx.all(CLUSTERS)
+            cluster = get_cluster(tx)
             root = new_internal_root(cluster.id, self._clock.now())
             sealed = seal_key(tx, INTERNAL_ROOT, root.key_pem, self._random_bytes)
             tx.create(ISSUER_KEYS, IssuerKey(id=INTERNAL_ROOT, sealed_key=sealed, cert_pem=root.cert_pem))

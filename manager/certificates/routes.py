@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS, SECRETS, SERVICES
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model import constraints
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.route import DEFAULT_EDGE, LETS_ENCRYPT_DIRECTORY, EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.route import LETS_ENCRYPT_DIRECTORY, EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.secret import Secret
 from swarmpy.model.service import Service
 
@@ -30,7 +30,7 @@ class Need(NamedTuple):
 
 
 def edge_settings(view: StoreView) -> EdgeSpec:
-    return next((cluster.spec.edge for cluster in view.all(CLUSTERS)), DEFAULT_EDGE)
+    return cluster_spec(view).edge
 
 
 def all_routes(view: StoreView) -> Iterator[tuple[Service, RouteSpec]]:

@@ -34,8 +34,8 @@ from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.route_status import EdgeNodeStatus
@@ -104,7 +104,7 @@ class Dispatcher:
     @property
     def spec(self) -> ClusterSpec:
         """The cluster's current settings."""
-        return next((cluster.spec for cluster in self._store.view().all(CLUSTERS)), ClusterSpec())
+        return cluster_spec(self._store.view())
 
     @property
     def heartbeat_period_s(self) -> float:
@@ -249,15 +249,13 @@ class Dispatcher:
                 session.wake()
 
     async def _watch_store(self) -> None:
+        await keep_watching("dispatcher", self._store, self._follow, *WATCHED_TABLES, *ROUTE_TABLES)
+
+    async def _follow(self, watch: Watch) -> None:
+        self._resync(watch)
         while True:
-            with self._store.watch(*WATCHED_TABLES, *ROUTE_TABLES) as watch:
-                self._resync(watch)
-                try:
-                    while True:
-                        self._handle_pending_commits(watch)
-                        await watch.wait()
-                except CompactedError as error:
-                    log.warning("dispatcher_fell_behind", reason=error.message)
+            self._handle_pending_commits(watch)
+            await watch.wait()
 
     def _resync(self, watch: Watch) -> None:
         """Rebuild all state from the store. Workers must reconnect and receive a complete set."""
@@ -523,7 +521,7 @@ def _manager_addr(node: Node | None) -> str:
 def _update_node_fields(node_id: str, level: int, fields: Mapping[str, Any]) -> Callable[[Transaction], None]:
     def change(tx: Transaction) -> None:
         node = tx.get(NODES, node_id)
-        if node is not None and any(cluster.feature_level >= level for cluster in tx.all(CLUSTERS)):
+        if node is not None and cluster_level(tx) >= level:
             tx.update(NODES, msgspec.structs.replace(node, **fields))
 
     return change

@@ -21,8 +21,9 @@ from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import cluster_level
 from swarmpy.model import features
 from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
 from swarmpy.model.states import NodeState
@@ -269,7 +270,7 @@ def _register_node(
         node = tx.get(NODES, node_id)
         if node is None:
             raise node_removed()
-        may_store_all = any(cluster.feature_level >= features.FIREWALL_PROBLEMS for cluster in tx.all(CLUSTERS))
+        may_store_all = cluster_level(tx) >= features.FIREWALL_PROBLEMS
         registered = msgspec.structs.replace(
             node,
             description=description if may_store_all else msgspec.structs.replace(description, firewall_problems=()),

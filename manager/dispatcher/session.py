@@ -20,8 +20,8 @@ from swarmpy.manager.dispatcher.edge import EdgeSubscription
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.templates import TaskTemplateCache
 from swarmpy.manager.policy.network_requirements import has_container_on_encrypted_network
-from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.network_keys import KeyRing
@@ -277,7 +277,7 @@ class WorkerSession:
             self._role_sent = role_and_member_id(node)
             role, member_id = self._role_sent
             update = pb.NodeUpdate(role=cast(types_pb2.NodeRole.ValueType, int(role)), member_id=member_id)
-            update.next_member_id = max((cluster.next_raft_id for cluster in view.all(CLUSTERS)), default=0)
+            update.next_member_id = cluster.next_raft_id if (cluster := find_cluster(view)) else 0
             yield pb.ManagerMessage(node=update)
         if managers != self._managers_sent:
             self._managers_sent = managers
@@ -285,7 +285,7 @@ class WorkerSession:
 
     def _key_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
         """Yield changed network encryption keys, if the node is on an encrypted network."""
-        ring = next((cluster.network_keys for cluster in view.all(CLUSTERS)), ())
+        ring = cluster.network_keys if (cluster := find_cluster(view)) else ()
         if ring == self._keys_sent:
             return
         if self._assignments.uses_encrypted_network(view) or has_container_on_encrypted_network(view, self.node_id):
@@ -295,7 +295,7 @@ class WorkerSession:
 
     def _security_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
         """Yield changes to the issuing and trusted root certificates and, for a manager, to the unlock key."""
-        cluster, node = next(iter(view.all(CLUSTERS)), None), view.get(NODES, self.node_id)
+        cluster, node = find_cluster(view), view.get(NODES, self.node_id)
         if cluster is None or node is None or cluster.feature_level < features.ROOT_ROTATION:
             return
         unlock_key = cluster.unlock_key if node.role is NodeRole.MANAGER else ""

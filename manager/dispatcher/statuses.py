@@ -13,8 +13,9 @@ import structlog
 
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, TASKS
+from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import cluster_level
 from swarmpy.model import features
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, TaskStatus
@@ -100,9 +101,9 @@ class TaskStatusWriter:
 def _write_status(tx: Transaction, item: tuple[str, TaskStatusReport]) -> None:
     node_id, report = item
     task, status = tx.get(TASKS, report.task_id), report.status
-    if status.closed_ports and any(cluster.feature_level < features.CLOSED_PORTS for cluster in tx.all(CLUSTERS)):
+    if status.closed_ports and cluster_level(tx) < features.CLOSED_PORTS:
         status = msgspec.structs.replace(status, closed_ports=())
-    if status.reason and any(cluster.feature_level < features.REASONS for cluster in tx.all(CLUSTERS)):
+    if status.reason and cluster_level(tx) < features.REASONS:
         status = msgspec.structs.replace(status, reason="")
     if task is not None and should_apply(task, node_id, status):
         tx.update(TASKS, task.with_status(status))

@@ -19,8 +19,8 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model import features
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.service import DataLeftBehind
@@ -71,15 +71,12 @@ class VolumeClaimRecorder:
             self._volumes.clear()
 
     async def _watch_store(self) -> None:
-        while True:
-            with self._store.watch(CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS) as watch:
-                self._queue_all()
-                try:
-                    await self._handle_commits(watch)
-                except CompactedError as error:
-                    _log.info("claim_recorder_restarted", revision=error.revision)
+        await keep_watching(
+            "volume claims", self._store, self._handle_commits, CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS
+        )
 
     async def _handle_commits(self, watch: Watch) -> None:
+        self._queue_all()
         while True:
             self._handle_commit(await watch.next())
             if self._tasks or self._nodes:
@@ -145,7 +142,7 @@ class VolumeClaimRecorder:
                 left += map(self._with_volume_state, lacking)
                 moves.append((task.service_id, _move(task, lacking[0], new[0].node_name)))
         # The marks go first. Once the new claims are stored, the next leader could not tell that the task has moved.
-        if all(cluster.feature_level >= features.DATA_LEFT_BEHIND for cluster in view.all(CLUSTERS)):
+        if cluster_level(view) >= features.DATA_LEFT_BEHIND:
             await self._store.update_each(left, _mark_left_behind)
         await self._store.update_each(claims, _put_if_newer)
         for service_id, move in moves:  # one transaction each, so that each is an event

@@ -16,7 +16,7 @@ from swarmpy.manager.hooks import jobs
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.service import Service
 
@@ -52,12 +52,7 @@ class HookRunner:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
-        while True:
-            try:
-                with self._store.watch(SERVICES) as watch:
-                    await self._reconcile_loop(watch)
-            except CompactedError as error:
-                _log.info("hook_runner_restarted", revision=error.revision)
+        await keep_watching("hooks", self._store, self._reconcile_loop, SERVICES)
 
     async def _reconcile_loop(self, watch: Watch) -> None:
         active = {service.id for service in self._store.view().all(SERVICES) if _is_active(service)}

@@ -16,7 +16,7 @@ from swarmpy.manager.raft.types import MemberChange, MemberChangeKind, Membershi
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.cluster import Cluster
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.node import ManagerStatus, Node, NodeSpec, with_spec
 from swarmpy.model.states import NodeRole
 
@@ -58,7 +58,7 @@ class RaftMembershipApi:
         now_s = self._clock.now()
 
         def assign_member_id(tx: Transaction) -> int:
-            node, cluster = _get_manager_node(tx, node_id), _get_cluster(tx)
+            node, cluster = _get_manager_node(tx, node_id), get_cluster(tx)
             if feature_level < cluster.feature_level:
                 raise precondition(
                     f"this manager's release has feature level {feature_level}, the cluster is at "
@@ -79,7 +79,7 @@ class RaftMembershipApi:
         members = tuple(
             (node.manager.raft_id, node.id, node.manager.addr) for node in view.all(NODES) if node.manager is not None
         )
-        return ManagerJoinResult(member_id, members, next(iter(view.all(CLUSTERS))).feature_level)
+        return ManagerJoinResult(member_id, members, get_cluster(view).feature_level)
 
     async def leave(self, node_id: str, request_id: str) -> None:
         """Demote a leaving manager, and wait until it is out of the Raft group or is its only member.
@@ -156,12 +156,6 @@ def _get_manager_node(tx: Transaction, node_id: str) -> Node:
     if node.spec.role is not NodeRole.MANAGER:
         raise SwarmError(Code.PERMISSION_DENIED, f"node {node.name} has the worker role: promote it first")
     return node
-
-
-def _get_cluster(tx: Transaction) -> Cluster:
-    for cluster in tx.all(CLUSTERS):
-        return cluster
-    raise SwarmError(Code.UNAVAILABLE, "the cluster is being created: try again in a moment")
 
 
 def _as_worker(spec: NodeSpec) -> NodeSpec:

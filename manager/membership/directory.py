@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-import structlog
-
 from swarmpy.manager.raft.api import RaftPeer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
-from swarmpy.manager.store.watch import CompactedError
-
-log = structlog.get_logger()
+from swarmpy.manager.store.watch import Watch, keep_watching
 
 
 class RaftPeerAddressSync:
@@ -35,15 +31,13 @@ class RaftPeerAddressSync:
 
     async def run(self) -> None:
         """Watch the node rows until cancelled."""
+        await keep_watching("peer directory", self._store, self._follow, NODES)
+
+    async def _follow(self, watch: Watch) -> None:
         while True:
-            with self._store.watch(NODES) as watch:
-                try:
-                    while True:
-                        self._publish()
-                        await watch.next()
-                        watch.drain()
-                except CompactedError as error:
-                    log.info("peer_directory_watch_restarted", reason=error.message)
+            self._publish()
+            await watch.next()
+            watch.drain()
 
     def _publish(self) -> None:
         rows = self._store.view().find(NODES, "group", MANAGERS)

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import structlog
-
 from swarmpy.errors import precondition
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.manager.store.watch import CompactedError
-
-log = structlog.get_logger()
+from swarmpy.manager.store.view import find_cluster
+from swarmpy.manager.store.watch import Watch, keep_watching
 
 
 class FeatureLevelGuard:
@@ -24,19 +21,17 @@ class FeatureLevelGuard:
         Raises:
             SwarmError: FAILED_PRECONDITION, this release is too old.
         """
+        await keep_watching("feature level", self._store, self._follow, CLUSTERS)
+
+    async def _follow(self, watch: Watch) -> None:
         while True:
-            with self._store.watch(CLUSTERS) as watch:
-                try:
-                    while True:
-                        self._check()
-                        await watch.next()
-                except CompactedError as error:
-                    log.info("feature_level_watch_restarted", reason=error.message)
+            self._check()
+            await watch.next()
 
     def _check(self) -> None:
-        for cluster in self._store.view().all(CLUSTERS):
-            if cluster.feature_level > self._feature_level:
-                raise precondition(
-                    f"this manager's release has feature level {self._feature_level}, the cluster is at "
-                    f"{cluster.feature_level}: install a newer release of swarmpy on this node"
-                )
+        cluster = find_cluster(self._store.view())
+        if cluster is not None and cluster.feature_level > self._feature_level:
+            raise precondition(
+                f"this manager's release has feature level {self._feature_level}, the cluster is at "
+                f"{cluster.feature_level}: install a newer release of swarmpy on this node"
+            )

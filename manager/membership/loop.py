@@ -28,8 +28,8 @@ from swarmpy.manager.raft.types import MemberChange, MemberChangeKind, Membershi
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.watch import CompactedError, next_or_deadline
-from swarmpy.model.cluster import Cluster
+from swarmpy.manager.store.view import find_cluster, get_cluster
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.node import Node, with_spec
 
 log = structlog.get_logger()
@@ -52,22 +52,20 @@ class MembershipReconciler:
 
     async def run(self) -> None:
         """Reconcile membership until cancelled."""
+        await keep_watching("members", self._store, self._follow, NODES, CLUSTERS)
+
+    async def _follow(self, watch: Watch) -> None:
         while True:
-            with self._store.watch(NODES, CLUSTERS) as watch:
-                try:
-                    while True:
-                        async with self._lock:
-                            changed = await self._reconcile()
-                        if not changed:
-                            await next_or_deadline(watch, self._clock, self._clock.monotonic() + POLL_INTERVAL_S)
-                            watch.drain()
-                except CompactedError as error:
-                    log.warning("members_fell_behind", reason=error.message)
+            async with self._lock:
+                changed = await self._reconcile()
+            if not changed:
+                await next_or_deadline(watch, self._clock, self._clock.monotonic() + POLL_INTERVAL_S)
+                watch.drain()
 
     async def _reconcile(self) -> bool:
         """Take the next step, if any; return whether to check again immediately."""
         view, status = self._store.view(), self._group.status()
-        nodes, cluster = list(view.find(NODES, "group", MANAGERS)), next(iter(view.all(CLUSTERS)), None)
+        nodes, cluster = list(view.find(NODES, "group", MANAGERS)), find_cluster(view)
         if cluster is None or not status.peers:
             return False
         self._track_unreachable()
@@ -157,11 +155,6 @@ def _write_rows(rows: list[Node], level: int | None, now_s: float) -> Callable[[
             revision = row.spec_revision if is_same else tx.revision
             tx.update(NODES, with_spec(row, row.spec, revision=revision, now_s=now_s))
         if level is not None:
-            for cluster in list(tx.all(CLUSTERS)):
-                tx.update(CLUSTERS, _with_feature_level(cluster, level))
+            tx.update(CLUSTERS, msgspec.structs.replace(get_cluster(tx), feature_level=level))
 
     return change
-
-
-def _with_feature_level(cluster: Cluster, level: int) -> Cluster:
-    return msgspec.structs.replace(cluster, feature_level=level)

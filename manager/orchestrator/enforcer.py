@@ -16,7 +16,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model.node import Node
 from swarmpy.model.spec import Placement, TaskSpec
@@ -36,12 +36,7 @@ class ConstraintEnforcer:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
-        while True:
-            try:
-                with self._store.watch(NODES) as watch:
-                    await self._watch_nodes(watch)
-            except CompactedError as error:
-                _log.info("enforcer_restarted", revision=error.revision)
+        await keep_watching("enforcer", self._store, self._watch_nodes, NODES)
 
     async def _watch_nodes(self, watch: Watch) -> None:
         self._nodes = {node.id for node in self._store.view().all(NODES)}

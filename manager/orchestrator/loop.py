@@ -26,9 +26,10 @@ from swarmpy.manager.policy.network_requirements import required_capabilities_by
 from swarmpy.manager.policy.volume_affinity import affinity_with
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
+from swarmpy.manager.store.view import cluster_level
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model import features
 from swarmpy.model.members import has_members
@@ -66,12 +67,7 @@ class Orchestrator:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
-        while True:
-            try:
-                with self._store.watch(SERVICES, TASKS, NODES, VOLUME_CLAIMS) as watch:
-                    await self._reconcile_loop(watch)
-            except CompactedError as error:
-                _log.info("orchestrator_restarted", revision=error.revision)
+        await keep_watching("orchestrator", self._store, self._reconcile_loop, SERVICES, TASKS, NODES, VOLUME_CLAIMS)
 
     async def _reconcile_loop(self, watch: Watch) -> None:
         """Reconcile until the wall clock jumps.
@@ -162,7 +158,7 @@ class Orchestrator:
     def _member_guard(self, context: ServiceContext) -> MemberGuard | None:
         """Return the guard for a service with members. Until all managers can override a wait, there is none."""
         service, view = context.service, self._store.view()
-        if not has_members(service.spec) or any(c.feature_level < features.MEMBER_WAITS for c in view.all(CLUSTERS)):
+        if not has_members(service.spec) or cluster_level(view) < features.MEMBER_WAITS:
             return None
         return MemberGuard(context, lambda: list(self._store.view().find(TASKS, "service_id", service.id)))
 

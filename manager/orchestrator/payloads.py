@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import structlog
-
 from swarmpy.clock import Clock
 from swarmpy.manager.policy.history import kept_specs
 from swarmpy.manager.store.limits import MAX_CHANGES
@@ -13,14 +11,12 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError
+from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.payloads import mounted_files, split_payload_id
 from swarmpy.model.spec import TaskSpec
 
 SCAN_DELAY_S: Final = 1.0
 """Pause between scans, which take several milliseconds with thousands of services."""
-
-_log = structlog.get_logger()
 
 
 class SecretAndConfigDataReaper:
@@ -35,17 +31,17 @@ class SecretAndConfigDataReaper:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
+        await keep_watching(
+            "payload reaper", self._store, self._follow, CONFIGS, PAYLOADS, SECRETS, SERVICES, SERVICE_VERSIONS
+        )
+
+    async def _follow(self, watch: Watch) -> None:
         while True:
-            try:
-                with self._store.watch(CONFIGS, PAYLOADS, SECRETS, SERVICES, SERVICE_VERSIONS) as watch:
-                    while True:
-                        while unused_payloads(self._store.view()):
-                            await self._store.update(_delete_unused)
-                        await watch.next()
-                        await self._clock.sleep(SCAN_DELAY_S)
-                        watch.drain()
-            except CompactedError as error:
-                _log.info("payload_reaper_restarted", revision=error.revision)
+            while unused_payloads(self._store.view()):
+                await self._store.update(_delete_unused)
+            await watch.next()
+            await self._clock.sleep(SCAN_DELAY_S)
+            watch.drain()
 
 
 def unused_payloads(view: StoreView) -> list[str]:

@@ -16,8 +16,8 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, T, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import Node
 from swarmpy.model.place import SlotId
@@ -42,12 +42,7 @@ class TaskReaper:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
-        while True:
-            try:
-                with self._store.watch(CLUSTERS, NODES, SERVICES, TASKS) as watch:
-                    await self._reap_loop(watch)
-            except CompactedError as error:
-                _log.info("reaper_restarted", revision=error.revision)
+        await keep_watching("reaper", self._store, self._reap_loop, CLUSTERS, NODES, SERVICES, TASKS)
 
     async def _reap_loop(self, watch: Watch) -> None:
         self._slots.clear()
@@ -184,7 +179,7 @@ def _delete_existing(table: Table[T], row_ids: Sequence[str], tx: Transaction) -
 
 def history_limit(view: StoreView) -> int:
     """Return the cluster's task history limit per slot."""
-    return next((_history_limit(cluster) for cluster in view.all(CLUSTERS)), ClusterSpec().task_history_limit)
+    return cluster_spec(view).task_history_limit
 
 
 def _history_limit(cluster: Cluster | None) -> int:

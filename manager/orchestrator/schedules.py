@@ -13,7 +13,7 @@ from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.service import Service
 
 _log = structlog.get_logger()
@@ -29,12 +29,7 @@ class CronScheduler:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
-        while True:
-            try:
-                with self._store.watch(SERVICES) as watch:
-                    await self._schedule_loop(watch)
-            except CompactedError as error:
-                _log.info("cron_scheduler_restarted", revision=error.revision)
+        await keep_watching("schedules", self._store, self._schedule_loop, SERVICES)
 
     async def _schedule_loop(self, watch: Watch) -> None:
         """Run until the wall clock jumps.

@@ -7,8 +7,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from swarmpy import legacy_messages
-from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
@@ -42,7 +41,7 @@ def anti_affinity(service: str) -> PendingReason:
 
 def with_pending_reason(view: StoreView, task: Task, reason: PendingReason) -> Task:
     """Return the task with this pending reason. The causes are omitted until all managers can store them."""
-    can_store = all(cluster.feature_level >= features.REASONS for cluster in view.all(CLUSTERS))
+    can_store = cluster_level(view) >= features.REASONS
     causes = tuple(cause.value for cause in reason.causes) if can_store else ()
     return msgspec.structs.replace(task, pending_reason=reason.message, pending_causes=causes)
 

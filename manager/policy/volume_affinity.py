@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.errors import SwarmError
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
 from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
 from swarmpy.model.mounts import is_per_slot, local_mounts, requires_its_node
@@ -71,7 +71,7 @@ class VolumeNodeAffinity:
 
 
 def can_store_claims(view: StoreView) -> bool:
-    return all(cluster.feature_level >= features.VOLUME_AFFINITY for cluster in view.all(CLUSTERS))
+    return cluster_level(view) >= features.VOLUME_AFFINITY
 
 
 def has_affinity(version: ServiceVersion) -> bool:

@@ -10,7 +10,6 @@ from itertools import chain, islice
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
-import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
@@ -29,7 +28,7 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.watch import CompactedError, Watch
+from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
@@ -39,8 +38,6 @@ from swarmpy.model.states import NodeState, TaskState, UpdateOrder
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import NodeVerdict
 from swarmpy.reasons import Reason
-
-log = structlog.get_logger()
 
 MAX_CONCURRENT_WRITES: Final = 8
 BATCH_SIZE: Final = 1000
@@ -83,16 +80,16 @@ class Scheduler:
 
     async def run(self) -> None:
         """Schedule until cancelled."""
+        await keep_watching(
+            "scheduler", self._store, self._follow, NODES, SERVICES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS
+        )
+
+    async def _follow(self, watch: Watch) -> None:
+        self._resync()
         while True:
-            with self._store.watch(NODES, SERVICES, SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS) as watch:
-                self._resync()
-                try:
-                    while True:
-                        await self._schedule(watch)
-                        self._handle_commit(await watch.next())
-                        self._handle_pending_commits(watch)
-                except CompactedError as error:
-                    log.warning("scheduler_fell_behind", reason=error.message)
+            await self._schedule(watch)
+            self._handle_commit(await watch.next())
+            self._handle_pending_commits(watch)
 
     def explain(self, version: ServiceVersion, *, on_each_node: bool) -> tuple[NodeVerdict, ...]:
         """Return each node's current verdict for the next task of a version."""

@@ -15,7 +15,8 @@ from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
+from swarmpy.manager.store.view import cluster_spec
+from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import ModeKind
@@ -46,12 +47,7 @@ class Rebalancer:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
-        while True:
-            try:
-                with self._store.watch(CLUSTERS, NODES, SERVICES) as watch:
-                    await self._rebalance_loop(watch)
-            except CompactedError as error:
-                _log.info("rebalancer_restarted", revision=error.revision)
+        await keep_watching("rebalancer", self._store, self._rebalance_loop, CLUSTERS, NODES, SERVICES)
 
     async def _rebalance_loop(self, watch: Watch) -> None:
         self._available_since_s, self._new, self._pending_services = {}, set(), {}
@@ -69,7 +65,7 @@ class Rebalancer:
 
     def _stable_after_s(self) -> float:
         """Return how long a node must be available before tasks are moved to it; 0 disables rebalancing."""
-        return max((cluster.spec.rebalance_after_s for cluster in self._store.view().all(CLUSTERS)), default=0.0)
+        return cluster_spec(self._store.view()).rebalance_after_s
 
     def _deadline_s(self, stable_after_s: float) -> float | None:
         if not stable_after_s or not self._new:

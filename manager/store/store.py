@@ -18,9 +18,13 @@ from swarmpy.manager.store.proposer import Proposer
 from swarmpy.manager.store.queue import PendingTransaction, ProposedEntry, TransactionQueue
 from swarmpy.manager.store.snapshot import Snapshot, SnapshotReader
 from swarmpy.manager.store.state import StoreState
-from swarmpy.manager.store.tables import CLUSTERS, TABLES, Table
+from swarmpy.manager.store.tables import TABLES, Table
 from swarmpy.manager.store.transaction import OverlayTransaction, Transaction
-from swarmpy.manager.store.view import AppliedStateView, StoreView
+from swarmpy.manager.store.view import (
+    AppliedStateView,
+    StoreView,
+    cluster_level,
+)
 from swarmpy.manager.store.watch import CommitHistory, CommitSelector, CompactedError, Watch
 from swarmpy.model import features
 
@@ -217,9 +221,7 @@ class Store:
             encoded = codec.EncodedTransaction(
                 list(changes.values()),
                 request_id,
-                codec.encode_result(result, whole=_feature_level(self.view()) < features.RESULTS)
-                if request_id
-                else b"",
+                codec.encode_result(result, whole=cluster_level(self.view()) < features.RESULTS) if request_id else b"",
             )
             pending = PendingTransaction(
                 revision=transaction.revision,
@@ -290,8 +292,3 @@ def _write_until_full(items: Sequence[T], start: int, write: Callable[[Transacti
             return position
         write(tx, items[position])
     return len(items)
-
-
-def _feature_level(view: StoreView) -> int:
-    """Return the feature level that all managers have."""
-    return next((cluster.feature_level for cluster in view.all(CLUSTERS)), features.LEVEL)

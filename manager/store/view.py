@@ -1,12 +1,15 @@
-"""The store's read interface, and its implementation for the applied state."""
+"""The store's read interface, its implementation for the applied state, and queries on the cluster's row."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from typing import Protocol
 
+from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.state import StoreState
-from swarmpy.manager.store.tables import T, Table
+from swarmpy.manager.store.tables import CLUSTERS, T, Table
+from swarmpy.model import features
+from swarmpy.model.cluster import Cluster, ClusterSpec
 
 
 class StoreView(Protocol):
@@ -56,3 +59,27 @@ class AppliedStateView:
 
     def after(self, table: Table[T], row_id: str, limit: int) -> list[T]:
         return self._state.rows(table).after(row_id, limit)
+
+
+def find_cluster(view: StoreView) -> Cluster | None:
+    """Return the single cluster row; None until this manager has applied its creation, which precedes all others."""
+    return next(iter(view.all(CLUSTERS)), None)
+
+
+def get_cluster(view: StoreView) -> Cluster:
+    """Return the cluster row. Raises UNAVAILABLE if there is none yet."""
+    if (cluster := find_cluster(view)) is None:
+        raise SwarmError(Code.UNAVAILABLE, "the cluster is being created: try again in a moment")
+    return cluster
+
+
+def cluster_spec(view: StoreView) -> ClusterSpec:
+    """Return the cluster's settings, or the defaults if there is no cluster yet."""
+    cluster = find_cluster(view)
+    return ClusterSpec() if cluster is None else cluster.spec
+
+
+def cluster_level(view: StoreView) -> int:
+    """Return the feature level that all managers have, or this release's if there is no cluster yet."""
+    cluster = find_cluster(view)
+    return features.LEVEL if cluster is None else cluster.feature_level

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Any, Final, Self, TypeAlias
+from typing import Any, Final, NoReturn, Protocol, Self, TypeAlias
+
+import structlog
 
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import Table
+
+log = structlog.get_logger()
 
 MIN_HISTORY_CHANGES: Final = 5_000
 HISTORY_CHANGES_PER_ROW: Final = 10
@@ -187,6 +191,26 @@ class CommitHistory:
         self.last = revision
         for watch in self._watches:
             watch.invalidate()
+
+
+class WatchSource(Protocol):
+    def watch(self, *tables: Table[Any]) -> Watch: ...
+
+
+async def keep_watching(
+    name: str, store: WatchSource, follow: Callable[[Watch], Awaitable[None]], *tables: Table[Any]
+) -> NoReturn:
+    """Run `follow` with a watch of `tables`, and again with a new watch whenever it falls behind or returns.
+
+    `follow` must begin by reading the state. If it does so before its first await, the watch has exactly the changes
+    after that. `name` identifies the caller in the log.
+    """
+    while True:
+        try:
+            with store.watch(*tables) as watch:
+                await follow(watch)
+        except CompactedError as error:
+            log.info("watch_restarted", loop=name, reason=error.message)
 
 
 async def next_or_deadline(watch: Watch, clock: Clock, deadline_s: float | None) -> Commit | None:

@@ -6,9 +6,9 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.manager.store.tables import AUDIT_LOG_HEAD, AUDIT_RECORDS, CLUSTERS
+from swarmpy.manager.store.tables import AUDIT_LOG_HEAD, AUDIT_RECORDS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.audit import MAX_LOG_BYTES, AuditLogHead, AuditPage, AuditRecord
 
 PAGE_RECORDS: Final = 500
@@ -22,7 +22,7 @@ _EMPTY: Final = AuditLogHead()
 def is_enabled(view: StoreView) -> bool:
     """Return whether calls are audited. Closing the user port does not stop a log that has started."""
     has_started = view.get(AUDIT_LOG_HEAD, _EMPTY.id) is not None
-    return has_started or any(cluster.spec.access.port for cluster in view.all(CLUSTERS))
+    return has_started or bool(cluster_spec(view).access.port)
 
 
 def append(tx: Transaction, record: AuditRecord, *, max_bytes: int = MAX_LOG_BYTES) -> None:
