@@ -1,6 +1,6 @@
 """Archives the state of a small cluster of this release, so that tests can check that later releases load it.
 
-    python -m scripts.keep_state tests/testdata/states/level-7.tar.xz
+    python -m scripts.keep_state tests/testdata/states/level-8.tar.xz
 
 The archive contains `node/`, the manager's state directory after a clean stop; `rows.json`, every row as this release
 read it, including default values; and `saved.snap`, a snapshot saved with the CLI. From level 6 on it also contains
@@ -111,6 +111,7 @@ SETUP_COMMANDS: Final = (
     " --route-trusted-proxy 10.0.9.0/24 --route-access-log",
     "service create -d --process --name routed --constraint node.labels.zone==nowhere --tls internal"
     " --route shop.example/api:8000,strip-prefix,redirect-from=old.example,allow=10.0.0.0/8,hsts,timeout=5s"
+    " --route secure.example/app:8443,scheme=https,sticky,http2=false,strip-prefix,keep-redirects"
     " --route plain.example:8000,tls=off,maintenance -- /bin/sleep 1000",
     "service create -q --process --name canary --publish 8081:8000/http --ready-cmd true --update-monitor 1s"
     " --before-update /bin/true --before-update-timeout 1m --update-deadline 1h --update-canary 1"
@@ -124,7 +125,7 @@ SETUP_COMMANDS: Final = (
     "stack deploy -d -c {root}/compose.yaml shop",
     "user create --role viewer --stack shop-* anna",
     "token create --user anna --ttl never laptop",
-    "token create --role deployer --stack shop --allow port=8080,managers --ttl 3650d ci",
+    "token create --role deployer --stack shop --allow port=8080,managers --quota replicas=20 --ttl 3650d ci",
     "swarm join-token --uses 2 worker",
     # The node has its own network namespace, here and in the tests. Nothing listens there, so the alerts stay queued.
     "alert add --webhook http://127.0.0.1:1/json",
