@@ -6,10 +6,10 @@ from typing import Final
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal
-from swarmpy.manager.access.rules import INTERNAL_SERVICES, PACKAGE, rule_for, service_of
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Grant, Token, TokenKind
+from swarmpy.rpc.policy import PACKAGE, Users, require_policy
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME, TOKEN_SCHEME, parse_user_token
 
 _WATCH: Final = f"{PACKAGE}Control/Watch"
@@ -35,13 +35,13 @@ def authenticate(view: StoreView, credential: str, now_s: float, *, source: str 
     return Principal(name, _checked_grants(view, token), token.id, token.user_id, source, method)
 
 
-def check_rule(caller: Principal) -> None:
+def check_policy(caller: Principal) -> None:
     """Raise PERMISSION_DENIED unless the caller has, on some stack, the role that its method needs."""
-    if service_of(caller.method) in INTERNAL_SERVICES:
+    policy = require_policy(caller.method)
+    if policy.users is Users.NONE:
         raise SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not make this call: it is only for nodes")
-    rule = rule_for(caller.method)
-    if rule.role is not None and not any(grant.role.includes(rule.role) for grant in caller.grants):
-        raise caller.denied(rule.action, rule.role)
+    if policy.role is not None and not any(grant.role.includes(policy.role) for grant in caller.grants):
+        raise caller.denied(policy.action, policy.role)
 
 
 def check_unchanged(view: StoreView, caller: Principal, now_s: float | None = None) -> Token:

@@ -1,4 +1,4 @@
-"""The gRPC interceptor that identifies each call's user, applies the method's rule and sets the current caller."""
+"""The gRPC interceptor that identifies each call's user, applies the method's policy and sets the current caller."""
 
 from __future__ import annotations
 
@@ -16,15 +16,14 @@ from swarmpy.api.v1.access_pb2 import WhoAmIRequest
 from swarmpy.api.v1.control_pb2 import CheckSpecResponse
 from swarmpy.clock import Clock, next_poll_time_s
 from swarmpy.errors import Code, SwarmError
-from swarmpy.gateway.methods import ANONYMOUS_CREDENTIAL, ANONYMOUS_METHODS
-from swarmpy.manager.access.audit.trail import SENSITIVE_READS, AuditTrail
-from swarmpy.manager.access.authentication import authenticate, check_rule, check_unchanged
+from swarmpy.manager.access.audit.trail import AuditTrail
+from swarmpy.manager.access.authentication import authenticate, check_policy, check_unchanged
 from swarmpy.manager.access.caller import ANONYMOUS_USER, LOCAL_ADMIN, Principal, acting_as
-from swarmpy.manager.access.rules import INTERNAL_SERVICES, service_of
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.watch import CompactedError, next_or_deadline
 from swarmpy.model.states import NodeRole
+from swarmpy.rpc.policy import ANONYMOUS_CREDENTIAL, POLICIES, Audit, Runs, Users, policy_of
 from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY
 from swarmpy.security.names import from_alternative_names
 
@@ -56,7 +55,8 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
         """Return the wrapped handler of `details.method`. Calls between nodes, such as heartbeats, are not wrapped."""
         handler = await continuation(details)
         method, metadata = details.method, dict(details.invocation_metadata or ())
-        if handler is None or (CREDENTIAL_KEY not in metadata and service_of(method) in INTERNAL_SERVICES):
+        is_between_nodes = method in POLICIES and POLICIES[method].users is Users.NONE
+        if handler is None or (is_between_nodes and CREDENTIAL_KEY not in metadata):
             return handler
         make: Callable[..., Any]
         if handler.response_streaming:
@@ -73,11 +73,12 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
     async def _serve(
         self, method: str, metadata: Mapping[str, Any], handle: _Handle, request: Any, context: Any
     ) -> Any:
-        caller = await self._identify(method, metadata, context)
+        caller, policy = await self._identify(method, metadata, context), policy_of(method)
         with acting_as(caller):
             try:
-                check_rule(caller)
-                if self._audit is not None and method in SENSITIVE_READS:
+                check_policy(caller)
+                # `NodeCallProxy` records the calls that it relays, since it knows their targets.
+                if self._audit is not None and policy.audit is not Audit.CHANGES and policy.runs is not Runs.NODE:
                     await self._audit.record_access(caller)
                 if self._audit is not None and isinstance(request, WhoAmIRequest) and request.is_sign_in:
                     await self._audit.record_sign_in(caller)
@@ -98,12 +99,12 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
         if peer is not None and peer.role is not NodeRole.MANAGER:
             raise SwarmError(Code.PERMISSION_DENIED, "only managers may relay a user's call")
         source = metadata.get(SOURCE_KEY, "")[:MAX_SOURCE_LENGTH]
-        if credential == ANONYMOUS_CREDENTIAL and method in ANONYMOUS_METHODS:
+        if credential == ANONYMOUS_CREDENTIAL and policy_of(method).users is Users.ANYONE:
             return Principal(ANONYMOUS_USER, (), source=source, method=method)
         identify = partial(authenticate, credential=credential, source=source, method=method)
         try:
             caller = identify(self._store.view(), now_s=self._clock.now())
-            check_rule(caller)
+            check_policy(caller)
         except SwarmError:
             if STALE_KEY not in metadata:
                 await self._read_barrier()  # a follower may not have applied a new token or grant yet

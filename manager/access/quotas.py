@@ -7,13 +7,13 @@ from typing import Any
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal
-from swarmpy.manager.access.rules import rule_for
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import NO_QUOTA
 from swarmpy.model.quota import check_quota, counted, quota_on
 from swarmpy.model.service import Service
+from swarmpy.rpc.policy import policy_of
 
 
 def check_quotas(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
@@ -23,7 +23,7 @@ def check_quotas(view: StoreView, caller: Principal, changes: Sequence[RowChange
     """
     changed: list[RowChange[Service]] = [change for change in changes if change.table is SERVICES]
     changed_ids = {change.id for change in changed}
-    is_rollback = rule_for(caller.method).restores or all(map(_restores_previous_tasks, changed))
+    is_rollback = policy_of(caller.method).restores or all(map(_restores_previous_tasks, changed))
     for stack in dict.fromkeys(change.after.stack for change in changed if change.after is not None):
         if (quota := quota_on(caller.grants, stack)) == NO_QUOTA:
             continue

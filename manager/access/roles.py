@@ -8,7 +8,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.manager.access.caller import Principal
-from swarmpy.manager.access.rules import rule_for
 from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
@@ -22,6 +21,7 @@ from swarmpy.model.history import DeployRecord
 from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.rpc.policy import policy_of
 
 
 def check_roles(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
@@ -48,7 +48,7 @@ def _check_labeled(caller: Principal, change: RowChange[Any]) -> None:
     if isinstance(before, Service) and isinstance(after, Service):
         if caller.may(role, before.stack) and before.stack == after.stack:
             return
-        if rule_for(caller.method).restores or _is_operation(before, after):
+        if policy_of(caller.method).restores or _is_operation(before, after):
             role = Role.OPERATOR
         else:
             verb = "change the spec of"
@@ -70,10 +70,10 @@ def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], cha
     stack = owning_stack(view, table, after or before)
     if stack is None:
         raise caller.denied(f"change the cluster's {table.name.replace('_', ' ')}", Role.ADMIN)
-    rule = rule_for(caller.method)
-    role, action = Role.OPERATOR if table in SERVICE_ID_OF else Role.DEPLOYER, rule.action
+    policy = policy_of(caller.method)
+    role, action = Role.OPERATOR if table in SERVICE_ID_OF else Role.DEPLOYER, policy.action
     if table is tables.DEPLOY_RECORDS:  # a new deploy replaces what `stack rollback` would restore
-        if not rule.restores and not _is_amendment(before, after):
+        if not policy.restores and not _is_amendment(before, after):
             role, action = Role.DEPLOYER, f"deploy stack {stack}"
         else:
             role = Role.OPERATOR

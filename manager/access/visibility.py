@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from swarmpy.manager.access.caller import Principal, current_caller
 from swarmpy.manager.access.redaction import redact
-from swarmpy.manager.access.rules import RULES
 from swarmpy.manager.access.stacks import LABELED_TABLES, SERVICE_ID_OF, owning_stack, stack_of, stack_of_service
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import Commit, RowChange
@@ -21,6 +20,7 @@ from swarmpy.model.access import Role, Token
 from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.rpc.policy import policy_of
 
 PUBLIC_TABLES: Final[frozenset[Table[Any]]] = frozenset({tables.CLUSTERS, tables.NODES})
 """Tables of which every user sees all rows. The handlers remove the keys from the cluster's row."""
@@ -143,12 +143,12 @@ def require_role(view: StoreView, table: Table[T], row: T) -> T:
         SwarmError: PERMISSION_DENIED.
     """
     caller = current_caller()
-    rule = None if caller.is_admin else RULES.get(caller.method)
-    if rule is None or rule.role in (None, Role.VIEWER):
+    policy = policy_of(caller.method)
+    if caller.is_admin or policy.role in (None, Role.VIEWER):
         return row  # to find the row, the caller had to be able to see it
     stack = owning_stack(unfiltered(view), table, row)
-    if stack is not None and not caller.may(rule.role, stack):
-        raise caller.denied(rule.action, rule.role, stack)
+    if stack is not None and not caller.may(policy.role, stack):
+        raise caller.denied(policy.action, policy.role, stack)
     return row
 
 

@@ -3,32 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.manager.api.forwarding import CALLER_KEY
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.states import NodeRole
-from swarmpy.rpc.reads import READ_METHODS
+from swarmpy.rpc.policy import Nodes, require_policy
 from swarmpy.security.names import CertificateSubject, from_alternative_names
-
-MANAGER_ONLY_SERVICES: Final = frozenset(
-    {
-        "swarmpy.api.v1.Control",
-        "swarmpy.api.v1.Membership",
-        "swarmpy.api.v1.Stats",
-        "swarmpy.api.v1.TunnelBroker",
-        "swarmpy.api.v1.Access",
-        "swarmpy.api.v1.Sso",
-        "swarmpy.api.v1.AuditWriter",
-        "swarmpy.api.v1.SessionWriter",
-        "swarmpy.api.v1.Alerts",
-        "swarmpy.api.v1.Routes",
-    }
-)
-# Callers are checked against the Raft membership instead, because a newly joined manager has no node rows yet.
-RAFT_SERVICE: Final = "swarmpy.api.v1.Raft"
 
 
 def peer_name(context: Any) -> CertificateSubject:
@@ -58,21 +41,14 @@ def caller_node_id(context: Any, local_node_id: str) -> str:
 
 
 class Authorizer:
-    """Authorizes calls on the network port. Workers may make no control API calls except reads, and only if enabled."""
+    """Admits to each method on the network port only the nodes that its policy names.
 
-    def __init__(
-        self,
-        store: Store,
-        cluster_id: str,
-        is_leader: Callable[[], bool] = lambda: True,
-        *,
-        workers_read: bool = False,
-    ) -> None:
-        """
-        Args:
-            workers_read: whether workers may call the read methods in `READ_METHODS`.
-            is_leader: returns whether this manager is the leader. A follower may lag and not know every node yet.
-        """
+    Args:
+        is_leader: returns whether this manager is the leader. A follower may lag and not know every node yet.
+        workers_read: whether workers may call the methods of `Nodes.READERS`.
+    """
+
+    def __init__(self, store: Store, cluster_id: str, is_leader: Callable[[], bool], *, workers_read: bool) -> None:
         self._store = store
         self._cluster_id = cluster_id
         self._is_leader = is_leader
@@ -81,10 +57,12 @@ class Authorizer:
     def authorize(self, method: str, context: Any) -> None:
         """Raise PERMISSION_DENIED or UNAUTHENTICATED unless the caller may call `/package.Service/Method`."""
         name = peer_name(context)
-        service = method.lstrip("/").partition("/")[0]
         if name.cluster_id != self._cluster_id:
             raise SwarmError(Code.PERMISSION_DENIED, "the caller belongs to another cluster")
-        if service == RAFT_SERVICE:
+        allowed = require_policy(method).nodes
+        if allowed is Nodes.NONE:
+            raise SwarmError(Code.PERMISSION_DENIED, "nodes may not make this call: run it on a manager")
+        if allowed is Nodes.RAFT_PEERS:
             if name.role is not NodeRole.MANAGER:
                 raise SwarmError(Code.PERMISSION_DENIED, "only managers may make this call")
             return
@@ -93,8 +71,8 @@ class Authorizer:
             raise SwarmError(Code.UNAVAILABLE, "this manager does not know this node yet: try the leader")
         if node is None:
             raise node_removed()
-        if service in MANAGER_ONLY_SERVICES and not (name.role is node.role is NodeRole.MANAGER):
-            if method in READ_METHODS and name.role is NodeRole.WORKER:
+        if allowed is not Nodes.ALL and not (name.role is node.role is NodeRole.MANAGER):
+            if allowed is Nodes.READERS and name.role is NodeRole.WORKER:
                 if self._workers_read:
                     return
                 raise SwarmError(

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from swarmpy.manager.api.authorization import peer_name
 from swarmpy.model.states import NodeRole
-from swarmpy.rpc.reads import READ_METHODS
+from swarmpy.rpc.policy import Nodes, policy_of
 
 
 class RedactionInterceptor(grpc.aio.ServerInterceptor):
@@ -20,7 +20,7 @@ class RedactionInterceptor(grpc.aio.ServerInterceptor):
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
         """Return the handler of `details.method`, wrapped if workers may call it."""
         handler = await continuation(details)
-        if handler is None or details.method not in READ_METHODS:
+        if handler is None or policy_of(details.method).nodes is not Nodes.READERS:
             return handler
 
         async def call(request: Any, context: Any) -> Any:

@@ -18,44 +18,13 @@ import tenacity
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError, precondition
+from swarmpy.rpc.policy import Runs, policy_of
 from swarmpy.rpc.status import CODE_KEY, CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY, to_error
 
 T = TypeVar("T")
 
 FORWARDED_KEY: Final = "swarmpy-forwarded"  # metadata of a relayed call: the node that relays it
 CALLER_KEY: Final = "swarmpy-caller"  # metadata of a relayed call: the node that made it
-CONTROL_PREFIX: Final = "/swarmpy.api.v1.Control/"
-ALERTS_PREFIX: Final = "/swarmpy.api.v1.Alerts/"
-ROUTES_PREFIX: Final = "/swarmpy.api.v1.Routes/"
-AUDIT_PREFIX: Final = "/swarmpy.api.v1.Audit/"
-ACCESS_PREFIX: Final = "/swarmpy.api.v1.Access/"
-SSO_PREFIX: Final = "/swarmpy.api.v1.Sso/"
-STATS_PREFIX: Final = "/swarmpy.api.v1.Stats/"
-NODE_SERVICE_PREFIXES: Final = (
-    "/swarmpy.api.v1.Membership/",
-    "/swarmpy.api.v1.Attachments/",
-    "/swarmpy.api.v1.Payloads/",
-)
-FORWARDED_PREFIXES: Final = (
-    CONTROL_PREFIX,
-    STATS_PREFIX,
-    ALERTS_PREFIX,
-    ROUTES_PREFIX,
-    ACCESS_PREFIX,
-    AUDIT_PREFIX,
-    SSO_PREFIX,
-    *NODE_SERVICE_PREFIXES,
-)
-# Calls that write nothing but need state that only the leader has.
-LEADER_ONLY_METHODS: Final = frozenset(
-    {f"{CONTROL_PREFIX}Logs", f"{CONTROL_PREFIX}ExplainService", f"{CONTROL_PREFIX}AskNameServer"}
-    | {f"{STATS_PREFIX}{name}" for name in ("ListServiceStats", "ListNodeStats", "ListTaskStats", "GetStatsHistory")}
-)
-# Reads that are more complete on the leader, but that any manager can serve as a stale read.
-LEADER_PREFERRED_METHODS: Final = frozenset(
-    {f"{CONTROL_PREFIX}ListIssues", f"{ALERTS_PREFIX}ListReceivers", f"{ROUTES_PREFIX}ListRoutes"}
-)
-LOCAL_METHODS: Final = frozenset({f"{CONTROL_PREFIX}GetConsensus"})  # must be answered without a quorum, too
 DEFAULT_TIMEOUT_S: Final = 30.0  # timeout for a caller that set no deadline
 FIRST_RETRY_DELAY_S: Final = 0.01
 DEADLINE_MARGIN_S: Final = 0.05  # give up this long before the caller's deadline, so that it gets the real error
@@ -178,23 +147,20 @@ class ForwardingInterceptor(grpc.aio.ServerInterceptor):
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
         """Return the handler of `details.method`, wrapped if it may need a read barrier or forwarding."""
         handler = await continuation(details)
-        method = details.method
-        if handler is None or not method.startswith(FORWARDED_PREFIXES) or method in LOCAL_METHODS:
+        method, runs = details.method, policy_of(details.method).runs
+        if handler is None or runs in (Runs.HERE, Runs.NODE):
             return handler
         metadata = dict(details.invocation_metadata or ())
+        needs_leader = runs is Runs.LEADER or (runs is Runs.LEADER_UNLESS_STALE and STALE_KEY not in metadata)
         codec = (handler.request_deserializer, _serializer(handler.response_serializer))
         if handler.response_streaming:
-            stream = self._stream(method, handler.unary_stream, metadata)
+            stream = self._stream(method, handler.unary_stream, metadata, needs_leader)
             return grpc.unary_stream_rpc_method_handler(stream, *codec)
-        return grpc.unary_unary_rpc_method_handler(self._unary(method, handler, metadata), *codec)
+        return grpc.unary_unary_rpc_method_handler(self._unary(method, handler, metadata, needs_leader), *codec)
 
-    def _unary(self, method: str, handler: Any, metadata: dict[str, Any]) -> Any:
-        needs_leader = method in LEADER_ONLY_METHODS or (
-            method in LEADER_PREFERRED_METHODS and STALE_KEY not in metadata
-        )
-
+    def _unary(self, method: str, handler: Any, metadata: dict[str, Any], needs_leader: bool) -> Any:
         async def call(request: Any, context: Any) -> Any:
-            if "request_id" not in request.DESCRIPTOR.fields_by_name and not needs_leader:
+            if not needs_leader:
                 await self._read_barrier(metadata)
                 return await handler.unary_unary(request, context)
 
@@ -214,9 +180,9 @@ class ForwardingInterceptor(grpc.aio.ServerInterceptor):
 
         return call
 
-    def _stream(self, method: str, inner: Any, metadata: dict[str, Any]) -> Any:
+    def _stream(self, method: str, inner: Any, metadata: dict[str, Any], needs_leader: bool) -> Any:
         async def call(request: Any, context: Any) -> AsyncIterator[Any]:
-            if method not in LEADER_ONLY_METHODS or self._forwarder.consensus.is_leader:
+            if not needs_leader or self._forwarder.consensus.is_leader:
                 await self._read_barrier(metadata)
                 responses = inner(request, context)
             else:

@@ -11,7 +11,6 @@ from swarmpy.api.v1 import sso_pb2_grpc
 from swarmpy.errors import invalid, precondition
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.caller import Principal
-from swarmpy.manager.access.rules import PACKAGE
 from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.api.users import add_token
 from swarmpy.manager.store.store import Store
@@ -21,6 +20,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Token, TokenKind
 from swarmpy.model.sso import IssuerKind, IssuerSpec
 from swarmpy.rpc.convert import pack, unpack
+from swarmpy.rpc.policy import PACKAGE
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -12,10 +12,10 @@ from swarmpy.api.v1 import access_pb2, node_pb2, types_pb2
 from swarmpy.client.user_transport import Metadata, UserTransport
 from swarmpy.gateway.connections import Connection
 from swarmpy.gateway.logins import LoginLimiter
-from swarmpy.gateway.methods import ANONYMOUS_CREDENTIAL
 from swarmpy.gateway.protocol import GatewaySettings
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import fill
+from swarmpy.rpc.policy import ANONYMOUS_CREDENTIAL
 from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, to_error
 
 AUTHENTICATION_TIMEOUT_S: Final = 10.0

@@ -2,47 +2,26 @@
 
 from __future__ import annotations
 
-import enum
 import importlib
-from typing import Final
+import pkgutil
 
-# Each service with the name of its .proto file. Those that only nodes may call, such as CA, are left out.
-USER_SERVICES: Final = {
-    "Access": "access",
-    "Alerts": "alerts",
-    "Audit": "audit",
-    "Control": "control",
-    "EventHistory": "events",
-    "Routes": "edge",
-    "Sso": "sso",
-    "Stats": "stats",
-    # The manager relays these to the node that a call names.
-    "Containers": "containers",
-    "Images": "images",
-    "LocalNetworks": "local_networks",
-    "TaskAccess": "task_access",
-    "Volumes": "volumes",
-}
+from google.protobuf.descriptor import MethodDescriptor
 
-ANONYMOUS_CREDENTIAL: Final = "anonymous"
-ANONYMOUS_METHODS: Final = frozenset({"/swarmpy.api.v1.Sso/GetLoginSettings", "/swarmpy.api.v1.Sso/Login"})
-"""The methods that need no credential, as `/package.Service/Method`. They must be unary."""
+from swarmpy.api import v1
+from swarmpy.rpc.policy import policy_of
 
 
-class CallKind(enum.Enum):
-    """Which sides of a method stream. On the wire, a stream of requests alone is like a bidirectional one."""
+def api_methods() -> dict[str, MethodDescriptor]:
+    """Return every method that the .proto files define, by its path."""
+    modules = (module.name for module in pkgutil.iter_modules(v1.__path__) if module.name.endswith("_pb2"))
+    return {
+        f"/{service.full_name}/{method.name}": method
+        for module in modules
+        for service in importlib.import_module(f"{v1.__name__}.{module}").DESCRIPTOR.services_by_name.values()
+        for method in service.methods
+    }
 
-    UNARY = enum.auto()
-    SERVER_STREAM = enum.auto()
-    BIDIRECTIONAL = enum.auto()
 
-
-def forwarded_methods() -> dict[str, CallKind]:
-    """Return the kind of each method of `USER_SERVICES`, by its path."""
-    kinds = {}
-    for name, file in USER_SERVICES.items():
-        service = importlib.import_module(f"swarmpy.api.v1.{file}_pb2").DESCRIPTOR.services_by_name[name]
-        for method in service.methods:
-            kind = CallKind.SERVER_STREAM if method.server_streaming else CallKind.UNARY
-            kinds[f"/{service.full_name}/{method.name}"] = CallKind.BIDIRECTIONAL if method.client_streaming else kind
-    return kinds
+def forwarded_methods() -> dict[str, MethodDescriptor]:
+    """Return the methods that the user port serves, by their path."""
+    return {path: method for path, method in api_methods().items() if policy_of(path).user_port}

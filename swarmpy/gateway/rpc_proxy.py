@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import grpc
 import grpc.aio
+from google.protobuf.descriptor import MethodDescriptor
 
 from swarmpy.aio.race import race
 from swarmpy.api.v1 import node_pb2
@@ -17,8 +18,9 @@ from swarmpy.client.user_transport import Metadata
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.gateway.connections import Connection, ConnectionTable
 from swarmpy.gateway.manager_link import CredentialTransport, ManagerLink
-from swarmpy.gateway.methods import ANONYMOUS_METHODS, CallKind, forwarded_methods
+from swarmpy.gateway.methods import forwarded_methods
 from swarmpy.rpc.dial import SERVER, Options
+from swarmpy.rpc.policy import Users, policy_of
 from swarmpy.rpc.status import NODE_KEY, STALE_KEY, to_error
 from swarmpy.rpc.user_port import AUTHORIZATION_KEY, BEARER
 from swarmpy.security.user_tokens import TOKEN_SCHEME, parse_user_token
@@ -51,7 +53,7 @@ class RpcProxy(grpc.GenericRpcHandler):
     async def _serve(self, method: str, requests: AsyncIterator[bytes], context: Any) -> None:
         connection = self._connections.get(context.peer().removeprefix("unix-abstract:"))
         try:
-            if method in ANONYMOUS_METHODS:
+            if policy_of(method).users is Users.ANYONE:
                 await self._serve_anonymous(connection, method, requests, context)
             else:
                 await self._serve_user(connection, method, requests, context)
@@ -76,11 +78,11 @@ class RpcProxy(grpc.GenericRpcHandler):
         if method == NODE_INFO:
             await context.write((await transport.node_info(node_pb2.InfoRequest())).SerializeToString())
             return
-        kind = self._methods.get(method)
-        if kind is None:
+        descriptor = self._methods.get(method)
+        if descriptor is None:
             raise SwarmError(Code.PERMISSION_DENIED, f"{method} is not served on the user port: run this on a manager")
         metadata = (*transport.metadata, *((key, given[key]) for key in FORWARDED_METADATA if key in given))
-        await _forward(transport.channel, method, kind, metadata, requests, context)
+        await _forward(transport.channel, method, descriptor, metadata, requests, context)
 
     async def _log_in(self, connection: Connection, authorization: str) -> CredentialTransport:
         try:
@@ -100,16 +102,21 @@ async def _only_request(requests: AsyncIterator[bytes]) -> bytes:
 
 
 async def _forward(
-    channel: Any, method: str, kind: CallKind, metadata: Metadata, requests: AsyncIterator[bytes], context: Any
+    channel: Any,
+    method: str,
+    descriptor: MethodDescriptor,
+    metadata: Metadata,
+    requests: AsyncIterator[bytes],
+    context: Any,
 ) -> None:
     options = {"timeout": context.time_remaining(), "metadata": metadata}
-    if kind is CallKind.UNARY:
-        await context.write(await channel.unary_unary(method)(await _only_request(requests), **options))
-    elif kind is CallKind.SERVER_STREAM:
-        await _relay_responses(channel.unary_stream(method)(await _only_request(requests), **options), context)
-    else:
+    if descriptor.client_streaming:  # on the wire, a stream of requests alone is like a bidirectional one
         call = channel.stream_stream(method)(**options)
         await race(_relay_responses(call, context), _relay_requests(requests, call))
+    elif descriptor.server_streaming:
+        await _relay_responses(channel.unary_stream(method)(await _only_request(requests), **options), context)
+    else:
+        await context.write(await channel.unary_unary(method)(await _only_request(requests), **options))
 
 
 async def _relay_responses(call: Any, context: Any) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import itertools
 import json
 import shlex
@@ -25,8 +24,7 @@ from swarmpy.client import Client
 from swarmpy.client.paths import sockets
 from swarmpy.client.sessions import Ready
 from swarmpy.errors import Code, SwarmError
-from swarmpy.gateway.methods import USER_SERVICES
-from swarmpy.manager.access.rules import NODE_API_SERVICES
+from swarmpy.gateway.methods import forwarded_methods
 from swarmpy.model.access import Role
 from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.config import ConfigSpec
@@ -38,6 +36,7 @@ from swarmpy.model.spec import PortSpec
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.dial import manager_channel, unix_channel, user_port_channel
+from swarmpy.rpc.policy import Runs, policy_of
 from swarmpy.rpc.status import CREDENTIAL_KEY, NODE_KEY, to_error
 from swarmpy.security import identity
 from swarmpy.security.user_tokens import TOKEN_SCHEME
@@ -131,11 +130,7 @@ TASK_CALLS = {
     "Containers.CopyOut": lambda t: {"ref": t.task_id, "path": "/"},
     "Containers.CopyIn": lambda t: {"begin": {"ref": t.task_id, "path": "/"}},
 }
-METHODS = [
-    method
-    for name, file in USER_SERVICES.items()
-    for method in importlib.import_module(f"swarmpy.api.v1.{file}_pb2").DESCRIPTOR.services_by_name[name].methods
-]
+METHODS = list(forwarded_methods().values())
 
 
 def short_name(method):
@@ -143,7 +138,7 @@ def short_name(method):
 
 
 def is_node_call(method):
-    return method.containing_service.name in {*NODE_API_SERVICES, "TaskAccess"}
+    return policy_of(f"/{method.containing_service.full_name}/{method.name}").runs is Runs.NODE
 
 
 class Team(Swarm):

@@ -142,7 +142,7 @@ class TunnelRig:
         consensus: Any = _Leading()
         forwarder = LeaderForwarder(consensus, lambda _: self.control, SystemClock())
         broker = TunnelBroker(self.store, {"w1": self.session}.get, forwarder)
-        authorizer = Authorizer(self.store, self.founding.identity.cluster_id, workers_read=True)
+        authorizer = Authorizer(self.store, self.founding.identity.cluster_id, lambda: True, workers_read=True)
         network = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(authorizer.authorize),), options=SERVER)
         tunnels_pb2_grpc.add_TunnelBrokerServicer_to_server(broker, network)
         tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self.registry, peer_name), network)

@@ -10,7 +10,7 @@ import grpc.aio
 
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.reasons import Reason
-from swarmpy.rpc.reads import CONTROL, READ_METHODS
+from swarmpy.rpc.policy import PACKAGE, Nodes, policy_of
 from swarmpy.rpc.status import to_error
 
 
@@ -24,11 +24,11 @@ class ClusterReadProxy(grpc.GenericRpcHandler):
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any] | None:
         """Return a handler for a control RPC, or None for other services."""
         method = details.method
-        if not method.startswith(CONTROL):
+        if not method.startswith(f"{PACKAGE}Control/"):
             return None
 
         async def call(request: bytes, context: Any) -> bytes:
-            if method not in READ_METHODS:
+            if policy_of(method).nodes is not Nodes.READERS:
                 raise precondition("This node is not a swarm manager: run this on a manager", Reason.NOT_A_MANAGER)
             channel: Any = self._channel()
             if channel is None:

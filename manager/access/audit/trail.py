@@ -1,4 +1,4 @@
-"""Decides which calls are audited, and writes their records."""
+"""Writes the audit records of calls and of the rows that they change."""
 
 from __future__ import annotations
 
@@ -13,30 +13,18 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.access.audit.records import call_record, changed_targets, request_targets
 from swarmpy.manager.access.caller import Principal
-from swarmpy.manager.access.rules import PACKAGE
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.audit import AuditRecord, AuditTarget
 from swarmpy.rate_limit import RateLimiter
+from swarmpy.rpc.policy import Audit, policy_of
 
 log = structlog.get_logger()
 
-SENSITIVE_READS: Final = frozenset(
-    f"{PACKAGE}Control/{name}" for name in ("GetJoinTokens", "GetUnlockKey", "SaveSnapshot")
-)
-"""Reads that return the cluster's keys."""
-UNAUDITED_NODE_CALLS: Final = frozenset(
-    f"{PACKAGE}{service}/{name}"
-    for service in ("Containers", "Images", "LocalNetworks", "Volumes")
-    for name in ("List", "Get", "Stats", "Events", "Top", "Diff", "Logs")
-) | {f"{PACKAGE}LocalNode/Info"}
-"""Calls to a node that only look at it. All others are audited."""
-
-_DIAL: Final = f"{PACKAGE}TaskAccess/Dial"
-DIAL_INTERVAL_S: Final = 60.0
-"""A forwarded port makes one call per connection. Those of one caller to one port get one record in this time."""
+REPEAT_INTERVAL_S: Final = 60.0
+"""With `Audit.FIRST_CALL`, identical calls get one record in this time."""
 
 FAILURE_BURST: Final = 30
 FAILURES_PER_S: Final = 0.1
@@ -53,7 +41,7 @@ class AuditTrail:
     def __init__(self, store: Store, clock: Clock, append: Callable[[AuditRecord], Awaitable[None]]) -> None:
         self._store, self._clock, self._append = store, clock, append
         self._failure_limit = RateLimiter(clock, per_second=FAILURES_PER_S, burst=FAILURE_BURST)
-        self._recent_dials: dict[AuditRecord, float] = {}
+        self._recent: dict[AuditRecord, float] = {}
 
     def record_changes(self, tx: Transaction, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
         """Add the record of a transaction to that transaction. This is a `WriteHook`."""
@@ -72,16 +60,16 @@ class AuditTrail:
         if not audit_log.is_enabled(self._store.view()):
             return
         now_s, key = self._clock.monotonic(), call_record(caller, 0.0, targets, detail=detail)
-        self._recent_dials = {one: at_s for one, at_s in self._recent_dials.items() if now_s < at_s + DIAL_INTERVAL_S}
-        if key in self._recent_dials:
+        self._recent = {one: at_s for one, at_s in self._recent.items() if now_s < at_s + REPEAT_INTERVAL_S}
+        if key in self._recent:
             return
         is_stored = await self._store_or_log(call_record(caller, self._clock.now(), targets, detail=detail))
         if not is_stored and caller.token_id:
             raise SwarmError(
                 Code.UNAVAILABLE, "this call must be audited, but the audit log cannot be written: try again"
             )
-        if is_stored and caller.method == _DIAL:
-            self._recent_dials[key] = now_s
+        if is_stored and policy_of(caller.method).audit is Audit.FIRST_CALL:
+            self._recent[key] = now_s
 
     async def record_failure(self, caller: Principal, error: SwarmError, request: object = None) -> None:
         """Record a refused call or a failed write. Only a refusal's message is kept, as others may quote values."""

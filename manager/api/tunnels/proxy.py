@@ -14,9 +14,8 @@ from swarmpy.aio.race import race
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.manager.access.audit.trail import UNAUDITED_NODE_CALLS, AuditTrail
+from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.access.rules import service_of
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
 from swarmpy.manager.api.tunnels.task_calls import audit_detail, audit_targets, authorize_task_call
@@ -24,6 +23,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.node import Node
 from swarmpy.model.states import NodeState
+from swarmpy.rpc.policy import PACKAGE, Audit, policy_of
 from swarmpy.rpc.status import NODE_KEY
 from swarmpy.rpc.tunnel import raise_for_result
 
@@ -32,7 +32,7 @@ OPEN_TIMEOUT_S: Final = 8.0
 ERROR_MARGIN_S: Final = 0.2
 """The time reserved for an error to travel one step back toward the client."""
 NODE_CHECK_INTERVAL_S: Final = 1.0
-_GREETING_SERVICE: Final = "TaskAccess"
+_GREETING_SERVICE: Final = f"{PACKAGE}TaskAccess/"
 """Its clients send their first request only after the node has responded."""
 
 
@@ -75,7 +75,7 @@ class NodeCallProxy(grpc.GenericRpcHandler):
             await self._read_barrier()  # the token may have just been revoked, or the task just been created
         node = await self._find_node(ref)
         requests = self._authorized(method, node, requests)
-        if not current_caller().is_admin and service_of(method) != _GREETING_SERVICE:
+        if not current_caller().is_admin and not method.startswith(_GREETING_SERVICE):
             requests = await _started(requests)  # a refused call does not reach the node
         with self._registry.open(node.id) as tunnel:
             await self._connect(tunnel, node, method, context.time_remaining())
@@ -95,7 +95,7 @@ class NodeCallProxy(grpc.GenericRpcHandler):
             return
         if not caller.is_admin:
             _, first = authorize_task_call(self._store.view(), method, first, node.id)
-        if method not in UNAUDITED_NODE_CALLS:
+        if policy_of(method).audit is not Audit.CHANGES:
             targets = audit_targets(self._store.view(), method, first, node)
             await self._audit.record_access(caller, targets, audit_detail(method, first))
         yield first

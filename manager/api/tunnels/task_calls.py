@@ -12,7 +12,6 @@ from swarmpy.api.v1 import containers_pb2, task_access_pb2
 from swarmpy.errors import SwarmError, invalid, not_found
 from swarmpy.manager.access.admission import check_exec
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.access.rules import PACKAGE
 from swarmpy.manager.api.resolve import find_task
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
@@ -20,6 +19,7 @@ from swarmpy.model.access import Role
 from swarmpy.model.audit import AuditTarget
 from swarmpy.model.node import Node
 from swarmpy.model.task import Task
+from swarmpy.rpc.policy import PACKAGE
 
 _TARGETS: Final[Mapping[str, tuple[Any, str, str]]] = {
     f"{PACKAGE}TaskAccess/Exec": (containers_pb2.StreamRequest, "exec", "ref"),

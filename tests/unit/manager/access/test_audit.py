@@ -153,7 +153,7 @@ async def test_connections_of_a_forwarded_port_get_one_record_a_minute(audited):
     dialing = Principal("ada", (), "t1", method="/swarmpy.api.v1.TaskAccess/Dial")
     for task in "aaab":
         await audited.trail.record_access(dialing, [AuditTarget("task", task)])
-    await audited.clock.advance(trail.DIAL_INTERVAL_S)
+    await audited.clock.advance(trail.REPEAT_INTERVAL_S)
     await audited.trail.record_access(dialing, [AuditTarget("task", "a")])
     assert [record.targets[0].name for record in audited.records[1:]] == ["a", "b", "a"]
 

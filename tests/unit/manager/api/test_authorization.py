@@ -108,7 +108,7 @@ async def open_port(*, workers_read: bool = False) -> AsyncIterator[Port]:
 
     async with running_store() as store:
         await store.update(sow)
-        admission = Authorizer(store, founding.identity.cluster_id, workers_read=workers_read)
+        admission = Authorizer(store, founding.identity.cluster_id, lambda: True, workers_read=workers_read)
         server = grpc.aio.server(
             interceptors=(AuthAndErrorInterceptor(admission.authorize), RedactionInterceptor()), options=SERVER
         )

@@ -10,9 +10,9 @@ import pytest
 
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
-from swarmpy.gateway import rpc_proxy
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import user_port_channel
+from swarmpy.rpc.policy import POLICIES
 from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, to_error
 from swarmpy.security import x509
 from swarmpy.security.names import CertificateSubject
@@ -78,7 +78,7 @@ async def test_failed_logins_stop_reaching_the_manager_while_a_valid_token_from_
 
 
 async def test_an_anonymous_method_is_limited_in_size_and_rate(gateway, monkeypatch):
-    monkeypatch.setattr(rpc_proxy, "ANONYMOUS_METHODS", {LIST})
+    monkeypatch.setitem(POLICIES, LIST, POLICIES["/swarmpy.api.v1.Sso/Login"])
     gateway.manager.accepted = {"anonymous"}
     assert await call(gateway, LIST, request=bytes(65 * 1024)) is Code.INVALID_ARGUMENT
     async with Client.connect_to(gateway.host, root_digest=TOKEN.root_digest) as client:

@@ -1,0 +1,221 @@
+"""The policy of every RPC: who may call it, with which role, where it runs and how it is audited. Pure.
+
+The gateway, the managers' interceptors and a worker's proxy for reads all consult this one table. For example,
+
+    "RemoveService": Policy(Runs.LEADER, Role.DEPLOYER, "remove services")
+
+means that the gateway forwards the call, a worker's certificate is refused, a user must be a deployer of the service's
+stack, a follower relays it to the leader, and the rows that it changes are audited.
+
+A method without a row is refused to everyone, including the local admin. A node has the last word on the calls that
+managers relay to it: see `worker/session/tunnels/policy.py`.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.access import Role
+
+PACKAGE: Final = "/swarmpy.api.v1."
+ANONYMOUS_CREDENTIAL: Final = "anonymous"
+"""The credential with which the gateway forwards a method of `Users.ANYONE`."""
+
+
+class Runs(enum.Enum):
+    """Where a call to a manager is executed."""
+
+    HERE = enum.auto()  # at once; the handler itself waits for a quorum or finds the leader, if it needs to
+    READ = enum.auto()  # here, after a read barrier unless the caller accepts a stale read
+    LEADER = enum.auto()  # writes, and reads of state that only the leader has
+    LEADER_UNLESS_STALE = enum.auto()  # reads that are more complete on the leader
+    NODE = enum.auto()  # on the node that the call names, through a tunnel
+
+
+class Users(enum.Enum):
+    """The users who may make a call. The local admin is not one: it may call whatever the local socket serves."""
+
+    NONE = enum.auto()  # not even admins
+    AUTHENTICATED = enum.auto()
+    ANYONE = enum.auto()  # no credential is needed; must be unary
+
+
+class Nodes(enum.Enum):
+    """The nodes that may make a call on a manager's network port. It runs with the local admin's rights."""
+
+    NONE = enum.auto()
+    MANAGERS = enum.auto()  # by both their certificate and their row; needed to relay a call to the leader
+    RAFT_PEERS = enum.auto()  # managers by certificate alone, since one that has just joined has no rows yet
+    READERS = enum.auto()  # managers, and workers if `cluster-reads` is set, who get a redacted response; must be unary
+    ALL = enum.auto()
+
+
+class Audit(enum.Enum):
+    """What the audit log records, besides refusals and failed writes."""
+
+    CHANGES = enum.auto()  # the rows that the call changes in the store, if any
+    CALL = enum.auto()  # the call itself, before it runs
+    FIRST_CALL = enum.auto()  # likewise, but identical calls that follow shortly share its record
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """The policy of one method.
+
+    Attributes:
+        role: a user needs it on some stack to make the call, and on the stack of each object that the call names.
+            None requires no role.
+        action: completes "may not ..." in an error message.
+        restores: the method takes no spec, and only restores one that the service had before.
+        user_port: whether the gateway forwards it.
+    """
+
+    runs: Runs
+    role: Role | None
+    action: str
+    users: Users = Users.AUTHENTICATED
+    nodes: Nodes = Nodes.MANAGERS
+    audit: Audit = Audit.CHANGES
+    restores: bool = False
+    user_port: bool = True
+
+
+def _between_nodes(runs: Runs, nodes: Nodes) -> Policy:
+    return Policy(runs, None, "make this call", users=Users.NONE, nodes=nodes, user_port=False)
+
+
+def _on_node(role: Role, action: str, audit: Audit = Audit.CALL) -> Policy:
+    return Policy(Runs.NODE, role, action, nodes=Nodes.NONE, audit=audit)
+
+
+_CHANGE_NODE: Final = _on_node(Role.ADMIN, "use a node's containers, images, volumes or local networks")
+_VIEW_NODE: Final = replace(_CHANGE_NODE, audit=Audit.CHANGES)
+
+_SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
+    "Control": {
+        "GetCluster Watch": Policy(Runs.READ, Role.VIEWER, "view the cluster"),
+        "GetConsensus": Policy(Runs.HERE, Role.VIEWER, "view the cluster"),  # must work without a quorum
+        "ListIssues": Policy(Runs.LEADER_UNLESS_STALE, Role.VIEWER, "view the cluster"),
+        "GetNode ListNodes": Policy(Runs.READ, Role.VIEWER, "view the cluster", nodes=Nodes.READERS),
+        "GetService ListServices": Policy(Runs.READ, Role.VIEWER, "view services", nodes=Nodes.READERS),
+        "GetServiceHistory": Policy(Runs.READ, Role.VIEWER, "view services"),
+        "ExplainService": Policy(Runs.LEADER, Role.VIEWER, "view services"),
+        "GetTask ListTasks": Policy(Runs.READ, Role.VIEWER, "view tasks", nodes=Nodes.READERS),
+        "GetNetwork ListNetworks": Policy(Runs.READ, Role.VIEWER, "view networks", nodes=Nodes.READERS),
+        "GetConfig ListConfigs GetSecret ListSecrets": Policy(Runs.READ, Role.VIEWER, "view configs and secrets"),
+        "Logs": Policy(Runs.LEADER, Role.OPERATOR, "read logs"),
+        "AskNameServer": Policy(Runs.LEADER, Role.OPERATOR, "resolve names in tasks"),
+        "UpdateService RestartService": Policy(Runs.LEADER, Role.OPERATOR, "update services"),
+        "RebalanceService ControlUpdate": Policy(Runs.LEADER, Role.OPERATOR, "update services"),
+        "ProceedService": Policy(Runs.LEADER, Role.OPERATOR, "stop members while others are missing"),
+        "AcknowledgeData": Policy(Runs.LEADER, Role.OPERATOR, "acknowledge data that was left behind"),
+        "RollbackService RollbackStack": Policy(Runs.LEADER, Role.OPERATOR, "roll back services", restores=True),
+        "CheckSpec": Policy(Runs.READ, Role.DEPLOYER, "create services"),
+        "CreateService": Policy(Runs.LEADER, Role.DEPLOYER, "create services"),
+        "RemoveService": Policy(Runs.LEADER, Role.DEPLOYER, "remove services"),
+        "ReleaseService": Policy(Runs.LEADER, Role.DEPLOYER, "start tasks without their volumes"),
+        "CreateNetwork RemoveNetwork": Policy(Runs.LEADER, Role.DEPLOYER, "change networks"),
+        "CreateConfig UpdateConfig RemoveConfig": Policy(Runs.LEADER, Role.DEPLOYER, "change configs"),
+        "CreateSecret UpdateSecret RemoveSecret": Policy(Runs.LEADER, Role.DEPLOYER, "change secrets"),
+        "UpdateCluster": Policy(Runs.LEADER, Role.ADMIN, "change the cluster's settings"),
+        "GetJoinTokens": Policy(Runs.READ, Role.ADMIN, "manage join tokens", audit=Audit.CALL),
+        "RotateJoinToken AddJoinToken": Policy(Runs.LEADER, Role.ADMIN, "manage join tokens"),
+        "GetUnlockKey": Policy(Runs.READ, Role.ADMIN, "manage the cluster's keys", audit=Audit.CALL),
+        "RotateRoot RotateUnlockKey": Policy(Runs.LEADER, Role.ADMIN, "manage the cluster's keys"),
+        "GetNodeImpact": Policy(Runs.READ, Role.ADMIN, "change nodes"),
+        "UpdateNode RemoveNode": Policy(Runs.LEADER, Role.ADMIN, "change nodes"),
+        "SaveSnapshot": Policy(Runs.READ, Role.ADMIN, "save a snapshot", audit=Audit.CALL),
+    },
+    "Access": {
+        "WhoAmI": Policy(Runs.READ, None, "identify itself"),
+        "ListTokens": Policy(Runs.READ, None, "manage its own tokens"),
+        "RevokeToken": Policy(Runs.LEADER, None, "manage its own tokens"),
+        "GetUser ListUsers": Policy(Runs.READ, Role.ADMIN, "manage users"),
+        "CreateUser UpdateUser RemoveUser": Policy(Runs.LEADER, Role.ADMIN, "manage users"),
+        "CreateToken": Policy(Runs.LEADER, Role.ADMIN, "create tokens"),
+        "UpdateToken": Policy(Runs.LEADER, Role.ADMIN, "change tokens"),
+    },
+    "Sso": {
+        "GetLoginSettings Login": Policy(Runs.READ, None, "log in", users=Users.ANYONE),
+        "ListIssuers": Policy(Runs.READ, Role.ADMIN, "manage single sign-on"),
+        "AddIssuer UpdateIssuer RemoveIssuer": Policy(Runs.LEADER, Role.ADMIN, "manage single sign-on"),
+    },
+    "Alerts": {
+        "ListReceivers": Policy(Runs.LEADER_UNLESS_STALE, Role.ADMIN, "manage alerts"),
+        "AddReceiver RemoveReceiver TestReceiver": Policy(Runs.LEADER, Role.ADMIN, "manage alerts"),
+    },
+    "Routes": {
+        "ListRoutes": Policy(Runs.LEADER_UNLESS_STALE, Role.VIEWER, "view routes"),
+        "GetInternalRoot": Policy(Runs.READ, Role.VIEWER, "view routes"),
+        "ForceRenewal": Policy(Runs.LEADER, Role.DEPLOYER, "renew certificates"),
+    },
+    "Stats": {
+        "ListServiceStats ListNodeStats ListTaskStats GetStatsHistory": Policy(Runs.LEADER, Role.VIEWER, "view stats"),
+    },
+    "Audit": {"ReadAudit": Policy(Runs.READ, Role.ADMIN, "read the audit log", nodes=Nodes.NONE)},
+    "EventHistory": {
+        "ListEvents FollowDetailedEvents": Policy(Runs.HERE, Role.VIEWER, "view events", nodes=Nodes.NONE),
+    },
+    "Health": {"Check": Policy(Runs.HERE, None, "check a manager's health", nodes=Nodes.ALL, user_port=False)},
+    # A node's own API, which managers relay.
+    "TaskAccess": {
+        "Exec": _on_node(Role.DEPLOYER, "run commands in tasks"),
+        "Dial": _on_node(Role.DEPLOYER, "forward ports to tasks", Audit.FIRST_CALL),  # one call per connection
+    },
+    "Containers": {
+        "Get": _on_node(Role.DEPLOYER, "inspect the containers of tasks", Audit.CHANGES),
+        "CopyIn CopyOut": _on_node(Role.DEPLOYER, "copy files to or from tasks"),
+        "List Stats Events Top Diff Logs": _VIEW_NODE,
+        "Create Start Stop Restart Kill Pause Unpause Rename Update Remove": _CHANGE_NODE,
+        "Connect Disconnect Wait Attach Commit": _CHANGE_NODE,
+    },
+    "Images": {"List Get": _VIEW_NODE, "Pull Push Tag Remove Prune Load Save Login Resolve Tags Search": _CHANGE_NODE},
+    "Volumes": {"List Get": _VIEW_NODE, "Create Remove Prune": _CHANGE_NODE},
+    "LocalNetworks": {"List Get": _VIEW_NODE, "Create Remove": _CHANGE_NODE},
+    "LocalNode": {
+        "Info": replace(_VIEW_NODE, user_port=False),  # the gateway responds to it itself
+        "Init Join Leave StopTasks ForceNewCluster Unlock Restore": replace(_CHANGE_NODE, user_port=False),
+    },
+    # Calls between nodes. Those that workers may make must limit each worker to what its own tasks need.
+    "Dispatcher": {"Session Beat AnnounceRestart": _between_nodes(Runs.HERE, Nodes.ALL)},
+    "CA": {"RenewCertificate": _between_nodes(Runs.HERE, Nodes.ALL)},
+    "ServiceImages": {"InUse": _between_nodes(Runs.HERE, Nodes.ALL)},
+    "Tunnels": {"SendResponses ReceiveRequests": _between_nodes(Runs.HERE, Nodes.ALL)},
+    "Payloads": {"GetPayload": _between_nodes(Runs.READ, Nodes.ALL)},
+    "Attachments": {"Attach KeepAttached": _between_nodes(Runs.LEADER, Nodes.ALL)},
+    "Membership": {"JoinManagers LeaveManagers AdmitNode": _between_nodes(Runs.LEADER, Nodes.MANAGERS)},
+    "TunnelBroker": {"RequestTunnel": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
+    "AuditWriter": {"AppendAudit": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
+    "SessionWriter": {"StoreSession": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
+    "Raft": {"Stream InstallSnapshot": _between_nodes(Runs.HERE, Nodes.RAFT_PEERS)},
+}
+"""The rows of each gRPC service. A key is one or more method names."""
+
+_ROWS: Final = [
+    (f"{PACKAGE}{service}/{name}", policy)
+    for service, rows in _SERVICES.items()
+    for names, policy in rows.items()
+    for name in names.split()
+]
+POLICIES: Final[Mapping[str, Policy]] = dict(_ROWS)
+"""The policy of each `/package.Service/Method`."""
+assert len(POLICIES) == len(_ROWS), "a method has two rows"
+
+_UNCLASSIFIED: Final = _between_nodes(Runs.HERE, Nodes.NONE)
+
+
+def policy_of(method: str) -> Policy:
+    """Return the policy of `/package.Service/Method`. That of a method without a row admits no user and no node."""
+    return POLICIES.get(method, _UNCLASSIFIED)
+
+
+def require_policy(method: str) -> Policy:
+    """Return the policy of `/package.Service/Method`. Raises PERMISSION_DENIED if it has no row."""
+    if method not in POLICIES:
+        message = f"{method} has no access policy on this manager, so no one may call it: upgrade the manager"
+        raise SwarmError(Code.PERMISSION_DENIED, message)
+    return POLICIES[method]

@@ -1,0 +1,116 @@
+"""Every RPC has a policy that fits it, and a method without one is refused."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.gateway.methods import api_methods, forwarded_methods
+from swarmpy.manager.access import stacks, visibility
+from swarmpy.manager.api.authorization import Authorizer
+from swarmpy.manager.store import tables
+from swarmpy.model.node import Node
+from swarmpy.model.states import NodeRole
+from swarmpy.rpc.policy import PACKAGE, POLICIES, Nodes, Runs, Users
+from swarmpy.security.names import CertificateSubject, spiffe_uri
+from tests.support.api import expect_error
+from tests.support.store import put, running_store
+from tests.support.users import access_api, grant
+
+METHODS = api_methods()
+GET_CLUSTER = f"{PACKAGE}Control/GetCluster"
+ADMIN_TABLES = {
+    "attachments",
+    "alert_receivers",
+    "alerts",
+    "certificates",
+    "issuer_keys",
+    "join_tokens",
+    "users",
+    "sso_issuers",
+}
+TABLES_WITH_OWN_CHECK = {"payloads", "volume_claims", "deploy_records", "tokens"}
+
+
+def names(condition):
+    """Return `Service/Method` for each method whose policy and descriptor meet the condition."""
+    return {path.removeprefix(PACKAGE) for path, policy in POLICIES.items() if condition(policy, METHODS[path])}
+
+
+def test_every_method_has_a_policy_and_every_policy_a_method():
+    assert POLICIES.keys() == METHODS.keys(), "see swarmpy/rpc/policy.py"
+
+
+def test_writes_run_on_the_leader():
+    writes = names(lambda _, method: "request_id" in method.input_type.fields_by_name)
+    elsewhere = writes & names(lambda policy, _: policy.runs not in (Runs.LEADER, Runs.NODE))
+    assert elsewhere == {"AuditWriter/AppendAudit"}  # its caller finds the leader
+
+
+def test_followers_may_relay_what_runs_on_the_leader():
+    relayed = names(lambda policy, _: policy.runs in (Runs.LEADER, Runs.LEADER_UNLESS_STALE))
+    assert not relayed & names(lambda policy, _: policy.nodes is Nodes.NONE)
+
+
+def test_streams_have_a_policy_that_supports_them():
+    uploads, downloads = names(lambda _, m: m.client_streaming), names(lambda _, m: m.server_streaming)
+    assert uploads <= names(lambda policy, _: policy.runs in (Runs.HERE, Runs.NODE))
+    assert not (uploads | downloads) & names(lambda p, _: p.users is Users.ANYONE or p.nodes is Nodes.READERS)
+
+
+def test_the_calls_that_need_no_user_are_only_these():
+    """Workers of earlier releases make these calls too, so none can be removed. A new one needs a security review."""
+    assert names(lambda policy, _: policy.nodes is Nodes.ALL) == {
+        "Attachments/Attach",
+        "Attachments/KeepAttached",
+        "CA/RenewCertificate",
+        "Dispatcher/AnnounceRestart",
+        "Dispatcher/Beat",
+        "Dispatcher/Session",
+        "Health/Check",
+        "Payloads/GetPayload",
+        "ServiceImages/InUse",
+        "Tunnels/ReceiveRequests",
+        "Tunnels/SendResponses",
+    }
+    assert names(lambda policy, _: policy.nodes is Nodes.READERS) == {
+        f"Control/{name}" for noun in ("Node", "Service", "Task", "Network") for name in (f"Get{noun}", f"List{noun}s")
+    }
+    assert names(lambda policy, _: policy.users is Users.ANYONE) == {"Sso/GetLoginSettings", "Sso/Login"}
+
+
+async def test_a_method_without_a_policy_is_refused_on_the_local_socket(monkeypatch):
+    async with access_api() as api:
+        clients = api.admin, await api.user(grant("admin"))
+        for client in clients:
+            await client.cluster.get()
+        monkeypatch.delitem(POLICIES, GET_CLUSTER)
+        for client in clients:
+            error = await expect_error(client.cluster.get())
+            assert error.code is Code.PERMISSION_DENIED
+            assert "GetCluster has no access policy" in error.message
+
+
+@pytest.mark.parametrize("role", [NodeRole.WORKER, NodeRole.MANAGER])
+@pytest.mark.parametrize("method", ["Control/AddedLater", "Dispatcher/AddedLater", "AddedLater/List"])
+async def test_a_method_without_a_policy_is_refused_to_nodes(role, method):
+    certificate = {"x509_subject_alternative_name": [spiffe_uri(CertificateSubject("c", "n", role)).encode()]}
+    context = SimpleNamespace(auth_context=lambda: certificate)
+    async with running_store() as store:
+        await put(store, tables.NODES, Node(id="n"))
+        authorizer = Authorizer(store, "c", lambda: True, workers_read=True)
+        authorizer.authorize(f"{PACKAGE}Health/Check", context)
+        with pytest.raises(SwarmError, match="no access policy"):
+            authorizer.authorize(PACKAGE + method, context)
+
+
+def test_a_method_without_a_policy_is_not_forwarded_by_the_gateway(monkeypatch):
+    assert GET_CLUSTER in forwarded_methods()
+    monkeypatch.delitem(POLICIES, GET_CLUSTER)
+    assert GET_CLUSTER not in forwarded_methods()
+
+
+def test_every_table_is_classified():
+    classified = {*stacks.LABELED_TABLES, *stacks.SERVICE_ID_OF, *visibility.PUBLIC_TABLES}
+    others = {table.name for table in tables.TABLES if table not in classified and not table.name.startswith("audit")}
+    assert others == ADMIN_TABLES | TABLES_WITH_OWN_CHECK, "see manager/access/stacks.py"
