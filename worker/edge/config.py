@@ -29,6 +29,10 @@ WAKE_SOCKET: Final = "wake.sock"
 _RESERVED_FILES: Final = 200
 _MAX_CLIENT_SHARE: Final = 4  # one client address may hold a quarter of all connections
 
+# Read on import: an upgrade may replace the files under a running worker, and they only fit the code of their release.
+_CONFIG_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("haproxy.cfg").read_text())
+_SCRIPT_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath(SCRIPT_FILE).read_text())
+
 
 class Listener(NamedTuple):
     """An address and port on which HAProxy accepts HTTPS (`tls`) or plain HTTP."""
@@ -68,6 +72,16 @@ class RouteOptions(NamedTuple):
     cookie_path: str
 
 
+class ServerName(NamedTuple):
+    """The parts of a server's name, which are separated by `:`. The address is last, because it may contain colons."""
+
+    route_id: str
+    service_id: str
+    task_id: str
+    port: str
+    address: str
+
+
 class CounterTables(NamedTuple):
     """The stick tables that count responses by server, for the analysis of a release."""
 
@@ -102,10 +116,11 @@ def render_config(
     """
     connections = min(MAX_CONNECTIONS, (max_open_files - _RESERVED_FILES) // 3)
     https_port = next((listener.port for listener in listeners if listener.tls), 443)
-    text = _read_template("haproxy.cfg").substitute(
-        _field_fetches("site", "txn.site", Site._fields)
-        | _field_fetches("option", "txn.options", RouteOptions._fields)
-        | _field_fetches("guard", "txn.guard_options", RouteOptions._fields)
+    text = _CONFIG_TEMPLATE.substitute(
+        _field_fetches("site", "var(txn.site)", Site._fields, "|")
+        | _field_fetches("option", "var(txn.options)", RouteOptions._fields, "|")
+        | _field_fetches("guard", "var(txn.guard_options)", RouteOptions._fields, "|")
+        | _field_fetches("server", "srv_name", ServerName._fields, ":")
         | {f"{name}_table": table for name, table in COUNTER_TABLES._asdict().items()},
         jail=f"uid {user[0]}\n    gid {user[1]}\n    chroot {JAIL_DIRECTORY}" if user else "",
         admin_socket=ADMIN_SOCKET,
@@ -132,7 +147,7 @@ def render_config(
 def render_script(*, is_jailed: bool) -> str:
     """Return the Lua actions."""
     directory = "" if is_jailed else JAIL_DIRECTORY
-    return _read_template(SCRIPT_FILE).substitute(
+    return _SCRIPT_TEMPLATE.substitute(
         auth_socket=f"{directory}/{AUTH_SOCKET}",
         wake_socket=f"{directory}/{WAKE_SOCKET}",
         wait_s=WAIT_FOR_TASK_S,
@@ -141,13 +156,9 @@ def render_script(*, is_jailed: bool) -> str:
     )
 
 
-def _read_template(name: str) -> Template:
-    return Template(files("swarmpy.worker.edge").joinpath(name).read_text())
-
-
-def _field_fetches(prefix: str, variable: str, fields: Sequence[str]) -> dict[str, str]:
-    """Return HAProxy's expression for each field of the map value in a variable, by its placeholder."""
-    return {f"{prefix}_{name}": f"var({variable}),field({number},|)" for number, name in enumerate(fields, 1)}
+def _field_fetches(prefix: str, fetch: str, fields: Sequence[str], separator: str) -> dict[str, str]:
+    """Return HAProxy's expression for each field of the text that `fetch` returns, by its placeholder."""
+    return {f"{prefix}_{name}": f"{fetch},field({number},{separator})" for number, name in enumerate(fields, 1)}
 
 
 def _bind_line(listener: Listener) -> str:

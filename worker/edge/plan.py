@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from swarmpy.model.endpoints import Backend, TargetPort, backends_for
 from swarmpy.model.weights import task_weights
 from swarmpy.worker.dataplane.proxy.pool import backend_address
-from swarmpy.worker.edge.config import MAX_ROUTES, backend_names
+from swarmpy.worker.edge.config import MAX_ROUTES, ServerName, backend_names
 from swarmpy.worker.edge.maps import MAP_NAMES, PRESENT, Maps, RouteTable
 from swarmpy.worker.edge.state import short_digest
 
@@ -43,7 +43,7 @@ class Server(NamedTuple):
     @property
     def name(self) -> str:
         port = f"{self.port}{_TLS_MARK if self.tls else ''}"
-        return f"{self.route_id}:{self.service_id}:{self.task_id}:{port}:{self.address}"
+        return ":".join(ServerName(self.route_id, self.service_id, self.task_id, port, self.address))
 
     @property
     def path(self) -> str:
