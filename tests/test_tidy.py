@@ -1,9 +1,10 @@
-"""Architecture rules: layering, pure modules, function length, and links in the documentation."""
+"""Architecture rules: layering, import cycles, pure modules, function length, and links in the documentation."""
 
 from __future__ import annotations
 
 import ast
 import functools
+import graphlib
 import re
 import subprocess
 import tempfile
@@ -305,6 +306,25 @@ def test_packages_import_only_lower_layers(top: str) -> None:
             others = (imported - {package}) & depth.keys()
             upward |= {f"{relative(path)} imports {other}" for other in others if depth[other] <= depth[package]}
     assert sorted(upward) == []
+
+
+def module_name(path: Path) -> str:
+    name = relative(path).removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+    return name if name.startswith("swarmpy") else f"swarmpy.{name}"
+
+
+def test_modules_do_not_import_each_other_in_a_cycle() -> None:
+    """Imports inside functions and under `TYPE_CHECKING` count too."""
+    modules = {module_name(path): path for path in LIBRARY}
+    graph = {}
+    for name, path in modules.items():
+        # `from package import module` depends on that module, and not on the package's `__init__.py`.
+        leaves = imports(path) - {each.rpartition(".")[0] for each in imports(path)}
+        graph[name] = {each if each in modules else each.rpartition(".")[0] for each in leaves}
+    try:
+        graphlib.TopologicalSorter(graph).prepare()
+    except graphlib.CycleError as error:
+        pytest.fail(f"import cycle: {' imports '.join(reversed(error.args[1]))}")
 
 
 def test_pure_modules_import_no_io() -> None:

@@ -56,17 +56,3 @@ class AcmeApi(Protocol):
         """Return the CA's suggestion for a certificate, or None if it has none. This needs no login."""
 
     def close(self) -> None: ...
-
-
-def connect(settings: AcmeSettings, account_key_pem: bytes) -> AcmeApi:
-    """Return a client. The first call blocks while it imports the libraries."""
-    from swarmpy.manager.certificates.acme_client import AcmeClient
-
-    return AcmeClient(settings, account_key_pem)
-
-
-def account_thumbprint(account_key_pem: bytes) -> str:
-    """Return the base64url JWK thumbprint of an account key. Blocks as `connect` does."""
-    from josepy import b64, jwk
-
-    return b64.b64encode(jwk.JWKEC.load(account_key_pem).thumbprint()).decode()

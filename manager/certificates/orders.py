@@ -15,7 +15,7 @@ from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.ids import RandomBytes
-from swarmpy.manager.certificates.acme_api import AcmeApi, AcmeSettings, RenewalWindow, account_thumbprint, connect
+from swarmpy.manager.certificates.acme_api import AcmeApi, AcmeSettings, RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.keys import read_secret, seal_key, unseal_key
 from swarmpy.manager.certificates.routes import acme_directory, edge_settings
@@ -57,6 +57,20 @@ class EdgeNodes(Protocol):
 
     def edge_nodes(self, revision: int) -> list[EdgeNodeStatus]:
         """Return the serving nodes that are not down; `is_current` is whether they have applied `revision`."""
+
+
+def connect(settings: AcmeSettings, account_key_pem: bytes) -> AcmeApi:
+    """Return a client. The first call blocks while it imports the libraries."""
+    from swarmpy.manager.certificates.acme_client import AcmeClient
+
+    return AcmeClient(settings, account_key_pem)
+
+
+def account_thumbprint(account_key_pem: bytes) -> str:
+    """Return the base64url JWK thumbprint of an account key. Blocks as `connect` does."""
+    from josepy import b64, jwk
+
+    return b64.b64encode(jwk.JWKEC.load(account_key_pem).thumbprint()).decode()
 
 
 class AcmeOrders:

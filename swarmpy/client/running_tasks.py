@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from swarmpy.client.selection import TaskFilter
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
@@ -14,8 +14,12 @@ from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
 if TYPE_CHECKING:
-    from swarmpy.client.services import Services
+    from swarmpy.client.service_results import ListedService
     from swarmpy.client.tasks import Tasks
+
+
+class _ServiceLookup(Protocol):
+    async def get(self, ref: str) -> ListedService: ...
 
 
 class RunningTask(Model, frozen=True):
@@ -44,7 +48,7 @@ def rank_tasks(tasks: Iterable[Task], slot: str = "") -> list[Task]:
     return sorted(found, key=lambda task: (not task.is_endpoint, task.place, -task.created_at))
 
 
-async def find_running_tasks(services: Services, tasks: Tasks, ref: str) -> list[RunningTask]:
+async def find_running_tasks(services: _ServiceLookup, tasks: Tasks, ref: str) -> list[RunningTask]:
     """Return the running tasks that `ref` names, ready ones first. `ref` is `SERVICE`, `SERVICE.SLOT` or a task id."""
     parts = ref.split(".")  # service names have no dots
     if not all(parts) or len(parts) > 3:
