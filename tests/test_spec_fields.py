@@ -1,4 +1,4 @@
-"""Every field of a service spec has a flag, a stack file key and a Docker JSON field, or a reason why not.
+"""The table of spec fields is complete, and the parsers agree with it.
 
 The examples below set all fields between them. A new field fails these tests until the examples set it too.
 """
@@ -11,16 +11,15 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from msgspec.inspect import StructType, UnionType, VarTupleType, type_info
 
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.service.create import create
-from swarmpy.cli.service.flags import CREATE_FLAGS
+from swarmpy.cli.service.flags import CREATE_FLAGS, UPDATE_FLAGS
 from swarmpy.cli.service.spec_builder import build_spec
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec_fields import FIELDS, UNCLASSIFIED, fields_by_path, paths_in_use
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.tree import parse
 
@@ -121,56 +120,8 @@ secrets: {key: {external: true}}
 configs: {site: {external: true}}
 """
 
-SET_BY_NEITHER = {
-    "task.force_update": "incremented by `service update --force`",
-    "task.placement.platforms": "taken from the image's manifest",
-    "task.container.secrets.payload": "set by the manager",
-    "task.container.configs.payload": "set by the manager",
-    "task.container.secrets.is_template": "set by the manager",
-    "task.container.configs.is_template": "set by the manager",
-    "task.limits.generic": "generic resources are only reserved",
-    "task.reservations.pids": "processes are only limited",
-    "update.is_said": "records what an Engine API client sent",
-    "rollback.is_said": "records what an Engine API client sent",
-    "task.networks.driver_options": "has no effect; kept for Engine API clients",
-    "task.networks.address": "for standalone containers only",
-    "task.networks.links": "for standalone containers only",
-    "task.networks.mac_address": "for standalone containers only",
-}
-WITHOUT_FLAG = {
-    "task.container.open_stdin": "as in Docker, only stack files set it",
-    **{
-        f"task.container.readiness.{field}": "only stack files tune readiness checks"
-        for field in ("timeout_s", "retries", "start_period_s", "start_interval_s")
-    },
-}
-
-
-def leaf_fields(info, path=""):
-    """Yield the dotted path of each field that is not itself a struct or a tuple of structs."""
-    if isinstance(info, UnionType):
-        yield from leaf_fields(info.types[0], path)
-    elif isinstance(info, VarTupleType):
-        yield from leaf_fields(info.item_type, path)
-    elif isinstance(info, StructType):
-        for field in info.fields:
-            yield from leaf_fields(field.type, f"{path}.{field.name}".lstrip("."))
-    else:
-        yield path
-
-
-def set_fields(value, path=""):
-    """Yield the path of each field whose value is not its default."""
-    if isinstance(value, msgspec.Struct):
-        for field in msgspec.structs.fields(value):
-            default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
-            if getattr(value, field.name) != default:
-                yield from set_fields(getattr(value, field.name), f"{path}.{field.name}".lstrip("."))
-    elif isinstance(value, tuple) and value and isinstance(value[0], msgspec.Struct):
-        for item in value:
-            yield from set_fields(item, path)
-    else:
-        yield path
+ROWS = fields_by_path()
+UNUSED = {"task.limits.generic", "task.reservations.pids"}  # limits and reservations share a struct
 
 
 def specs_from_flags():
@@ -185,10 +136,36 @@ def specs_from_stack_file():
     return [service.spec for service in stack.services]
 
 
-@pytest.mark.parametrize(("make_specs", "exempt"), [(specs_from_flags, WITHOUT_FLAG), (specs_from_stack_file, {})])
-def test_every_field_can_be_set_or_is_exempt(make_specs, exempt):
-    covered = {path for spec in make_specs() for path in set_fields(spec)}
-    assert set(leaf_fields(type_info(ServiceSpec))) - covered == {*SET_BY_NEITHER, *exempt}
+def test_every_field_has_one_row():
+    missing = [path for path, row in ROWS.items() if row.sensitivity is UNCLASSIFIED]
+    assert not missing, "add a row for each of these fields to FIELDS in swarmpy/model/spec_fields.py"
+    for struct, rows in FIELDS.items():
+        assert sorted(row.name for row in rows) == sorted(struct.__struct_fields__)
+
+
+def test_every_field_is_part_of_a_version_or_a_live_setting():
+    for path in ROWS.keys() - {"release"}:  # it has fields of both kinds
+        marked = [above for above, row in ROWS.items() if row.undo and f"{path}.".startswith(f"{above}.")]
+        assert len(marked) == 1, f"mark {path} or one field above it VERSION or LIVE"
+
+
+def test_the_examples_set_every_field_that_has_a_flag():
+    flags = {f"--{flag.name}" for flag in (*CREATE_FLAGS, *UPDATE_FLAGS)}
+    named = {path for path, row in ROWS.items() if row.flag and not row.flag.endswith("*")} - UNUSED
+    named -= {path for path in named if ".readiness." in path and ROWS[path].flag not in flags}  # for stack files
+    assert {ROWS[path].flag.split()[0] for path in named} <= flags
+    assert named - {path for spec in specs_from_flags() for path in paths_in_use(spec)} == {"task.force_update"}
+
+
+def test_the_examples_set_every_field_that_has_a_stack_key():
+    in_use = {path for spec in specs_from_stack_file() for path in paths_in_use(spec)}
+    assert {path for path, row in ROWS.items() if row.key} - UNUSED == in_use
+
+
+def test_rows_have_the_names_of_docker_json():
+    documents = json.dumps([spec_document(spec) for spec in specs_from_flags()])
+    for path in {path for spec in specs_from_flags() for path in paths_in_use(spec)}:
+        assert f'"{ROWS[path].json.partition(" ")[0].rpartition(".")[2]}":' in documents, path
 
 
 @pytest.mark.parametrize("make_specs", [specs_from_flags, specs_from_stack_file])

@@ -1,16 +1,22 @@
-"""Rows as viewers get them: without the values that commonly hold passwords, and without program output."""
+"""Rows as viewers get them: without the values that commonly hold passwords, and without program output.
+
+`swarmpy/model/spec_fields.py` says which fields of a spec those are.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+import functools
+from typing import Any, Final, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model.config import Config
 from swarmpy.model.history import HistoryEntry
 from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import ContainerSpec, Healthcheck, ServiceSpec, TaskSpec
+from swarmpy.model.spec_fields import Field, Sensitivity, defaults, fields_of, sensitivities
+
+S = TypeVar("S", bound=msgspec.Struct)
 
 HIDDEN: Final = "<hidden>"
 
@@ -23,7 +29,7 @@ def redact(row: Any) -> Any:
             previous = row.previous_spec and _redact_spec(row.previous_spec)
             return replace(row, spec=_redact_spec(row.spec), previous_spec=previous, hook_run=hook_run)
         case ServiceVersion():
-            return replace(row, task=_redact_task(row.task))
+            return replace(row, task=_redact_spec(row.task))
         case HistoryEntry():
             return replace(row, spec=_redact_spec(row.spec))
         case Config():
@@ -31,36 +37,35 @@ def redact(row: Any) -> Any:
     return row
 
 
-def _redact_spec(spec: ServiceSpec) -> ServiceSpec:
-    release = spec.release
-    if release.before_update is not None:
-        release = replace(release, before_update=replace(release.before_update, command=(HIDDEN,)))
-    return replace(spec, task=_redact_task(spec.task), release=release)
+def _redact_spec(spec: S) -> S:
+    """Return a service spec, or a struct within one, with its secret fields masked."""
+    unset = defaults(type(spec))
+    changes = {
+        field.name: _mask(value, field.sensitivity, unset[field.name])
+        for field in _fields_with_secrets(type(spec))
+        if (value := getattr(spec, field.name)) != unset[field.name]
+    }
+    return replace(spec, **changes)
 
 
-def _redact_task(task: TaskSpec) -> TaskSpec:
-    log_driver = task.log_driver
-    if log_driver.options:
-        log_driver = replace(log_driver, options=_redact_values(log_driver.options))
-    return replace(task, container=_redact_container(task.container), log_driver=log_driver)
+def _mask(value: Any, sensitivity: Sensitivity, default: Any) -> Any:
+    match sensitivity, value:
+        case Sensitivity.PUBLIC | Sensitivity.PRIVATE, _:  # the secrets are further down
+            return tuple(map(_redact_spec, value)) if isinstance(value, tuple) else _redact_spec(value)
+        case Sensitivity.ENVIRONMENT, _:
+            return tuple(f"{entry.partition('=')[0]}={HIDDEN}" for entry in value)
+        case Sensitivity.PROBE, _:
+            return (value[0], HIDDEN) if len(value) > 1 else value
+        case Sensitivity.SECRET | Sensitivity.PROGRAM, (str(), *_):
+            return (HIDDEN,)
+        case Sensitivity.SECRET, str():
+            return HIDDEN
+        case Sensitivity.SECRET, dict():
+            return dict.fromkeys(value, HIDDEN)
+    return default
 
 
-def _redact_container(container: ContainerSpec) -> ContainerSpec:
-    return replace(
-        container,
-        command=container.command and (HIDDEN,),
-        args=container.args and (HIDDEN,),
-        env=container.env and tuple(f"{entry.partition('=')[0]}={HIDDEN}" for entry in container.env),
-        healthcheck=container.healthcheck and _redact_check(container.healthcheck),
-        readiness=container.readiness and _redact_check(container.readiness),
-        mounts=container.mounts
-        and tuple(replace(mount, driver_options=_redact_values(mount.driver_options)) for mount in container.mounts),
-    )
-
-
-def _redact_check(check: Healthcheck) -> Healthcheck:
-    return replace(check, test=(check.test[0], HIDDEN)) if len(check.test) > 1 else check
-
-
-def _redact_values(options: Mapping[str, str]) -> dict[str, str]:
-    return dict.fromkeys(options, HIDDEN)
+@functools.cache
+def _fields_with_secrets(struct: type) -> tuple[Field, ...]:
+    shown = {Sensitivity.PUBLIC, Sensitivity.PRIVATE}
+    return tuple(field for field in fields_of(struct) if sensitivities(struct, field) - shown)

@@ -10,6 +10,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from swarmpy.manager.api.authorization import peer_name
+from swarmpy.model.spec_fields import FIELDS, Sensitivity, fields_of
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.policy import Nodes, policy_of
 
@@ -36,42 +37,31 @@ class RedactionInterceptor(grpc.aio.ServerInterceptor):
 
 _VISIBLE_FIELDS: Final[Mapping[str, str]] = {
     "ContainerAttachment": "id node_id name problem",
-    "ContainerSpec": "image workdir user groups hostname labels stop_signal hosts dns dns_search dns_options cap_add "
-    "cap_drop sysctls",
     "DataLeftBehind": "task_id source old_node new_node",
-    "DeviceMapping": "source target access",
-    "FileReference": "source target uid gid payload",
     "HostPort": "address",
-    "Isolation": "device_rules seccomp apparmor runtime",
     **{f"List{noun}sResponse": "next_page" for noun in ("Network", "Node", "Service", "Task")},
-    "LogDriver": "name",
     "ManagerStatus": "addr",
-    "Mount": "source target options labels driver",
     "Move": "task_id node_id",
     "Network": "id subnet gateway problem",
     "NetworkAddress": "network_id address",
-    "NetworkAttachment": "target aliases address links mac_address",
     "NetworkSpec": "name labels subnet gateway ip_range aux_addresses config_from",
     "Node": "id message addr data_addr boot_id",
     "NodeDescription": "hostname engine_labels engine_version capabilities container_runtime storage_driver subnets "
     "firewall_problems",
     "NodeSecurity": "issuer trusted",
     "NodeSpec": "name labels",
-    "Placement": "constraints preferences platforms",
     "Platform": "os arch",
-    "PortSpec": "name address",
-    "Resources": "generic",
-    "Schedule": "cron timezone",
     "ScheduleStatus": "message",
     "Service": "id allocation_problem",
     "ServicePort": "name address",
-    "ServiceSpec": "name labels",
     "ServiceVersion": "id service_id name labels",
     "Task": "id service_id node_id pending_reason message pinned_to volume_warning status_reason pending_causes",
-    "Ulimit": "name",
     "UnservedPort": "address reason",
 }
 """The string and map fields that workers may see, by message type. Numbers, enums and booleans are always visible."""
+
+_SPEC_FIELDS: Final = {struct.__name__: {row.name: row.sensitivity for row in fields_of(struct)} for struct in FIELDS}
+"""The sensitivity of each field in the messages of a service's spec, which `_VISIBLE_FIELDS` does not list."""
 
 
 def redact(response: Message) -> Message:
@@ -88,21 +78,23 @@ def redact(response: Message) -> Message:
 
 def _redact_in_place(message: Message) -> None:
     visible = _VISIBLE_FIELDS.get(message.DESCRIPTOR.name, "").split()
+    spec_fields = _SPEC_FIELDS.get(message.DESCRIPTOR.name, {})
     for field, value in message.ListFields():
-        if field.name in visible:
-            continue
-        if field.message_type is None:
-            if field.name == "env":
-                value[:] = [f"{pair.partition('=')[0]}=" for pair in value]
-            elif field.name == "test":
-                del value[1:]  # the first word is the kind of the health check
-            elif field.type in (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES):
-                message.ClearField(field.name)
-        elif field.message_type.GetOptions().map_entry:
-            if field.message_type.fields_by_name["value"].type == FieldDescriptor.TYPE_STRING:
-                value.update(dict.fromkeys(value, ""))
-            else:
-                message.ClearField(field.name)
-        else:
+        sensitivity = spec_fields.get(field.name, Sensitivity.PUBLIC if field.name in visible else Sensitivity.PRIVATE)
+        is_map = field.message_type is not None and field.message_type.GetOptions().map_entry
+        is_secret = sensitivity not in (Sensitivity.PUBLIC, Sensitivity.PRIVATE)
+        if field.message_type is not None and not is_map and not is_secret:
             for item in (value,) if isinstance(value, Message) else value:
                 _redact_in_place(item)
+        elif sensitivity is Sensitivity.PUBLIC:
+            continue
+        elif sensitivity is Sensitivity.ENVIRONMENT:
+            value[:] = [f"{pair.partition('=')[0]}=" for pair in value]
+        elif sensitivity is Sensitivity.PROBE:
+            del value[1:]
+        elif sensitivity is Sensitivity.UNCLASSIFIED:
+            message.ClearField(field.name)
+        elif is_map and field.message_type.fields_by_name["value"].type == FieldDescriptor.TYPE_STRING:
+            value.update(dict.fromkeys(value, ""))
+        elif is_secret or is_map or field.type in (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES):
+            message.ClearField(field.name)

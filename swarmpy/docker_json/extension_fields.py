@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Final
+from collections.abc import Iterable
+from functools import reduce
+from typing import Final, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from swarmpy.docker_json.container_request import parse_isolation
@@ -13,16 +15,14 @@ from swarmpy.docker_json.fragments import INTERNAL_PUBLISH_MODE, Document
 from swarmpy.docker_json.privileges import merge_privileges, privileges_document
 from swarmpy.model.endpoints import AppProtocol, Transport
 from swarmpy.model.spec import EndpointSpec, FileReference, PortSpec, ServiceSpec, UpdateConfig
+from swarmpy.model.spec_fields import fields_of
 from swarmpy.model.states import enum_name
 from swarmpy.parsing.ports import deduplicate_ports
 from swarmpy.registry.reference import is_same_reference
 
-_CONTAINER_FIELDS: Final[Mapping[str, str]] = {
-    "DrainTimeout": "drain_timeout_s",
-    "Isolation": "isolation",
-    "Readiness": "readiness",
-}
-_PORT_FIELDS: Final = ("address", "proxy_protocol", "app_protocol")
+S = TypeVar("S", bound=msgspec.Struct)
+
+_PORT_FIELDS: Final = tuple(field.name for field in fields_of(PortSpec) if field.extension)
 _DEFAULT_UPDATE_CONFIG: Final = UpdateConfig()
 _TCP, _HTTP = enum_name(Transport.TCP), enum_name(AppProtocol.HTTP)
 
@@ -97,39 +97,37 @@ def preserve_extension_fields(requested: ServiceSpec, before: ServiceSpec, body:
         body: the request body; fields that it sets explicitly are not carried over.
     """
     container_fields = body.get_object("TaskTemplate").get_object("ContainerSpec")
-    container, previous = requested.task.container, before.task.container
+    kept = _keep_omitted_extensions(requested, before, body)
+    container, previous = kept.task.container, before.task.container
     # A string in `Isolation` is Docker's Windows setting, not our object.
-    explicit = {
-        key for key in _CONTAINER_FIELDS if container_fields.has(key) and not isinstance(container_fields.raw(key), str)
-    }
-    kept = {field: getattr(previous, field) for key, field in _CONTAINER_FIELDS.items() if key not in explicit}
-    if "isolation" in kept:
-        kept["isolation"] = merge_privileges(previous.isolation, container_fields)
+    if isinstance(container_fields.raw("Isolation"), str | None):
+        container = replace(container, isolation=merge_privileges(previous.isolation, container_fields))
     container = replace(
         container,
-        **kept,
         # Docker's clients respell the image in every update, even to scale, which would otherwise replace all tasks.
         image=previous.image if is_same_reference(container.image, previous.image) else container.image,
         secrets=_with_versions(container.secrets, previous.secrets),
         configs=_with_versions(container.configs, previous.configs),
     )
-    placement = requested.task.placement
-    if not body.get_object("TaskTemplate").get_object("Placement").has("Strategy"):
-        placement = replace(placement, strategy=before.task.placement.strategy)
-    if not body.get_object("TaskTemplate").get_object("Placement").has("VolumeAffinity"):
-        placement = replace(placement, volume_affinity=before.task.placement.volume_affinity)
-    mode = requested.mode
-    if mode.kind is before.mode.kind and not body.get_object("Mode").has("Schedule"):
-        mode = replace(mode, schedule=before.mode.schedule)
     return replace(
-        requested,
-        task=replace(requested.task, container=container, placement=placement),
-        mode=mode,
-        endpoint=_merge_endpoint(requested.endpoint, before.endpoint, body.get_object("EndpointSpec")),
-        routes=requested.routes if body.has("Routes") else before.routes,
-        release=requested.release if body.has("Release") else before.release,
-        autoscaling=requested.autoscaling if body.has("Autoscaling") else before.autoscaling,
+        kept,
+        task=replace(kept.task, container=container),
+        mode=kept.mode if requested.mode.kind is before.mode.kind else requested.mode,
+        endpoint=_merge_endpoint(kept.endpoint, before.endpoint, body.get_object("EndpointSpec")),
     )
+
+
+def _keep_omitted_extensions(requested: S, before: S, body: JsonObject) -> S:
+    """Return `requested` with the earlier value of each extension that `body` omits. Lists are not searched."""
+    changes = {}
+    for field in fields_of(type(requested)):
+        new, old = getattr(requested, field.name), getattr(before, field.name)
+        path = field.json.partition(" ")[0].split(".")
+        if field.extension:
+            changes[field.name] = new if reduce(JsonObject.get_object, path[:-1], body).has(path[-1]) else old
+        elif isinstance(new, msgspec.Struct) and old is not None:
+            changes[field.name] = _keep_omitted_extensions(new, old, reduce(JsonObject.get_object, path, body))
+    return replace(requested, **changes)
 
 
 def _with_versions(

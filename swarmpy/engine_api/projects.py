@@ -18,6 +18,7 @@ from swarmpy.model.allowlist.fields import SPEC_FIELDS, AllowList, Fields, find_
 from swarmpy.model.container import ContainerConfig, HostConfig, PortBinding, RestartRule
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.spec import ContainerSpec, NetworkAttachment, TaskSpec
+from swarmpy.model.spec_fields import Deployer, fields_of
 
 PROJECT_ROUTES: Final = (
     "/_ping",
@@ -35,6 +36,12 @@ PROJECT_ROUTES: Final = (
     "/images/{name:.+}/history",
 )
 """The allowed route prefixes. Images are shared between projects, so they can be pulled but not modified."""
+_SERVICES_ONLY: Final = ("readiness", "secrets", "configs")
+_CONTAINER_FIELDS: Final = {
+    *(row.name for row in fields_of(ContainerSpec) if row.deployer is Deployer.FREE and row.name not in _SERVICES_ONLY),
+    *("hostname", "labels", "ulimits"),
+}
+"""The fields that may have any value: those that are free for deployers, and three that are checked only for them."""
 PROJECT_FIELDS: Final[AllowList] = {
     **SPEC_FIELDS,
     ContainerConfig: Fields(
@@ -51,10 +58,9 @@ PROJECT_FIELDS: Final[AllowList] = {
         "container limits networks log_driver", refused="runtime reservations restart placement force_update"
     ),
     ContainerSpec: Fields(
-        "image command args env workdir user groups hostname labels tty init read_only stop_signal stop_grace_period_s "
-        "drain_timeout_s healthcheck hosts dns dns_search dns_options mounts cap_drop ulimits isolation open_stdin",
+        " ".join(_CONTAINER_FIELDS),
         checked="sysctls",
-        refused="readiness secrets configs cap_add oom_score_adj",
+        refused=" ".join({*ContainerSpec.__struct_fields__} - {*_CONTAINER_FIELDS, "sysctls"}),
         needs=node_access.sysctl_needs,
     ),
     NetworkAttachment: Fields(

@@ -1,13 +1,17 @@
 """The allow-list of what restricted sockets show, by route.
 
 A field that is not listed is omitted, so a new field stays hidden until it is added here. Where a value may hold a
-password or a program's output, the field keeps its type and the value is masked.
+password or a program's output, the field keeps its type and the value is masked. The views of a service's spec are
+derived from `swarmpy/model/spec_fields.py`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final
+
+from swarmpy.model.spec import Healthcheck, Mount, ServiceSpec, TaskSpec
+from swarmpy.model.spec_fields import Sensitivity, fields_of, nested_structs, sensitivities
 
 MASK: Final = "…"
 
@@ -75,11 +79,40 @@ def _action(action: str) -> str:
     return action if kind == "health_status" or not colon else f"{kind}: {_program_only(detail)}"
 
 
-_HEALTHCHECK: Final = _fields("Interval Timeout Retries StartPeriod StartInterval", Test=_program_only)
-_MOUNT: Final = _fields(
-    "Type Source Target ReadOnly Consistency Options BindOptions TmpfsOptions",
-    VolumeOptions=_fields("NoCopy Subpath Labels", DriverConfig=_fields("Name", Options=_masked)),
-)
+_MASKS: Final[Mapping[Sensitivity, View]] = {
+    Sensitivity.PRIVATE: _masked,
+    Sensitivity.SECRET: _masked,
+    Sensitivity.PROGRAM: _program_only,
+    Sensitivity.PROBE: _program_only,
+    Sensitivity.ENVIRONMENT: _names_only,
+}
+
+
+def _spec_view(struct: type, **others: View) -> View:
+    """Return the redaction function for the JSON of a struct in a service spec, and for `others` beside its fields."""
+    views = others
+    for field in fields_of(struct):
+        nested, names = nested_structs(struct).get(field.name), field.json.split()
+        if sensitivities(struct, field) == {Sensitivity.PUBLIC}:
+            views |= dict.fromkeys(names, _unmasked)
+        elif nested is None:
+            views |= dict.fromkeys(names, _MASKS[field.sensitivity])
+        elif field.sensitivity is Sensitivity.PUBLIC:
+            views |= dict.fromkeys(names, _spec_view(nested))
+    return _by_path(views)
+
+
+def _by_path(views: Mapping[str, View]) -> View:
+    """Return `_fields` for views whose names may be paths, such as `DNSConfig.Search`."""
+    below: dict[str, dict[str, View]] = {}
+    for path, view in views.items():
+        name, _, rest = path.partition(".")
+        below.setdefault(name, {})[rest] = view
+    return _fields("", **{name: one[""] if set(one) == {""} else _by_path(one) for name, one in below.items()})
+
+
+_HEALTHCHECK: Final = _spec_view(Healthcheck)
+_MOUNT: Final = _spec_view(Mount, Consistency=_unmasked)
 _CONFIG: Final = _fields(
     "Hostname Domainname User AttachStdin AttachStdout AttachStderr Tty OpenStdin StdinOnce Image Volumes WorkingDir "
     "Labels StopSignal StopTimeout ExposedPorts ArgsEscaped",
@@ -156,24 +189,7 @@ _NETWORK: Final = _fields(
     Options=_masked,
 )
 _OBJECT: Final = "ID Version CreatedAt UpdatedAt"
-_TASK_TEMPLATE: Final = _fields(
-    "Runtime Resources RestartPolicy Placement ForceUpdate",
-    ContainerSpec=_fields(
-        "Image Labels Dir User Groups Hostname TTY OpenStdin Init ReadOnly Hosts DNSConfig Secrets Configs Sysctls "
-        "CapabilityAdd CapabilityDrop StopSignal StopGracePeriod DrainTimeout Ulimits OomScoreAdj Isolation Privileges",
-        Command=_program_only,
-        Args=_masked,
-        Env=_names_only,
-        Healthcheck=_HEALTHCHECK,
-        Readiness=_HEALTHCHECK,
-        Mounts=_MOUNT,
-    ),
-    Networks=_fields("Target Aliases", DriverOpts=_masked),
-    LogDriver=_fields("Name", Options=_masked),
-)
-SERVICE_SPEC_VIEW: Final = _fields(
-    "Name Labels Mode UpdateConfig RollbackConfig EndpointSpec", TaskTemplate=_TASK_TEMPLATE
-)
+SERVICE_SPEC_VIEW: Final = _spec_view(ServiceSpec)
 # The messages of updates and runs, and the errors of tasks, quote the last output of a program or its health check.
 _SERVICE: Final = _fields(
     f"{_OBJECT} SpecVersion Endpoint ServiceStatus",
@@ -189,7 +205,7 @@ _TASK: Final = _fields(
     f"{_OBJECT} Name Labels ServiceID SpecVersion Slot NodeID DesiredState PendingReason JobIteration "
     "NetworksAttachments",
     DesiredReason=_masked,
-    Spec=_TASK_TEMPLATE,
+    Spec=_spec_view(TaskSpec),
     Status=_fields(
         "Timestamp State Message Ready HostPorts ExitCode PID PortStatus ContainerStatus",
         Err=_masked,

@@ -44,26 +44,11 @@ CREDENTIALS: Final = 4
 ATTACHMENTS: Final = 5
 """Minimum feature level for attaching standalone containers to cluster networks."""
 
-ISOLATION: Final = 5
-"""Minimum feature level for services with devices, privileges or security options."""
-
-RUNTIMES: Final = 6
-"""Minimum feature level for services with a non-default container runtime."""
-
-VOLUME_OPTIONS: Final = 5
-"""Minimum feature level for services whose volumes have driver options."""
-
 FILES: Final = 6
 """Minimum feature level for services that mount secrets or configs as files."""
 
-PREFERENCES: Final = 6
-"""Minimum feature level for services with placement preferences."""
-
 PLACEMENT: Final = 6
 """Minimum feature level for a placement strategy, and for constraints that Docker Swarm does not have."""
-
-GENERIC_RESOURCES: Final = 6
-"""Minimum feature level for services that reserve generic resources, such as GPUs."""
 
 MOUNTS: Final = 6
 """Minimum feature level for volume drivers other than `local`, and tmpfs options other than `size` and `mode`."""
@@ -79,9 +64,6 @@ MODES: Final = 6
 
 UNSERVED_PORTS: Final = 6
 """Minimum feature level for recording the published ports that a node cannot serve."""
-
-OPEN_STDIN: Final = 6
-"""Minimum feature level for services whose containers keep stdin open."""
 
 DRIVER_OPTIONS: Final = 6
 """Minimum feature level for service and network options that only Docker's drivers use."""
@@ -128,9 +110,6 @@ ROUTES: Final = 7
 RELEASES: Final = 7
 """Minimum feature level for release policies, the state of a release, and service history."""
 
-AUTOSCALING: Final = 7
-"""Minimum feature level for autoscaling policies and the autoscaler's decisions."""
-
 USERS: Final = 7
 """Minimum feature level for users, their tokens, the user port and the audit log."""
 
@@ -142,9 +121,6 @@ MEMBER_WAITS: Final = 8
 
 DATA_LEFT_BEHIND: Final = 8
 """Minimum feature level for marking the volume claims whose data a task has left behind."""
-
-ROUTE_OPTIONS: Final = 8
-"""Minimum feature level for routes with `sticky`, `scheme=https`, `http2=false` or `keep-redirects`."""
 
 QUOTAS: Final = 8
 """Minimum feature level for grants with a quota."""

@@ -10,12 +10,12 @@ branches:
     update --route-add shop,allow=office     2, shop office, v=2  1, shop office
 
 The label came with the image, so the abort takes it back. The allow-list came on its own, and stays.
+`spec_fields.py` marks the fields that are live settings.
 """
 
 from __future__ import annotations
 
-import enum
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -24,43 +24,14 @@ from msgspec.structs import replace
 from swarmpy.model.allowlist.changes import differs_only_in, with_fields
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.spec import PortSpec, ServiceSpec
+from swarmpy.model.spec_fields import Undo, fields_by_path
 from swarmpy.model.template import target_ports
 from swarmpy.model.validate import validate_service
 
 T = TypeVar("T")
 Entry = TypeVar("Entry", RouteSpec, PortSpec)
 
-
-class FieldKind(enum.Enum):
-    VERSION = enum.auto()
-    """Defines what runs. An undo always restores it."""
-
-    LIVE = enum.auto()
-    """Takes effect at once. An undo restores it only if it changed together with the version."""
-
-
-SPEC_FIELDS: Final[Mapping[str, FieldKind]] = {
-    "name": FieldKind.VERSION,
-    "task": FieldKind.VERSION,
-    "release.before_update": FieldKind.VERSION,  # it runs in the version's image, with its privileges
-    "labels": FieldKind.LIVE,
-    "mode": FieldKind.LIVE,
-    "autoscaling": FieldKind.LIVE,
-    "update": FieldKind.LIVE,
-    "rollback": FieldKind.LIVE,
-    "endpoint": FieldKind.LIVE,
-    "routes": FieldKind.LIVE,
-    "release.deadline_s": FieldKind.LIVE,
-    "release.canary_tasks": FieldKind.LIVE,
-    "release.canary_ratio": FieldKind.LIVE,
-    "release.canary_weight": FieldKind.LIVE,
-    "release.promote_after_s": FieldKind.LIVE,
-    "release.max_error_ratio": FieldKind.LIVE,
-    "release.max_latency_s": FieldKind.LIVE,
-}
-"""Every field of a spec by its dotted path. An entry covers the fields below it."""
-
-_LIVE_FIELDS: Final = tuple(path for path, kind in SPEC_FIELDS.items() if kind is FieldKind.LIVE)
+_LIVE_FIELDS: Final = tuple(path for path, field in fields_by_path().items() if field.undo is Undo.LIVE)
 
 
 def apply_live_change(old: ServiceSpec, new: ServiceSpec, earlier: ServiceSpec) -> ServiceSpec:

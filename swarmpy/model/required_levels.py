@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from typing import Final
 
 import msgspec
 
@@ -20,17 +21,10 @@ from swarmpy.model.constraints import normalize_constraint, parse
 from swarmpy.model.endpoints import PublishMode, Transport
 from swarmpy.model.logs.log_options import needs_newer_release
 from swarmpy.model.network import NetworkSpec
-from swarmpy.model.release import DEFAULT_RELEASE
 from swarmpy.model.route import DEFAULT_EDGE
 from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import (
-    DEFAULT_ISOLATION,
-    TMPFS_BOOLEAN_OPTIONS,
-    TMPFS_NUMERIC_OPTIONS,
-    PortSpec,
-    ServiceSpec,
-    TaskSpec,
-)
+from swarmpy.model.spec import TMPFS_BOOLEAN_OPTIONS, TMPFS_NUMERIC_OPTIONS, PortSpec, ServiceSpec
+from swarmpy.model.spec_fields import fields_by_path, paths_in_use
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.model.template import target_ports
 
@@ -38,12 +32,32 @@ Spec = ServiceSpec | NetworkSpec | ConfigSpec | SecretSpec | ClusterSpec | Conta
 Requirement = tuple[str, int]
 """What the spec uses, as it is named in the error message, and the level that this needs."""
 
+_FEATURE_NAMES: Final = {
+    "autoscaling": "services with autoscaling",
+    "release": "services with a canary, error limits, an update deadline or a hook",
+    "routes": "services with routes",
+    "task.container.configs": "services with secrets or configs",
+    "task.container.secrets": "services with secrets or configs",
+    "task.container.isolation": "services with devices, privileges or security options",
+    "task.container.isolation.runtime": "services with a custom runtime",
+    "task.container.mounts.driver": "services with these mount options",
+    "task.container.mounts.driver_options": "services with volume driver options",
+    "task.container.open_stdin": "services that keep stdin open",
+    "task.networks.driver_options": "services with network driver options",
+    "task.placement.preferences": "services with placement preferences",
+    "task.placement.strategy": "services with these constraints or a placement strategy",
+    "task.placement.volume_affinity": "services with a volume affinity",
+    "task.reservations.generic": "services with generic resources",
+}
+"""Names for error messages, by field path. Other fields are named by their flags."""
+
 
 def required_levels(spec: Spec) -> Iterator[Requirement]:
     """Yield each feature that a valid spec uses, with the cluster feature level that it needs."""
     match spec:
         case ServiceSpec():
-            yield from _service_requirements(spec)
+            yield from _value_requirements(spec)
+            yield from _field_requirements(spec)
         case NetworkSpec():
             yield from _network_requirements(spec)
         case ConfigSpec() | SecretSpec():
@@ -65,7 +79,18 @@ def required_levels(spec: Spec) -> Iterator[Requirement]:
                 yield "containers with a static address", features.MACVLAN
 
 
-def _service_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
+def _field_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
+    """Yield the level of each field in use that has one in `spec_fields.py`."""
+    for path in dict.fromkeys(paths_in_use(spec)):
+        field = fields_by_path()[path]
+        if field.level > 0:
+            flag, _, option = field.flag.partition(" ")
+            by_flag = f"routes with {option}" if flag == "--route" else f"services with {field.flag or path}"
+            yield _FEATURE_NAMES.get(path, by_flag), field.level
+
+
+def _value_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
+    """Yield the levels of the fields that are marked `BY_VALUE`."""
     if any(map(_is_new_port, spec.endpoint.ports)):
         yield "services with these port options", features.PORTS
     on_host = Counter((port.target, port.transport) for port in target_ports(spec) if port.mode is PublishMode.HOST)
@@ -73,46 +98,14 @@ def _service_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
         yield "services with several host-mode ports for one target", features.HOST_PORTS
     if spec.mode.kind is not ModeKind.REPLICATED:
         yield f"services in {enum_name(spec.mode.kind)} mode", features.MODES
-    if spec.routes:
-        yield "services with routes", features.ROUTES
-    for option in sorted({option for route in spec.routes for option in route.level_8_options}):
-        yield f"routes with {option}", features.ROUTE_OPTIONS
-    if spec.release != DEFAULT_RELEASE:
-        yield "services with a canary, error limits, an update deadline or a hook", features.RELEASES
-    if spec.autoscaling is not None:
-        yield "services with autoscaling", features.AUTOSCALING
-    yield from _task_requirements(spec.task)
-
-
-def _task_requirements(task: TaskSpec) -> Iterator[Requirement]:
-    container, placement = task.container, task.placement
-    if container.isolation != DEFAULT_ISOLATION:
-        yield "services with devices, privileges or security options", features.ISOLATION
-    if container.isolation.runtime:
-        yield "services with a custom runtime", features.RUNTIMES
-    if any(mount.driver_options for mount in container.mounts):
-        yield "services with volume driver options", features.VOLUME_OPTIONS
-    if placement.volume_affinity:
-        yield "services with a volume affinity", features.VOLUME_AFFINITY
-    if placement.preferences:
-        yield "services with placement preferences", features.PREFERENCES
-    if placement.strategy or not all(
-        parse(text).is_of_swarm and normalize_constraint(text) == text for text in placement.constraints
-    ):
+    constraints = spec.task.placement.constraints
+    if not all(parse(text).is_of_swarm and normalize_constraint(text) == text for text in constraints):
         yield "services with these constraints or a placement strategy", features.PLACEMENT
-    if task.reservations.generic:
-        yield "services with generic resources", features.GENERIC_RESOURCES
-    if container.open_stdin:
-        yield "services that keep stdin open", features.OPEN_STDIN
-    if any(network.driver_options for network in task.networks):
-        yield "services with network driver options", features.DRIVER_OPTIONS
-    if needs_newer_release(task.log_driver):
+    if needs_newer_release(spec.task.log_driver):
         yield "services with this log driver or its options", features.LOGS
     newer = {*TMPFS_NUMERIC_OPTIONS, *TMPFS_BOOLEAN_OPTIONS, "subpath"}
-    if any(mount.driver or newer & mount.options.keys() for mount in container.mounts):
+    if any(newer & mount.options.keys() for mount in spec.task.container.mounts):
         yield "services with these mount options", features.MOUNTS
-    if container.secrets or container.configs:
-        yield "services with secrets or configs", features.FILES
 
 
 def _is_new_port(port: PortSpec) -> bool:

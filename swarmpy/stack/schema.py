@@ -2,7 +2,7 @@
 
 Keys that have no meaning in a swarm are ignored, as in Docker. Unknown keys, and keys that would be harmful to ignore,
 are rejected with a reason. `x-*` (except `x-swarmpy` and `x-pre_deploy`), `version` and `name` are accepted and have no
-effect.
+effect. The keys of spec fields come from `swarmpy/model/spec_fields.py`.
 """
 
 from __future__ import annotations
@@ -11,9 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from swarmpy.errors import SwarmError
-from swarmpy.parsing import autoscaling
-from swarmpy.parsing.release import SETTINGS
-from swarmpy.parsing.routes import OPTION_NAMES
+from swarmpy.model.spec_fields import fields_by_path
 from swarmpy.stack.diagnostics import StackDiagnostic, did_you_mean
 from swarmpy.stack.files.tree import YamlNode, not_a_mapping_message
 
@@ -42,15 +40,17 @@ class CollectionItemSchema(NamedTuple):
 
 Keys = Mapping[str, "Keys | CollectionItemSchema | IgnoredKey | RejectedKey | None"]
 
-_HEALTHCHECK: Final[Keys] = dict.fromkeys(
-    ("test", "interval", "timeout", "retries", "start_period", "start_interval", "disable")
-)
-_ROLLOUT: Final[Keys] = dict.fromkeys(
-    ("parallelism", "delay", "failure_action", "monitor", "max_failure_ratio", "order")
-)
-_ROUTE: Final[Keys] = dict.fromkeys(("host", "port", "path", *(name.replace("-", "_") for name in OPTION_NAMES)))
+
+def _field_keys(parent: str = "") -> Keys:
+    """Return the keys of spec fields directly below `parent` in a service, such as `deploy.`. Parsers check them."""
+    paths = (field.key.removeprefix(parent) for field in fields_by_path().values() if field.key.startswith(parent))
+    return dict.fromkeys(name for path in paths if (name := path.partition(".")[0]))
+
+
+_HEALTHCHECK: Final[Keys] = {**_field_keys("healthcheck."), "disable": None}
+_ROLLOUT: Final = _field_keys("deploy.update_config.")
 _HOOK: Final[Keys] = {
-    **dict.fromkeys(("command", "timeout")),
+    **_field_keys("x-swarmpy.before_update."),
     **dict.fromkeys(
         ("environment", "privileged", "user"),
         RejectedKey("is not supported: the hook runs with the service's settings"),
@@ -58,10 +58,10 @@ _HOOK: Final[Keys] = {
 }
 _GPUS: Final = CollectionItemSchema(dict.fromkeys(("driver", "count", "device_ids", "capabilities", "options")))
 _DEPLOY: Final[Keys] = {
-    **dict.fromkeys(("mode", "replicas", "labels", "endpoint_mode")),
+    **_field_keys("deploy."),
     "update_config": _ROLLOUT,
     "rollback_config": _ROLLOUT,
-    "restart_policy": dict.fromkeys(("condition", "delay", "max_attempts", "window")),
+    "restart_policy": _field_keys("deploy.restart_policy."),
     "resources": {
         "limits": dict.fromkeys(("cpus", "memory", "pids")),
         "reservations": {
@@ -71,7 +71,7 @@ _DEPLOY: Final[Keys] = {
         },
     },
     "placement": {
-        **dict.fromkeys(("constraints", "max_replicas_per_node")),
+        **_field_keys("deploy.placement."),
         "preferences": CollectionItemSchema({"spread": None}),
     },
 }
@@ -122,19 +122,11 @@ _MOUNT: Final[Keys] = {
     "tmpfs": dict.fromkeys(("size", "mode")),
     "image": IgnoredKey("it is for image mounts, which are not supported"),
 }
-_FILE: Final[Keys] = dict.fromkeys(("source", "target", "uid", "gid", "mode"))
+_FILE: Final = _field_keys("secrets.")
 _SERVICE: Final[Keys] = {
-    **dict.fromkeys(("image", "command", "entrypoint", "environment", "labels", "label_file", "expose")),
-    **dict.fromkeys(("working_dir", "user", "group_add", "stop_signal", "stop_grace_period", "ulimits")),
-    **dict.fromkeys(("oom_score_adj", "network_mode")),
-    **dict.fromkeys(
-        ("hostname", "init", "read_only", "tty", "stdin_open", "cap_add", "cap_drop", "sysctls", "extra_hosts")
-    ),
-    **dict.fromkeys(("dns", "dns_opt", "dns_search", "tmpfs")),
-    **dict.fromkeys(("device_cgroup_rules", "privileged", "security_opt", "shm_size")),
-    **dict.fromkeys(("cgroup", "ipc", "pid", "uts")),
+    **_field_keys(),
     **dict.fromkeys(("scale", "cpus", "mem_limit", "mem_reservation", "pids_limit", "restart")),
-    **dict.fromkeys(("container_name", "links", "runtime")),
+    **dict.fromkeys(("container_name", "label_file", "links", "network_mode", "tmpfs")),
     "gpus": _GPUS,
     **_IGNORED_KEYS,
     **_REJECTED_KEYS,
@@ -144,10 +136,10 @@ _SERVICE: Final[Keys] = {
         named=True,
     ),
     "deploy": _DEPLOY,
-    "devices": CollectionItemSchema(dict.fromkeys(("source", "target", "permissions"))),
+    "devices": CollectionItemSchema(_field_keys("devices.")),
     "env_file": CollectionItemSchema(dict.fromkeys(("path", "required", "format"))),
     "healthcheck": _HEALTHCHECK,
-    "logging": dict.fromkeys(("driver", "options")),
+    "logging": _field_keys("logging."),
     "networks": CollectionItemSchema(
         {
             "aliases": None,
@@ -165,14 +157,12 @@ _SERVICE: Final[Keys] = {
     "volumes": CollectionItemSchema(_MOUNT),
     "x-pre_deploy": _HOOK,
     "x-swarmpy": {
-        **dict.fromkeys(
-            ("runtime", "drain_timeout", "max_concurrent", "schedule", "placement_strategy", "volume_affinity")
-        ),
+        **_field_keys("x-swarmpy."),
         "readiness": _HEALTHCHECK,
-        "routes": CollectionItemSchema(_ROUTE),
-        "update": dict.fromkeys(SETTINGS),
+        "routes": CollectionItemSchema(_field_keys("x-swarmpy.routes.")),
+        "update": _field_keys("x-swarmpy.update."),
         "before_update": _HOOK,
-        "autoscaling": dict.fromkeys(autoscaling.SETTINGS),
+        "autoscaling": _field_keys("x-swarmpy.autoscaling."),
     },
 }
 _IPV4: Final = IgnoredKey("swarmpy networks are IPv4 only")

@@ -3,67 +3,38 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from swarmpy.errors import InvalidSpecError, Problem
+from swarmpy.model.spec_fields import fields_by_path
 
 _PATH_SEGMENT: Final = re.compile(r"(?P<name>[a-z_]+)|\[(?:\d+|'(?P<item>[^']*)')\]")
 _BROAD_FIELDS: Final = ("task", "task.container")
 """Field paths that cover too many flags to name one. They are dropped from the message."""
 
 _FLAGS_BY_FIELD: Final = {
-    "ports": ("publish",),
-    "limits.nano_cpus": ("limit-cpu", "cpus"),
-    "limits.memory_bytes": ("limit-memory", "memory"),
-    "limits.pids": ("limit-pids", "pids-limit"),
-    "reservations.nano_cpus": ("reserve-cpu",),
-    "reservations.memory_bytes": ("reserve-memory",),
-    "reservations.generic": ("generic-resource",),
-    "placement.max_replicas": ("replicas-max-per-node",),
-    "placement.preferences": ("placement-pref",),
-    "mode.total_completions": ("replicas",),
-    "schedule.cron": ("schedule",),
-    "schedule.history": ("schedule-history-limit",),
-    "release.canary_tasks": ("update-canary",),
-    "release.canary_ratio": ("update-canary",),
-    "release.canary_weight": ("update-canary-weight",),
-    "release.promote_after_s": ("update-promote",),
-    "release.max_error_ratio": ("update-max-errors",),
-    "release.max_latency_s": ("update-max-latency",),
-    "release.deadline_s": ("update-deadline",),
-    "autoscaling": ("scale-on",),
-    **{f"autoscaling.{target}": ("scale-on",) for target in ("cpu_ratio", "requests_per_s", "connections")},
-    "autoscaling.min_replicas": ("replicas-min",),
-    "autoscaling.max_replicas": ("replicas-max",),
-    "before_update.command": ("before-update",),
-    "healthcheck.test": ("health-cmd",),
-    "readiness.test": ("ready-cmd",),
-    "log_driver.name": ("log-driver",),
-    "log_driver.options": ("log-opt",),
-    "options": ("opt",),
-    "isolation.device_rules": ("device-cgroup-rule",),
-    "isolation.shm_bytes": ("shm-size",),
-    "isolation.cgroup": ("cgroupns",),
-    "isolation.seccomp": ("security-opt",),
-    "isolation.apparmor": ("security-opt",),
-    "dns_options": ("dns-option",),
-    "hosts": ("host", "add-host"),
-    "groups": ("group", "group-add"),
-    "stop_grace_period_s": ("stop-grace-period", "stop-timeout"),
-    "aux_addresses": ("aux-address",),
-    "heartbeat_period_s": ("dispatcher-heartbeat",),
-    "node_cert_expiry_s": ("cert-expiry",),
-    "keep_old_snapshots": ("max-snapshots",),
-    "remove_dead_managers_after_s": ("remove-dead-managers",),
-    "default_addr_mask": ("default-addr-pool-mask-length",),
-    "edge.http_port": ("route-http-port",),
-    "edge.https_port": ("route-https-port",),
-    "edge.constraints": ("route-constraint",),
-    "edge.trusted_proxies": ("route-trusted-proxy",),
-    "edge.acme_ca_pem": ("acme-ca",),
+    "ports": "publish",
+    "limits.nano_cpus": "cpus",
+    "limits.memory_bytes": "memory",
+    "limits.pids": "pids-limit",
+    "hosts": "add-host",
+    "groups": "group-add",
+    "stop_grace_period_s": "stop-timeout",
+    "options": "opt",
+    "aux_addresses": "aux-address",
+    "heartbeat_period_s": "dispatcher-heartbeat",
+    "node_cert_expiry_s": "cert-expiry",
+    "keep_old_snapshots": "max-snapshots",
+    "remove_dead_managers_after_s": "remove-dead-managers",
+    "default_addr_mask": "default-addr-pool-mask-length",
+    "edge.http_port": "route-http-port",
+    "edge.https_port": "route-https-port",
+    "edge.constraints": "route-constraint",
+    "edge.trusted_proxies": "route-trusted-proxy",
+    "edge.acme_ca_pem": "acme-ca",
 }
-"""Flags whose names differ from their fields, keyed by the suffix of the field path."""
+"""The flags of containers, networks and the cluster whose names differ from their fields, by the path's suffix."""
 
 
 def replace_fields_with_flags(error: InvalidSpecError, flags: Collection[str]) -> InvalidSpecError:
@@ -72,7 +43,8 @@ def replace_fields_with_flags(error: InvalidSpecError, flags: Collection[str]) -
     def name(path: str) -> str:
         if path in _BROAD_FIELDS:
             return ""
-        flag = flag_for_field(path, flags)
+        # A missing command is usually missing from the arguments, not from --entrypoint.
+        flag = "" if path == "task.container.command" else flag_for_field(path, flags)
         return f"--{flag}" if flag else path
 
     return InvalidSpecError(Problem(name(path), message) for path, message in error.problems)
@@ -91,17 +63,19 @@ def flag_for_field(field: str, flags: Collection[str]) -> str:
             item = f" {segment['item']}" if segment["item"] else ""
             break
         names.append(segment["name"])
-    for length in (2, 1):
-        end = names[-length:]
-        for flag in (*_FLAGS_BY_FIELD.get(".".join(end), ()), *_derive_flag_names(end)):
-            for known in (flag, f"{flag}-add"):
-                if known in flags:
-                    return known + item
+    for flag in _candidate_flags(names):
+        for known in (flag, f"{flag}-add"):
+            if known in flags:
+                return known + item
     return ""
 
 
-def _derive_flag_names(names: list[str]) -> tuple[str, str]:
-    """Derive a flag name from a field path, and return it along with its singular form."""
-    prefixes = {"healthcheck": "health", "readiness": "ready"}
-    flag = "-".join(prefixes.get(name, name) for name in names).replace("_", "-").removesuffix("-s")
-    return flag, flag.removesuffix("s")
+def _candidate_flags(names: list[str]) -> Iterator[str]:
+    """Yield the flags that may set a field, best first: the service flag, then flags that are named like the field."""
+    for prefix in ("", "task.", "task.container."):  # the paths of a standalone container have no prefix
+        if field := fields_by_path().get(prefix + ".".join(names)):
+            yield field.flag.removeprefix("--").partition(" ")[0]
+    for end in (names[-2:], names[-1:]):
+        yield _FLAGS_BY_FIELD.get(".".join(end), "")
+        flag = "-".join(end).replace("_", "-").removesuffix("-s")
+        yield from (flag, flag.removesuffix("s"))

@@ -1,6 +1,6 @@
 """The allow-list for callers who must not take over a node or another stack: deployers and restricted sockets.
 
-`fields` classifies every field of every spec and checks a spec against such a table. `node_access` finds what a spec
-needs from its node, `stack_access` what it needs outside its stack, and `exceptions` has the names with which an admin
-grants those needs. `changes` compares two specs of one service.
+`fields` checks a spec against the classification of its fields. `node_access` finds what a spec needs from its node,
+`stack_access` what it needs outside its stack, and `exceptions` has the names with which an admin grants those needs.
+`changes` compares two specs of one service.
 """

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
 
 from swarmpy.model.allowlist.exceptions import AUTO_PORT, ExceptionKind, Need, is_clean_path
 from swarmpy.model.kernel import CAPABILITY_PREFIX, DEFAULT_CAPABILITIES, DOMAIN_NAME, capability_name
@@ -114,6 +114,20 @@ def port_needs(port: PortSpec) -> Iterator[Need]:
 def route_needs(route: RouteSpec) -> Iterator[Need]:
     for host in route.hosts:
         yield Need("", f"a route for {host}", ExceptionKind.HOST, host)
+
+
+SERVICE_NEEDS: Final[Mapping[type, Callable[[Any], Iterator[Need]]]] = {
+    TaskSpec: task_needs,
+    ContainerSpec: container_needs,
+    Isolation: isolation_needs,
+    Mount: mount_needs,
+    LogDriver: log_driver_needs,
+    Resources: resource_needs,
+    NetworkAttachment: attachment_needs,
+    PortSpec: port_needs,
+    RouteSpec: route_needs,
+}
+"""The check of each struct in a service spec that can need something from its node."""
 
 
 def network_needs(network: NetworkSpec) -> Iterator[Need]:

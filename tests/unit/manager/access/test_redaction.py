@@ -1,51 +1,65 @@
-"""Each text in a service's spec is either hidden from viewers, or listed here as visible."""
+"""Viewers, workers and restricted sockets get no text of a spec that may hold a password."""
 
+import pytest
 from msgspec import inspect
 
+from swarmpy.docker_json.service import spec_document
+from swarmpy.engine_api.redaction import SERVICE_SPEC_VIEW
 from swarmpy.manager.access.redaction import redact
+from swarmpy.manager.api import cluster_reads
 from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec_fields import FIELDS, PRIVATE, PUBLIC
+from swarmpy.rpc.convert import to_proto
 
-VISIBLE = {
-    "ContainerSpec": "image workdir user groups hostname labels stop_signal hosts dns dns_search dns_options cap_add "
-    "cap_drop sysctls",
-    "DeviceMapping": "source target access",
-    "FileReference": "source target uid gid payload",
-    "Isolation": "device_rules seccomp apparmor runtime",
-    "LogDriver": "name",
-    "Mount": "source target options labels driver",
-    "NetworkAttachment": "target aliases address links mac_address driver_options",
-    "Placement": "constraints preferences platforms",
-    "PortSpec": "name address",
-    "RouteSpec": "host path tls_secret redirect_from allow basic_auth",
-    "Schedule": "cron timezone",
-    "ServiceSpec": "name labels",
-    "Ulimit": "name",
+SECRETS = {
+    *("ContainerSpec.command", "ContainerSpec.args", "ContainerSpec.env", "Healthcheck.test", "UpdateHook.command"),
+    *("LogDriver.options", "Mount.driver_options"),
 }
 
 
-def sample(info, field, markers):
-    """Return a value whose texts name their field, and add those texts to `markers`."""
+def sample(info, field=""):
+    """Return a value whose texts name their field."""
     match info:
         case inspect.StructType():
             name = info.cls.__name__
-            return info.cls(**{one.name: sample(one.type, f"{name}.{one.name}", markers) for one in info.fields})
+            return info.cls(**{one.name: sample(one.type, f"{name}.{one.name}") for one in info.fields})
         case inspect.UnionType():
-            return sample(info.types[0], field, markers)
+            return sample(info.types[0], field)
         case inspect.VarTupleType():
-            item = sample(info.item_type, field, markers)
+            item = sample(info.item_type, field)
             return ("CMD", item) if field == "Healthcheck.test" else (item,)
         case inspect.DictType():
-            return {"key": sample(info.value_type, field, markers)}
+            return {"key": sample(info.value_type, field)}
         case inspect.StrType() | inspect.BytesType():
-            markers.add(field)
-            return f"key=[{field}]"
+            return "id.1" if field == "FileReference.payload" else f"key=[{field}]"
+        case inspect.EnumType():
+            return next(iter(info.cls))
     return 0
 
 
-def test_a_new_text_field_must_be_redacted_or_listed_as_visible():
-    markers = set()
-    spec = sample(inspect.type_info(ServiceSpec), "", markers)
-    shown = repr(redact(Service(id="s", spec=spec, previous_spec=spec)))
-    expected = {f"{struct}.{field}" for struct, fields in VISIBLE.items() for field in fields.split()}
-    assert {marker for marker in markers if f"[{marker}]" in shown} == expected
+@pytest.mark.parametrize(
+    ("show", "allowed"),
+    [
+        (lambda spec: redact(Service(id="s", spec=spec, previous_spec=spec)), (PUBLIC, PRIVATE)),
+        (lambda spec: cluster_reads.redact(to_proto(spec)), (PUBLIC,)),
+        (lambda spec: SERVICE_SPEC_VIEW(spec_document(spec)), (PUBLIC,)),
+    ],
+    ids=["viewer", "worker", "socket"],
+)
+def test_redacted_specs_show_only_the_texts_that_the_table_allows(show, allowed):
+    shown = repr(show(sample(inspect.type_info(ServiceSpec))))
+    rows = {f"{struct.__name__}.{row.name}": row for struct, fields in FIELDS.items() for row in fields}
+    visible = {name for name in rows if f"[{name}]" in shown}
+    assert "ContainerSpec.image" in visible
+    assert {rows[name].sensitivity for name in visible} == set(allowed)
+    assert not visible & SECRETS
+
+
+def test_fields_without_a_row_are_hidden_from_viewers():
+    class NewContainerSpec(ContainerSpec, frozen=True):
+        token: str = ""
+        pin: int = 0
+
+    spec = ServiceSpec(task=TaskSpec(container=NewContainerSpec(token="secret", pin=1234)))
+    assert redact(Service(id="s", spec=spec)).spec.task.container == NewContainerSpec()

@@ -20,12 +20,12 @@ def deep(name: str = "deep") -> ServiceSpec:
 async def test_isolation_options_require_upgraded_managers() -> None:
     async with api() as made:
         (cluster,) = made.store.view().all(CLUSTERS)
-        await put(made.store, CLUSTERS, msgspec.structs.replace(cluster, feature_level=features.ISOLATION - 1))
+        await put(made.store, CLUSTERS, msgspec.structs.replace(cluster, feature_level=4))
         error = await expect_error(made.create(deep()))
         assert (error.code, "upgrade all managers first" in error.message) == (Code.FAILED_PRECONDITION, True)
         plain = await made.create(msgspec.structs.replace(deep(), task=TaskSpec(container=ContainerSpec(image="box"))))
         assert (await expect_error(made.update(plain, deep()))).code is Code.FAILED_PRECONDITION
-        await put(made.store, CLUSTERS, msgspec.structs.replace(cluster, feature_level=features.ISOLATION))
+        await put(made.store, CLUSTERS, msgspec.structs.replace(cluster, feature_level=5))
         assert (await made.update(plain, deep())).spec == deep()
 
 
@@ -34,9 +34,9 @@ async def test_container_runtime_requires_upgraded_managers() -> None:
         name="apart", task=TaskSpec(container=ContainerSpec(image="box", isolation=Isolation(runtime="gvisor")))
     )
     async with api() as made:
-        await set_feature_level(made, features.RUNTIMES - 1)
+        await set_feature_level(made, 5)
         assert (await expect_error(made.create(apart))).code is Code.FAILED_PRECONDITION
-        await set_feature_level(made, features.RUNTIMES)
+        await set_feature_level(made, 6)
         assert (await made.create(apart)).spec == apart
 
 

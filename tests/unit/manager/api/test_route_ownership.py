@@ -36,7 +36,7 @@ async def test_routes_need_their_feature_level(a):
 @pytest.mark.parametrize("option", ["sticky", "scheme=https", "http2=false", "keep-redirects"])
 async def test_newer_options_need_their_feature_level(a, option):
     assert f"routes with {option}" in (await expect_error(a.create(routed("web", f"a:80,{option}")))).message
-    await set_feature_level(a, features.ROUTE_OPTIONS)
+    await set_feature_level(a, 8)
     await a.create(routed("web", f"a:80,{option}"))
 
 

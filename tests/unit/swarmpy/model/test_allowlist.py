@@ -28,7 +28,7 @@ def structs_in(annotation):
 @pytest.mark.parametrize(
     ("root", "allow_list"),
     [
-        *((root, SPEC_FIELDS) for root in (ServiceSpec, NetworkSpec, SecretSpec, ConfigSpec)),
+        *((root, SPEC_FIELDS) for root in (NetworkSpec, SecretSpec, ConfigSpec)),
         (ContainerConfig, PROJECT_FIELDS),
     ],
 )

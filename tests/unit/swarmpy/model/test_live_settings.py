@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.live_settings import SPEC_FIELDS, apply_live_change
+from swarmpy.model.live_settings import apply_live_change
 from swarmpy.model.release import ReleasePolicy, UpdateHook
 from swarmpy.model.restrictions import RESTRICTIONS, keep_restrictions
 from swarmpy.model.route import RouteSpec, TlsMode
@@ -23,19 +22,6 @@ SHOP = RouteSpec("shop.example", 80, tls=TlsMode.INTERNAL)
 def spec(image="app:1", *routes, ports=(), **fields):
     task = TaskSpec(container=ContainerSpec(image=image))
     return ServiceSpec(name="web", task=task, routes=routes, endpoint=EndpointSpec(ports=ports), **fields)
-
-
-def unclassified(struct, prefix=""):
-    for field in msgspec.structs.fields(struct):
-        path = prefix + field.name
-        if any(known.startswith(f"{path}.") for known in SPEC_FIELDS):
-            yield from unclassified(field.type, f"{path}.")
-        elif path not in SPEC_FIELDS:
-            yield path
-
-
-def test_every_spec_field_is_part_of_a_version_or_a_live_setting():
-    assert list(unclassified(ServiceSpec)) == []
 
 
 def test_every_route_option_is_known_to_restrict_requests_or_not():
